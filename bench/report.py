@@ -2,6 +2,7 @@
 
 import os
 import platform
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,12 +34,21 @@ def render(figures: Sequence[Figure], scale: Scale) -> str:
     rows = [[getattr(figure, column) for column in columns] for figure in figures]
     lines = [
         f"quorumlog {__version__}, Python {platform.python_version()}, grpcio {grpc.__version__}, "
-        f"uvloop, {os.cpu_count()} CPUs shared by all processes; "
-        f"medians of {scale.repeats} runs in turns.",
+        f"uvloop; {machine()}. All processes share the machine. "
+        f"Medians of {scale.repeats} runs in turns.",
         "",
         markdown_table(columns, rows),
     ]
     return "\n".join(lines)
+
+
+def machine() -> str:
+    """Processor, memory and kernel."""
+    found = re.search(r"model name\s*: (.+)", Path("/proc/cpuinfo").read_text(encoding="utf-8"))
+    processor = found[1] if found else platform.machine()
+    memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
+    kernel = ".".join(platform.release().split(".")[:2])
+    return f"{processor}, {os.cpu_count()} CPUs, {memory:.0f} GiB, Linux {kernel}"
 
 
 def markdown_table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> str:

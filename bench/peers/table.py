@@ -1,20 +1,17 @@
 """The comparison as Markdown."""
 
 import datetime
-import os
 import platform
-import re
 import statistics
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
 from bench.figures import median_ratio
 from bench.peers.etcd import IN_FLIGHT, KEYS_PER_READ
 from bench.peers.measure import Comparison, Measured
 from bench.peers.system import package_version
-from bench.report import markdown_table
+from bench.report import machine, markdown_table
 
 
 @dataclass(frozen=True)
@@ -127,12 +124,3 @@ def _other_rates(comparison: Comparison) -> list[str]:
                     f"{_per_second(rate)} of 100 B."
                 )
     return notes
-
-
-def machine() -> str:
-    """Processor, memory and kernel."""
-    found = re.search(r"model name\s*: (.+)", Path("/proc/cpuinfo").read_text(encoding="utf-8"))
-    processor = found[1] if found else platform.machine()
-    memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
-    kernel = ".".join(platform.release().split(".")[:2])
-    return f"{processor}, {os.cpu_count()} CPUs, {memory:.0f} GiB, Linux {kernel}"
