@@ -3,12 +3,22 @@
 A protobuf message copies its bytes when they are set, and again when it is encoded. This would
 halve the throughput of a core. This module joins the other fields with the batches as the log
 returns them.
+
+The batches of a response cover every offset up to ``next_offset``: a GAP batch takes the place of
+batches that compaction has removed. So a client can tell removed records from missing ones.
 """
 
+import struct
+from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
 
 from quorumlog.broker.port import Fetch
-from quorumlog.types import Buffer
+from quorumlog.log.batch import HEADER_SIZE, MAX_GAP, BatchHeader, Kind
+from quorumlog.types import Buffer, Index, Offset, Term
+
+_EXTENT: Final = struct.Struct("<8xII16xQ")
+"""``body_length``, ``record_count`` and ``base_offset`` of a header, which the log has checked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,9 +32,10 @@ class FetchMessage:
     topic_partitions: int = 0
 
     @staticmethod
-    def of(fetch: Fetch, topic_partitions: int = 0) -> "FetchMessage":
+    def of(fetch: Fetch, offset: int, topic_partitions: int = 0) -> "FetchMessage":
+        """Return the response to a request for the records from ``offset`` on."""
         return FetchMessage(
-            fetch.data,
+            _without_holes(fetch.data, offset, fetch.next_offset),
             fetch.next_offset,
             fetch.log_start_offset,
             fetch.high_watermark,
@@ -46,6 +57,31 @@ class FetchMessage:
             if number:
                 parts += (tag, _varint(number))
         return b"".join(parts)
+
+
+def _without_holes(data: Buffer, offset: int, next_offset: int) -> Buffer:
+    """Return ``data`` with GAP batches for the offsets in ``[offset, next_offset)`` that it does
+    not cover. If it covers all, it is not copied."""
+    parts: list[Buffer] = []
+    extent_at, size_bytes = _EXTENT.unpack_from, len(data)
+    at = copied = 0
+    while at < size_bytes:
+        body_length, record_count, base_offset = extent_at(data, at)
+        if base_offset > offset:
+            parts += (data[copied:at], *_gaps(offset, base_offset))
+            copied = at
+        offset = base_offset + record_count
+        at += HEADER_SIZE + body_length
+    if not parts and offset >= next_offset:
+        return data
+    return b"".join((*parts, data[copied:], *_gaps(offset, next_offset)))
+
+
+def _gaps(start: int, end: int) -> Iterator[bytes]:
+    """Iterate over encoded GAP batches for ``[start, end)``. Clients use only their offsets."""
+    for offset in range(start, end, MAX_GAP):
+        count = min(end - offset, MAX_GAP)
+        yield BatchHeader(0, 0, count, Index(0), Term(0), Offset(offset), 0, kind=Kind.GAP).encode()
 
 
 def _varint(number: int) -> bytes:

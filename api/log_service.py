@@ -98,7 +98,7 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
         fetch = await self._broker.fetch(
             topic, partition, offset, max_bytes, wait_s, topic_id=topic_id
         )
-        return FetchMessage.of(fetch, self._broker.metadata.partition_count(topic))
+        return FetchMessage.of(fetch, offset, self._broker.metadata.partition_count(topic))
 
     async def Consume(
         self, request: quorumlog_pb2.ConsumeRequest, context: CallContext
@@ -120,7 +120,7 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
                 fetch = await self._broker.fetch(
                     topic, partition, offset, max_bytes, wait_s, topic_id=topic_id
                 )
-                yield FetchMessage.of(fetch, self._broker.metadata.partition_count(topic))
+                yield FetchMessage.of(fetch, offset, self._broker.metadata.partition_count(topic))
                 offset = fetch.next_offset
                 if not request.follow and offset >= fetch.high_watermark:
                     return

@@ -20,6 +20,7 @@ from quorumlog.api.limits import Limits
 from quorumlog.api.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
 from quorumlog.api.pipeline import ProducePipeline, Submission
 from quorumlog.api.status import CallContext, abort
+from quorumlog.api.topic_reader import records_of
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.port import BrokerPort, Fetch, ProduceAck
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
@@ -30,8 +31,8 @@ from quorumlog.errors import (
     QuorumlogError,
     TopicExists,
 )
-from quorumlog.log.batch import Draft, iterate_batches
-from quorumlog.log.records import decode_records, encode_record
+from quorumlog.log.batch import Draft
+from quorumlog.log.records import encode_record
 from quorumlog.types import DEFAULT_TOPIC, RecordData
 
 PARTITION: Final = 0
@@ -80,12 +81,17 @@ class ProglogService(proglog_pb2_grpc.LogServicer):
     async def Consume(
         self, request: proglog_pb2.ConsumeRequest, context: CallContext
     ) -> proglog_pb2.ConsumeResponse:
+        """Return the record at the offset. If compaction has removed it, return the next one."""
+        offset = request.offset
         try:
-            await self._ensure_topic()
-            fetch = await self._fetch(request.offset, max_bytes=1, wait_s=0.0)
-            record = next(_records(fetch, request.offset), None)
-            if record is None:
-                raise OffsetOutOfRange(request.offset, fetch.log_start_offset, fetch.high_watermark)
+            topic_id = await self._ensure_topic()
+            fetch = await self._fetch(offset, 1, 0.0, topic_id)
+            while (record := next(_records(fetch, offset), None)) is None:
+                offset = fetch.next_offset
+                if offset >= fetch.high_watermark:
+                    raise OffsetOutOfRange(offset, fetch.log_start_offset, fetch.high_watermark)
+                await asyncio.sleep(0)
+                fetch = await self._fetch(offset, self._limits.fetch_bytes, 0.0, topic_id)
         except QuorumlogError as error:
             await _abort(context, error)
         return proglog_pb2.ConsumeResponse(record=record)
@@ -104,6 +110,8 @@ class ProglogService(proglog_pb2_grpc.LogServicer):
                 fetch = await self._fetch_from(offset, topic_id)
                 for record in _records(fetch, offset):
                     yield proglog_pb2.ConsumeResponse(record=record)
+                # A long run of removed records has no response, and must not block other tasks.
+                await asyncio.sleep(0)
                 offset = max(offset, fetch.next_offset)
         except QuorumlogError as error:
             await _abort(context, error)
@@ -140,9 +148,7 @@ class ProglogService(proglog_pb2_grpc.LogServicer):
             outcome = error
         return (Submission((DEFAULT_TOPIC, PARTITION), 0, len(request.record.value), outcome),)
 
-    async def _fetch(
-        self, offset: int, max_bytes: int, wait_s: float, topic_id: TopicId = ANY_TOPIC
-    ) -> Fetch:
+    async def _fetch(self, offset: int, max_bytes: int, wait_s: float, topic_id: TopicId) -> Fetch:
         place = (DEFAULT_TOPIC, PARTITION, offset, max_bytes, wait_s)
         try:
             return await self._broker.fetch(*place, allow_follower=True, topic_id=topic_id)
@@ -201,10 +207,8 @@ class ProglogService(proglog_pb2_grpc.LogServicer):
 
 
 def _records(fetch: Fetch, start: int) -> Iterator[proglog_pb2.Record]:
-    """Iterate over the fetched records from offset ``start`` on."""
-    for batch in iterate_batches(fetch.data):
-        for record in decode_records(batch.header, batch.body, start):
-            yield proglog_pb2.Record(value=record.value or b"", offset=record.offset)
+    for record in records_of(fetch, start):
+        yield proglog_pb2.Record(value=record.value or b"", offset=record.offset)
 
 
 async def _abort(context: CallContext, error: QuorumlogError) -> NoReturn:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterator
+from itertools import chain
 from typing import Final
 
 from quorumlog.api._pb import plain_pb2 as pb
@@ -10,7 +11,7 @@ from quorumlog.api.limits import Limits
 from quorumlog.broker.port import At, BrokerPort, Earliest, Fetch, Latest, Since, Start
 from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import InvalidArgument, PartitionOutOfRange
-from quorumlog.log.batch import iterate_batches
+from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.records import decode_records
 from quorumlog.types import Record
 
@@ -104,6 +105,8 @@ class TopicReader:
             )
             for response in _messages(fetch, partition, offset, end):
                 yield response
+            # A long run of removed records has no response, and must not block other tasks.
+            await asyncio.sleep(0)
             offset = fetch.next_offset
 
 
@@ -137,6 +140,16 @@ def _starts(
     return {each: At(known[each]) if each in known else start for each in partitions}
 
 
+def records_of(fetch: Fetch, start: int) -> Iterator[Record]:
+    """Iterate over the fetched records from offset ``start`` on."""
+    return chain.from_iterable(
+        decode_records(batch.header, batch.body, start)
+        for batch in iterate_batches(fetch.data)
+        # The response of another node can have GAP batches.
+        if batch.header.kind is Kind.RECORDS
+    )
+
+
 def _messages(
     fetch: Fetch, partition: int, start: int, end: int | None
 ) -> Iterator[pb.ReadResponse]:
@@ -144,25 +157,24 @@ def _messages(
     enough for every client."""
     response = pb.ReadResponse()
     size_bytes = 0
-    for batch in iterate_batches(fetch.data):
-        for record in decode_records(batch.header, batch.body, start):
-            if end is not None and record.offset >= end:
-                break
-            size_bytes += _size_of(record)
-            if response.records and (
-                size_bytes > _MESSAGE_BYTES or len(response.records) == _MESSAGE_RECORDS
-            ):
-                yield response
-                response = pb.ReadResponse()
-                size_bytes = _size_of(record)
-            response.records.add(
-                key=record.key,
-                value=record.value,
-                headers=record.headers,
-                partition=partition,
-                offset=record.offset,
-                timestamp_ms=record.timestamp_ms,
-            )
+    for record in records_of(fetch, start):
+        if end is not None and record.offset >= end:
+            break
+        size_bytes += _size_of(record)
+        if response.records and (
+            size_bytes > _MESSAGE_BYTES or len(response.records) == _MESSAGE_RECORDS
+        ):
+            yield response
+            response = pb.ReadResponse()
+            size_bytes = _size_of(record)
+        response.records.add(
+            key=record.key,
+            value=record.value,
+            headers=record.headers,
+            partition=partition,
+            offset=record.offset,
+            timestamp_ms=record.timestamp_ms,
+        )
     if response.records:
         yield response
 

@@ -6,6 +6,7 @@ from quorumlog.api.fetch_message import FetchMessage
 from quorumlog.api.log_service import LOG_SERVICE, LogService, add_log_service
 from quorumlog.api.produce_request import parse_request
 from quorumlog.broker.port import Fetch
+from quorumlog.log.batch import MAX_GAP, Draft, Kind, iterate_batches, join_batches
 
 offsets = st.one_of(st.integers(0, 300), st.integers(0, (1 << 64) - 1))
 
@@ -14,7 +15,7 @@ offsets = st.one_of(st.integers(0, 300), st.integers(0, (1 << 64) - 1))
 def test_the_encoding_equals_that_of_protobuf(
     data: bytes, next_offset: int, start: int, high_watermark: int
 ) -> None:
-    message = FetchMessage.of(Fetch(memoryview(data), next_offset, start, high_watermark))
+    message = FetchMessage(memoryview(data), next_offset, start, high_watermark)
     expected = pb.FetchResponse(
         batches=data,
         next_offset=next_offset,
@@ -22,6 +23,27 @@ def test_the_encoding_equals_that_of_protobuf(
         high_watermark=high_watermark,
     )
     assert message.SerializeToString() == expected.SerializeToString(deterministic=True)
+
+
+def test_a_response_without_holes_is_not_copied() -> None:
+    data = join_batches([Draft.of(b"body", 5).stamp(1, 1, offset, 0) for offset in (0, 5)])
+    assert FetchMessage.of(Fetch(data, 10, 0, 10), 3).batches is data
+
+
+def test_gaps_cover_the_holes_before_between_and_after_batches() -> None:
+    data = join_batches([Draft.of(b"body", 5).stamp(1, 1, offset, 0) for offset in (5, 10, 20)])
+    end = 25 + MAX_GAP + 1
+    message = FetchMessage.of(Fetch(memoryview(data), end, 0, end), 3)
+    headers = [batch.header for batch in iterate_batches(message.batches)]
+    assert [(each.kind, each.base_offset, each.next_offset) for each in headers] == [
+        (Kind.GAP, 3, 5),
+        (Kind.RECORDS, 5, 10),
+        (Kind.RECORDS, 10, 15),
+        (Kind.GAP, 15, 20),
+        (Kind.RECORDS, 20, 25),
+        (Kind.GAP, 25, end - 1),
+        (Kind.GAP, end - 1, end),
+    ]
 
 
 def test_every_method_of_the_service_is_registered() -> None:

@@ -314,3 +314,12 @@ def test_consume_stops_at_until(cluster: FakeCluster) -> None:
         assert (outcome.code, outcome.out.count("\n")) == (0, count)
     outcome = invoke(cluster, "consume", "t", "--from", "5", "--until", "8", "--follow")
     assert outcome.out == "5\n6\n7\n"
+
+
+def test_consume_counts_only_the_records_that_compaction_has_left(cluster: FakeCluster) -> None:
+    partition = cluster.add_topic("t")[0]
+    filled(partition)
+    partition.compact(set(range(100)) - {3, 41, 42, 77})
+    assert invoke(cluster, "consume", "t").out == "3\n41\n42\n77\n"
+    assert invoke(cluster, "consume", "t", "--from", "4", "--count", "2").out == "41\n42\n"
+    assert invoke(cluster, "consume", "t", "--until", "35", "--count", "2").out == "3\n"

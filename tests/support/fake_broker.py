@@ -3,7 +3,7 @@ producer table."""
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 
 from quorumlog.broker._pb import metadata_pb2
@@ -50,7 +50,7 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedOffset,
 )
-from quorumlog.log.batch import Batch, Draft, join_batches
+from quorumlog.log.batch import Batch, Draft, Kind, join_batches
 from quorumlog.log.records import decode_records
 from quorumlog.ports import Member, MemberState
 from quorumlog.types import (
@@ -61,6 +61,7 @@ from quorumlog.types import (
     Offset,
     VersionedRecord,
 )
+from support.fake_log import compacted
 
 TERM = 3
 
@@ -363,6 +364,8 @@ class FakeBroker:
         next_versions: Counter[bytes | None] = Counter({None: -1})
         records = []
         for batch in log.committed:
+            if batch.header.kind is Kind.GAP:
+                continue
             for record in decode_records(batch.header, batch.body):
                 records.append(VersionedRecord(*record, next_versions[record.key]))
                 next_versions[record.key] += record.key is not None
@@ -433,6 +436,10 @@ class FakeBroker:
         log.log_start_offset = start
         log.committed = [batch for batch in log.committed if batch.header.next_offset > start]
 
+    def compact(self, topic: str, removed: Container[int], partition: int = 0) -> None:
+        log = self.log(topic, partition)
+        log.committed = compacted(log.committed, removed)
+
     def _led(self, topic: str, partition: int, topic_id: TopicId = ANY_TOPIC) -> FakePartition:
         log = self.log(topic, partition, topic_id)
         if log.leader != self.node_id:
@@ -467,7 +474,9 @@ class FakeBroker:
             ):
                 chosen.append(batch)
         next_offset = chosen[-1].header.next_offset if chosen else offset
-        data = memoryview(join_batches(chosen))
+        data = memoryview(
+            join_batches([each for each in chosen if each.header.kind is Kind.RECORDS])
+        )
         return Fetch(data, next_offset, log.log_start_offset, log.high_watermark)
 
     async def find_offset(

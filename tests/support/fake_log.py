@@ -2,8 +2,8 @@
 producers."""
 
 import asyncio
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Container, Sequence
+from dataclasses import dataclass, field, replace
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -17,8 +17,15 @@ from quorumlog.errors import (
     StaleFencingToken,
     WrongExpectedOffset,
 )
-from quorumlog.log.batch import Batch, Draft, join_batches
-from quorumlog.log.records import check_records, decode_records, encode_body
+from quorumlog.log.batch import SPARSE, Batch, Draft, Kind, join_batches
+from quorumlog.log.cleaning.record_filter import with_gaps
+from quorumlog.log.records import (
+    check_records,
+    decode_records,
+    encode_body,
+    encode_sparse_body,
+    iterate_keyed,
+)
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, Record, RecordData
 
 REMEMBERED_BATCHES = 5
@@ -117,11 +124,44 @@ class FakePartition:
 
     def records(self) -> list[Record]:
         return [
-            record for batch in self.batches for record in decode_records(batch.header, batch.body)
+            record
+            for batch in self.batches
+            if batch.header.kind is Kind.RECORDS
+            for record in decode_records(batch.header, batch.body)
         ]
+
+    def compact(self, removed: Container[int]) -> None:
+        self.batches = compacted(self.batches, removed)
 
     def values(self) -> list[bytes | None]:
         return [record.value for record in self.records()]
+
+
+def compacted(batches: Sequence[Batch], removed: Container[int]) -> list[Batch]:
+    """Return ``batches`` without the records at the offsets ``removed``.
+
+    Batches without records become gaps. Every third remains with an empty body, as the newest batch
+    of a producer does.
+    """
+    return list(with_gaps((batch.header, _without(batch, removed)) for batch in batches))
+
+
+def _without(batch: Batch, removed: Container[int]) -> Batch | None:
+    header = batch.header
+    if header.kind is Kind.GAP:
+        return None
+    kept = [
+        (delta, encoded)
+        for delta, _, _, encoded in iterate_keyed(header, batch.body)
+        if header.base_offset + delta not in removed
+    ]
+    if len(kept) == header.record_count:
+        return batch
+    if not kept and header.index % 3:
+        return None
+    body = encode_sparse_body(kept)
+    header = replace(header, body_crc=crc32c(body), body_length=len(body), codec=0, flags=SPARSE)
+    return Batch(header, header.encode(), body)
 
 
 def fill(

@@ -101,12 +101,12 @@ class AsyncClient(AdminClient):
         self._routes = Routes(self._nodes, self._tasks)
         self._leader_calls = LeaderCalls(self._nodes, self._routes, rng)
         super().__init__(self._nodes, self._routes, self._leader_calls, request_timeout_s)
-        self._fetches = FetchCalls(self._leader_calls, request_timeout_s)
+        self.fetch_calls = FetchCalls(self._leader_calls, request_timeout_s)
         self._client_state = ClientStateCalls(self._leader_calls, request_timeout_s)
         self._conditional = ConditionalAppends(
             self._routes,
             self._leader_calls,
-            self._fetches,
+            self.fetch_calls,
             self._new_identity,
             request_timeout_s,
         )
@@ -472,22 +472,25 @@ class AsyncClient(AdminClient):
         one.
 
         At the end of the log, wait up to ``max_wait_s`` for new records, then return an empty list.
+        Offsets that compaction has removed are skipped, also at the end of the log.
 
         Raises:
             UnknownTopic, TopicRecreated, PartitionOutOfRange, OffsetOutOfRange.
             ProtocolError: the records arrived damaged.
         """
-        return await self._fetches.fetch(topic, partition, start, max_bytes, max_wait_s, topic_id)
+        return await self.fetch_calls.fetch(
+            topic, partition, start, max_bytes, max_wait_s, topic_id
+        )
 
     async def offset(
         self, topic: str, partition: int, start: Start, *, topic_id: str | None = None
     ) -> int:
         """Return the present offset of ``start`` in a partition."""
-        return await self._fetches.offset(topic, partition, start, topic_id)
+        return await self.fetch_calls.offset(topic, partition, start, topic_id)
 
     async def offsets(self, topic: str) -> dict[int, OffsetRange]:
         """Return the first offset and the end of each partition, as their leaders know them."""
-        return await self._fetches.offsets(topic)
+        return await self.fetch_calls.offsets(topic)
 
     # ------------------------------------------------------------------------------ client state
 

@@ -8,9 +8,9 @@ from typing import Any, Final, Generic, cast
 
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
-from quorumlog.errors import UndecodableValue
+from quorumlog.errors import ProtocolError, UndecodableValue
 from quorumlog.log._pb.record_pb2 import Record as RecordMessage
-from quorumlog.log.batch import Batch
+from quorumlog.log.batch import SPARSE, Batch, Kind, iterate_batches
 from quorumlog.log.records import parse_records
 from quorumlog.types import NO_HEADERS, Offset, V
 
@@ -21,7 +21,8 @@ class ConsumedBatch(Generic[V]):
 
     Iterate over it for the records. :meth:`values` is about four times as fast as :meth:`records`.
     ``start`` can be inside ``batch``, if earlier records were delivered already, and so can
-    ``end``, where the consumer stops. After compaction, some offsets have no record.
+    ``end``, where the consumer stops. After compaction, some offsets have no record, but a
+    batch has at least one.
     """
 
     topic: str
@@ -104,6 +105,40 @@ class ConsumedBatch(Generic[V]):
         return deltas[first:last], messages[first:last]
 
 
+def batches_from(data: bytes, offset: int, topic: str, partition: int) -> Iterator[Batch]:
+    """Iterate over the batches of a response that have offsets from ``offset`` on, including gaps.
+
+    The offsets follow from the batches alone, which have checksums. So no other field of a response
+    can make a client skip records.
+
+    Raises:
+        ProtocolError: a batch is damaged, or offsets are missing.
+    """
+    for batch in iterate_batches(data):
+        header = batch.header
+        if header.base_offset > offset:
+            raise ProtocolError(
+                f"partition {partition} of {topic!r}: expected offset {offset}, the next batch "
+                f"begins at {header.base_offset}"
+            )
+        next_offset = header.next_offset
+        if next_offset > offset:
+            offset = next_offset
+            yield batch
+
+
+def has_records(batch: Batch, start: int, end: int | None = None) -> bool:
+    """Whether compaction has left a record in ``[start, end)``, which overlaps ``batch``."""
+    header = batch.header
+    if not header.flags & SPARSE:
+        return header.kind is Kind.RECORDS
+    if start == header.base_offset and (end is None or end >= header.next_offset):
+        return header.body_length > 0
+    deltas, _ = parse_records(header, batch.body)
+    first = bisect_left(deltas, start - header.base_offset)
+    return first < len(deltas) and (end is None or header.base_offset + deltas[first] < end)
+
+
 class Decoded(Generic[V]):
     """Decodes the values of records one by one, and can continue after one that fails."""
 
@@ -163,6 +198,13 @@ class BatchCursor(Generic[V]):
     def is_finished(self) -> bool:
         """Whether no record is left to return."""
         return self.is_discarded or (self.rest is not None and length_hint(self.rest) == 0)
+
+    @property
+    def next_offset(self) -> int:
+        """``position``, or after the last record the end of the batch, whose last offsets may be
+        removed."""
+        is_read = self.rest is not None and length_hint(self.rest) == 0
+        return self.batch.next_offset if is_read else self.position
 
     def take_rest(self) -> ConsumedBatch[V]:
         """Return the remaining records as a batch, and mark them as returned."""

@@ -11,7 +11,7 @@ from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.topic_id import ANY_TOPIC, text_of
 from quorumlog.client.arguments import checks_arguments, names_offset, start_message
 from quorumlog.client.client_state import ClientStateCalls
-from quorumlog.client.consumed import ConsumedBatch
+from quorumlog.client.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.reader import PartitionReader, ReaderOptions, ReaderServices
 from quorumlog.client.record_source import RecordSource, Wakeup
 from quorumlog.client.retry import can_retry
@@ -323,13 +323,23 @@ class Consumer(RecordSource[V]):
         return tuple(sorted(self._readers))
 
     def position(self, partition: int) -> int:
-        """Return the offset of the next record that this consumer returns from ``partition``."""
+        """Return the offset from which this consumer continues in ``partition``: that of the next
+        record, or of a removed one before it."""
+        return self.position_with(self._current, partition)
+
+    def position_with(self, current: BatchCursor[V] | None, partition: int) -> int:
+        """Like :meth:`position`, for a caller that iterates over the batch ``current`` itself. Any
+        thread may call this."""
         if partition not in self._positions:
             raise InvalidArgument(f"this consumer does not read partition {partition}")
-        current = self._current
-        if current is not None and current.batch.partition == partition:
-            return current.position
-        return self._positions[partition]
+        position = self._positions[partition]
+        if (
+            current is not None
+            and not current.is_discarded
+            and current.is_of(self.topic, partition)
+        ):
+            position = max(position, current.next_offset)
+        return self._readers[partition].skip_removed(position)
 
     async def seek(self, partition: int, start: Start) -> None:
         """Continue from ``start`` in this partition.
@@ -420,7 +430,9 @@ class Consumer(RecordSource[V]):
         return committed
 
     def confirm(self, batch: ConsumedBatch[V]) -> None:
-        self._positions[batch.partition] = batch.next_offset
+        # A batch can be confirmed again after the position has passed removed offsets behind it.
+        if batch.next_offset > self._positions[batch.partition]:
+            self._positions[batch.partition] = batch.next_offset
 
     async def close(self) -> None:
         """Stop reading. Can be called again."""
@@ -451,6 +463,8 @@ class Consumer(RecordSource[V]):
             if reader.has_batch:
                 self._rotation.append(self._rotation.pop(at))
                 batch, start = reader.take()
+                # Earlier batches are confirmed, so only removed offsets can be before this one.
+                self._positions[partition] = start
                 end = self._ends.get(partition)
                 return ConsumedBatch(self.topic, partition, start, batch, end, self._options.codec)
             if reader.error is not None:

@@ -2,22 +2,51 @@
 ``offsets``."""
 
 import asyncio
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.arguments import count_of, names_offset, start_message
-from quorumlog.client.consumed import ConsumedBatch
+from quorumlog.client.consumed import ConsumedBatch, batches_from, has_records
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.models import OffsetRange
 from quorumlog.client.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
-from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.types import Start
 
 _LONGEST_WAIT_S: Final = 3600.0
 """Limit of ``max_wait_s``: nodes wait less than this, and the field of the request has a maximum of
 49 days."""
+
+
+class Page(NamedTuple):
+    """The batches of one response that have records, and the offset to continue from."""
+
+    batches: list[ConsumedBatch]
+    next_offset: int
+
+    @staticmethod
+    def of(request: pb.FetchRequest, response: pb.FetchResponse) -> "Page":
+        """Raises ProtocolError if a batch is damaged, or offsets are missing."""
+        topic, partition, offset = request.topic, request.partition, request.start.offset
+        batches: list[ConsumedBatch] = []
+        for batch in batches_from(response.batches, offset, topic, partition):
+            if has_records(batch, offset):
+                batches.append(ConsumedBatch(topic, partition, offset, batch))
+            offset = batch.header.next_offset
+        return Page(batches, offset)
+
+
+def fetch_request(
+    topic: str, partition: int, offset: int, max_bytes: int, max_wait_s: float
+) -> pb.FetchRequest:
+    return pb.FetchRequest(
+        topic=topic,
+        partition=partition,
+        start=start_message(offset),
+        max_bytes=max_bytes,
+        max_wait_ms=round(max_wait_s * 1000),
+    )
 
 
 class FetchCalls:
@@ -60,33 +89,27 @@ class FetchCalls:
         topic_id: TopicId,
     ) -> list[ConsumedBatch]:
         while True:
-            request = pb.FetchRequest(
-                topic=topic,
-                partition=partition,
-                start=start_message(offset),
-                max_bytes=max_bytes,
-                max_wait_ms=round(max_wait_s * 1000),
-            )
-            response = await self._leader_calls.call(
-                topic,
-                partition,
-                LOG_SERVICE + "Fetch",
-                request,
-                pb.FetchResponse,
-                self._request_timeout_s + max_wait_s,
-                held_s=max_wait_s,
-                topic_id=topic_id,
-            )
-            batches = [
-                ConsumedBatch(topic, partition, max(offset, batch.header.base_offset), batch)
-                for batch in iterate_batches(response.batches)
-                if batch.header.next_offset > offset
-            ]
-            records = [batch for batch in batches if batch.batch.header.kind == Kind.RECORDS]
-            if records or not batches:
-                return records
-            # Only gaps that compaction left. Records may follow them, so this is not the end.
-            offset = batches[-1].next_offset
+            request = fetch_request(topic, partition, offset, max_bytes, max_wait_s)
+            page = await self.page(request, topic_id)
+            if page.batches or page.next_offset == offset:
+                return page.batches
+            # Only removed offsets. Records may follow them, so this is not the end.
+            offset = page.next_offset
+
+    async def page(self, request: pb.FetchRequest, topic_id: TopicId) -> Page:
+        """Return the leader's response to ``request``."""
+        held_s = request.max_wait_ms / 1000
+        response = await self._leader_calls.call(
+            request.topic,
+            request.partition,
+            LOG_SERVICE + "Fetch",
+            request,
+            pb.FetchResponse,
+            self._request_timeout_s + held_s,
+            held_s=held_s,
+            topic_id=topic_id,
+        )
+        return Page.of(request, response)
 
     async def offset(
         self, topic: str, partition: int, start: Start, topic_id: str | None = None

@@ -5,7 +5,7 @@ from types import TracebackType
 from typing import Self
 
 from quorumlog.client.arguments import checks_arguments
-from quorumlog.client.consumed import ConsumedBatch
+from quorumlog.client.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.consumer import Consumer
 from quorumlog.client.record_source import RecordSource, Wakeup
 from quorumlog.errors import InvalidArgument
@@ -57,11 +57,13 @@ class MultiTopicConsumer(RecordSource[V]):
             await consumer.close()
 
     def position(self, topic: str, partition: int) -> int:
-        """Return the offset of the next record that this consumer returns from a partition."""
-        current = self._current
-        if current is not None and current.is_of(topic, partition):
-            return current.position
-        return self._of(topic).position(partition)
+        """Return the offset from which this consumer continues in a partition, as
+        ``Consumer.position`` does."""
+        return self.position_with(self._current, topic, partition)
+
+    def position_with(self, current: BatchCursor[V] | None, topic: str, partition: int) -> int:
+        """Like :meth:`position`, as ``Consumer.position_with``."""
+        return self._of(topic).position_with(current, partition)
 
     async def seek(self, topic: str, partition: int, start: Start) -> None:
         """Continue from ``start`` in this partition, as ``Consumer.seek`` does."""

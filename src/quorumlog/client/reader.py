@@ -2,17 +2,19 @@
 
 The reader checks the CRC-32C checksums of the header and the body, which the producer computed. It
 skips records that were delivered before, and keeps the others in a small buffer for the consumer.
+Of offsets that compaction has removed it keeps only the range, so that the position can pass them.
 """
 
 import asyncio
 import random
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.topic_id import TopicId
+from quorumlog.client.consumed import batches_from, has_records
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.nodes import Nodes
 from quorumlog.client.retry import Backoff, can_retry, unserved
@@ -26,7 +28,7 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
-from quorumlog.log.batch import Batch, Kind, iterate_batches
+from quorumlog.log.batch import Batch
 
 SILENCE_LIMIT_S: Final = 15.0
 """A stream without a message for this time is broken: a leader sends a heartbeat every 5 s."""
@@ -92,6 +94,10 @@ class PartitionReader:
         self._on_partitions = on_partitions
         self._ready: deque[tuple[Batch, int]] = deque()
         self._ready_bytes = 0
+        self._taken_offset = offset
+        self._removed: dict[int, int] = {}
+        """The end of each range of removed offsets around the batches in ``_ready``, by its
+        start."""
         self._space_freed: asyncio.Future[None] | None = None
         self._clock = services.nodes.clock
         self._progress_s = 0.0
@@ -106,11 +112,18 @@ class PartitionReader:
         """Return the next batch, and the first offset in it that was not delivered before."""
         batch, start = self._ready.popleft()
         self._ready_bytes -= batch.size_bytes
+        self._removed.pop(self._taken_offset, None)
+        self._taken_offset = batch.header.next_offset
         if self._space_freed is not None and self._ready_bytes < self._options.prefetch_bytes:
             if not self._space_freed.done():
                 self._space_freed.set_result(None)
             self._space_freed = None
         return batch, start
+
+    def skip_removed(self, offset: int) -> int:
+        """Return ``offset``, or the end of the removed offsets that are known to begin there. Any
+        thread may call this."""
+        return self._removed.get(offset, offset)
 
     async def run(self) -> None:
         """Read until the end, a final error or cancellation. With ``follow``, there is no end."""
@@ -210,11 +223,7 @@ class PartitionReader:
             raise OutcomeUnknown(f"{address} sent nothing for {limit_s:g} s") from error
 
     def _accept(self, response: pb.FetchResponse) -> None:
-        """Add the batches of ``response`` to the buffer, without records that were delivered
-        before, and without gaps, whose records compaction has removed.
-
-        The next offset follows from the batches alone, so no other field of a response can make
-        the reader skip records.
+        """Add the batches of ``response`` that have new records to the buffer.
 
         Raises:
             ProtocolError: a batch is damaged, or offsets are missing. Earlier batches are kept.
@@ -222,31 +231,29 @@ class PartitionReader:
         self.high_watermark = response.high_watermark
         if response.topic_partitions:
             self._on_partitions(response.topic_partitions)
-        for batch in self._checked(response.batches):
-            start = self._fetched_offset
-            self._fetched_offset = batch.header.next_offset
-            self._has_read = True
-            if batch.header.kind == Kind.RECORDS:
+        end = self._options.end
+        for batch in batches_from(
+            response.batches, self._fetched_offset, self._topic, self.partition
+        ):
+            start, next_offset = self._fetched_offset, batch.header.next_offset
+            if has_records(batch, start, end):
                 self._ready.append((batch, start))
                 self._ready_bytes += batch.size_bytes
-            if self._options.end is not None and self._fetched_offset >= self._options.end:
+            else:
+                self._note_removed(next_offset if end is None else min(next_offset, end))
+            self._fetched_offset = next_offset
+            self._has_read = True
+            if end is not None and next_offset >= end:
                 self.ended = True
                 break
         self._damaged = 0
         if self._ready:
             self._on_ready()
 
-    def _checked(self, data: bytes) -> Iterator[Batch]:
-        for batch in iterate_batches(data):
-            header = batch.header
-            if header.next_offset <= self._fetched_offset:
-                continue
-            if header.base_offset > self._fetched_offset:
-                raise ProtocolError(
-                    f"partition {self.partition} of {self._topic!r}: expected offset "
-                    f"{self._fetched_offset}, the next batch begins at {header.base_offset}"
-                )
-            yield batch
+    def _note_removed(self, end: int) -> None:
+        """Note that there is no record between the last batch with records and ``end``."""
+        start = self._ready[-1][0].header.next_offset if self._ready else self._taken_offset
+        self._removed[start] = end
 
     async def _wait_for_space(self) -> None:
         while self._ready_bytes >= self._options.prefetch_bytes:

@@ -570,6 +570,7 @@ class Client:
         one.
 
         At the end of the log, wait up to ``max_wait_s`` for new records, then return an empty list.
+        Offsets that compaction has removed are skipped, also at the end of the log.
 
         Raises:
             UnknownTopic, TopicRecreated, PartitionOutOfRange, OffsetOutOfRange.

@@ -93,13 +93,6 @@ class SyncRecordSource(Generic[V]):
         after = self._handover.after(self._current, threading.get_ident(), timeout_s)
         return self._background.run(after)
 
-    def _position(self, topic: str, partition: int) -> int | None:
-        """Return the position in the current batch if it is of this partition, otherwise None."""
-        current = self._current
-        if current is not None and not current.is_discarded and current.is_of(topic, partition):
-            return current.position
-        return None
-
     def _move(
         self, seek: Callable[[], Coroutine[Any, Any, None]], topic: str, partition: int
     ) -> None:
@@ -178,9 +171,10 @@ class SyncConsumer(SyncRecordSource[V]):
         return self._background.run(self._consumer.commit_positions(positions, rewind))
 
     def position(self, partition: int) -> int:
-        """Return the offset of the next record that this consumer returns from ``partition``."""
-        position = self._position(self.topic, partition)
-        return self._consumer.position(partition) if position is None else position
+        """Return the offset from which this consumer continues in ``partition``: that of the next
+        record, or of a removed one before it.
+        """
+        return self._consumer.position_with(self._current, partition)
 
     def seek(self, partition: int, start: Start) -> None:
         """Continue from ``start`` in this partition.
@@ -248,9 +242,10 @@ class SyncMultiTopicConsumer(SyncRecordSource[V]):
         return self._background.run(self._consumer.commit_positions(positions, rewind))
 
     def position(self, topic: str, partition: int) -> int:
-        """Return the offset of the next record that this consumer returns from a partition."""
-        position = self._position(topic, partition)
-        return self._consumer.position(topic, partition) if position is None else position
+        """Return the offset from which this consumer continues in a partition, as
+        ``Consumer.position`` does.
+        """
+        return self._consumer.position_with(self._current, topic, partition)
 
     def seek(self, topic: str, partition: int, start: Start) -> None:
         """Continue from ``start`` in this partition, as ``Consumer.seek`` does."""

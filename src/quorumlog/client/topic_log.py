@@ -6,6 +6,9 @@ from datetime import UTC, datetime
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorumlog.broker.topic_id import parse_topic_id
+from quorumlog.client.consumer import DEFAULT_FETCH_BYTES
+from quorumlog.client.fetch_calls import fetch_request
 from quorumlog.errors import Closed, InvalidArgument, UnknownTopic
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.types import (
@@ -212,13 +215,11 @@ class TopicReader:
         self, place: _Place, max_wait_s: float
     ) -> tuple[Sequence[VersionedRecord], _Place]:
         offset = place.offset
-        fetched = await self._client.fetch(
-            self._topic, _PARTITION, offset, max_wait_s=max_wait_s, topic_id=self._topic_id
-        )
+        request = fetch_request(self._topic, _PARTITION, offset, DEFAULT_FETCH_BYTES, max_wait_s)
+        page = await self._client.fetch_calls.page(request, parse_topic_id(self._topic_id))
         records: list[VersionedRecord] = []
-        for each in fetched:
+        for each in page.batches:
             records += decode_versioned(each.batch.header, each.batch.body, offset)
-            offset = max(offset, each.next_offset)
         if self._key is not None:
             records = [each for each in records if each.key == self._key]
-        return records, _Place(offset)
+        return records, _Place(page.next_offset)

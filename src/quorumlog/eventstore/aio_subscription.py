@@ -60,6 +60,9 @@ class AsyncSubscription:
                     records = await reader.read(wait=inbox.is_caught_up, timeout_s=timeout_s)
                 except Closed:
                     break
+                except TimeoutError:
+                    inbox.skip_to(reader.offset)
+                    raise
                 if not inbox.add_records(records, reader.offset):
                     break
             inbox.add_events(await self._events_of(inbox.records))

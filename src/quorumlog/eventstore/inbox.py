@@ -56,6 +56,11 @@ class Inbox:
         self._position = self._next_position
         self.records = ()
 
+    def skip_to(self, offset: int) -> None:
+        """Take the offset of the reader after a read that found no records in time. It may have
+        passed removed records, or those of other streams."""
+        self._position = offset
+
     def take(self) -> Item:
         return self._ready.popleft()
 

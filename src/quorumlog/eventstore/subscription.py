@@ -60,6 +60,9 @@ class Subscription:
                     records = self._reader.read(wait=inbox.is_caught_up, timeout_s=timeout_s)
                 except Closed:
                     return
+                except TimeoutError:
+                    inbox.skip_to(self._reader.offset)
+                    raise
                 if self.is_stopped or not inbox.add_records(records, self._reader.offset):
                     return
             inbox.add_events(self._events_of(inbox.records))
