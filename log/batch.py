@@ -70,7 +70,7 @@ class Kind(IntEnum):
     COMMAND = 3
     """A command for the state machine of the group."""
     GAP = 4
-    """Replaces batches of one term whose records were all removed. Has no body."""
+    """Replaces batches of one term that compaction has removed. Has no body."""
 
 
 @fast_dataclass(frozen=True, slots=True)
@@ -93,6 +93,11 @@ class BatchHeader:
     @property
     def next_index(self) -> Index:
         return Index(self.index + self.index_count)
+
+    @property
+    def last_index(self) -> Index:
+        """Equal to ``index``, except for a GAP."""
+        return Index(self.index + self.index_count - 1)
 
     @property
     def next_offset(self) -> Offset:
@@ -178,6 +183,29 @@ class Batch:
         return Batch, (self.header, bytes(self.head), bytes(self.body))
 
 
+def gap_batch(
+    index: Index,
+    index_count: int,
+    base_offset: Offset,
+    record_count: int,
+    term: Term,
+    timestamp_ms: int,
+) -> Batch:
+    """A GAP. ``timestamp_ms`` is that of the last batch that it replaces."""
+    header = BatchHeader(
+        crc32c(b""),
+        0,
+        record_count,
+        index,
+        term,
+        base_offset,
+        timestamp_ms,
+        kind=Kind.GAP,
+        index_count=index_count,
+    )
+    return Batch(header, header.encode(), b"")
+
+
 Fields = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int, int, int]
 """The fields of a header in the order of the format, including the magic, see
 :func:`decode_fields`."""
@@ -250,9 +278,9 @@ def _check_unusual(fields: Fields) -> None:
     if body_length > limit:
         raise ProtocolError(f"body length {body_length} is over the limit {limit}")
     if kind == Kind.GAP:
-        if body_length or flags or not record_count or not index_count:
+        if body_length or flags or not index_count:
             raise ProtocolError(
-                "a GAP batch must have no body and no flags, and must cover indexes and offsets"
+                "a GAP batch must have no body and no flags, and must cover indexes"
             )
         return
     if index_count != 1:

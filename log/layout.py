@@ -86,8 +86,8 @@ class Layout:
 
     def unwritten_kinds(self) -> set[Kind]:
         """The kinds of the batches that are not written yet. Reads each of them."""
-        indexes = range(self.written_index + 1, self.next_index)
-        return {self.tail.get(index).header.kind for index in indexes}
+        batches = self.tail.slice(self.written_index + 1, self.next_index - 1, self.unwritten_bytes)
+        return {batch.header.kind for batch in batches}
 
     def append(self, batches: Sequence[Batch], now_ms: int) -> None:
         """Append all ``batches``, or none if a signal handler raises an exception.
@@ -129,7 +129,7 @@ class Layout:
             work.batches.append(batch)
             segment.end += batch.size_bytes if segment.key_id is None else encrypted_size(header)
             self.tail.append(batch)
-            self.next_index = Index(header.index + 1)
+            self.next_index = Index(header.index + header.index_count)
             self.end_offset = header.next_offset
             self.last_term = header.term
             self.last_timestamp_ms = header.timestamp_ms
@@ -225,7 +225,7 @@ class Layout:
         for batch in batches:
             header = batch.header
             if (
-                header.index_count != 1
+                (header.index_count != 1 and header.kind is not Kind.GAP)
                 or header.flags & ENCRYPTED
                 or header.index != index
                 or header.base_offset != offset
@@ -238,7 +238,7 @@ class Layout:
                     "cannot follow: expected "
                     f"index {index}, offset {offset}, term >= {term}, timestamp >= {timestamp_ms}"
                 )
-            index = Index(index + 1)
+            index = Index(index + header.index_count)
             offset = header.next_offset
             term = header.term
             timestamp_ms = header.timestamp_ms
@@ -248,7 +248,7 @@ class Layout:
         del self._work[before.works :]
         work = self._work[-1] if self._work else None
         if isinstance(work, AppendWork):
-            del work.batches[before.next_index - work.batches[0].header.index :]
+            work.cut(before.next_index)
         self.segments = before.segments
         segment = self.segments[-1]
         segment.end = before.position
@@ -314,8 +314,7 @@ class Layout:
         while self._work:
             work = self._work[-1]
             if isinstance(work, AppendWork):
-                first = work.batches[0].header.index
-                del work.batches[max(from_index - first, 0) :]
+                work.cut(from_index)
                 if work.batches:
                     break
             elif isinstance(work, RemakeWork) and work.next_index >= from_index:

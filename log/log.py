@@ -202,7 +202,7 @@ class Log(ReadableLog):
         with self._state.lock:
             self._state.check_usable()
             self._layout.truncate(before, position, index)
-            self._flusher.truncated(before.index, before.term)
+            self._flusher.truncated(before.last_index, before.term)
         self._view.forget_hints()
 
     def advance_commit_floor(self, index: int) -> None:

@@ -1,5 +1,6 @@
 """The pending disk work of a log. A flush performs it in order."""
 
+from bisect import bisect_left
 from dataclasses import dataclass, field
 
 from quorumlog.log.batch import Batch, BatchHeader
@@ -29,7 +30,11 @@ class AppendWork:
     @property
     def next_index(self) -> int:
         """The index after the last one on disk, when this is done."""
-        return self.batches[-1].header.index + 1
+        return self.batches[-1].header.next_index
+
+    def cut(self, from_index: int) -> None:
+        """Remove the batches from ``from_index`` on."""
+        del self.batches[bisect_left(self.batches, from_index, key=_index_of) :]
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,3 +80,7 @@ class RemakeWork:
 
 
 Work = AppendWork | RollWork | TruncateWork | RemakeWork
+
+
+def _index_of(batch: Batch) -> int:
+    return batch.header.index

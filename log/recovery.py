@@ -255,7 +255,9 @@ def _recover(
             _write_again(file, 0 if mark.position == DATA_START else mark.position, last.end)
             file.sync()
             disk.sync_directory(directory)
-        _fill(last, header, file, end.index, file.size_bytes() if report.was_closed else last.end)
+        _fill(
+            last, header, file, end.last_index, file.size_bytes() if report.was_closed else last.end
+        )
         last.index = index
         first = _check_neighbours(segments, files)
         floor = Index(min(mark.commit_floor, end.next_index - 1))

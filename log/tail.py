@@ -12,7 +12,7 @@ class Tail:
     Not thread-safe: the lock of the log guards it. Returned lists are copies.
     """
 
-    __slots__ = ("_batches", "_ends", "_start", "first_index")
+    __slots__ = ("_batches", "_ends", "_gaps_end", "_start", "first_index")
 
     def __init__(self, next_index: Index) -> None:
         """Empty. The next batch has ``next_index``."""
@@ -20,17 +20,21 @@ class Tail:
         self._batches: list[Batch] = []
         self._ends: list[int] = []
         self._start = 0
+        self._gaps_end = 0
+        """The index after the last GAP. Only a replica that catches up appends any."""
 
     def __len__(self) -> int:
         return len(self._batches)
 
     def append(self, batch: Batch) -> None:
+        if batch.header.index_count != 1:
+            self._gaps_end = batch.header.next_index
         self._batches.append(batch)
         self._ends.append((self._ends[-1] if self._ends else self._start) + batch.size_bytes)
 
     def get(self, index: int) -> Batch:
-        """Batch ``index``, which is in the tail."""
-        return self._batches[index - self.first_index]
+        """The batch that covers ``index``, which is in the tail."""
+        return self._batches[self._number_of(index)]
 
     def bytes_between(self, begin_index: int, end_index: int) -> int:
         """Size of the batches ``begin_index`` to ``end_index - 1``, which are in the tail."""
@@ -39,14 +43,14 @@ class Tail:
     def slice(self, first_index: int, last_index: int, max_bytes: int) -> list[Batch]:
         """Batches from ``first_index`` to ``last_index``, at most ``max_bytes``, but at least
         one."""
-        begin = first_index - self.first_index
+        begin = self._number_of(first_index)
         end = bisect_right(self._ends, self._end_before(first_index) + max_bytes, lo=begin)
-        end = min(max(end, begin + 1), last_index + 1 - self.first_index)
+        end = min(max(end, begin + 1), self._number_of(last_index) + 1)
         return self._batches[begin:end]
 
     def slice_before(self, last_index: int, max_bytes: int) -> list[Batch]:
         """Batches that end with ``last_index``, at most ``max_bytes``, but at least one."""
-        end = last_index + 1 - self.first_index
+        end = self._number_of(last_index) + 1
         from_byte = self._ends[end - 1] - max_bytes
         begin = 0
         if self._start < from_byte:
@@ -57,7 +61,7 @@ class Tail:
         """Index of the last batch with a base offset at or before ``offset``, or None if it is not
         here."""
         at = bisect_right(self._batches, offset, key=_base_offset) - 1
-        return None if at < 0 else self.first_index + at
+        return None if at < 0 else self._batches[at].header.index
 
     def cut(self, index: int) -> None:
         """Remove the batches from ``index`` on. If ``index`` is before the tail, the tail becomes
@@ -66,8 +70,9 @@ class Tail:
             self._start, self.first_index = 0, index
             self._batches, self._ends = [], []
             return
-        del self._batches[index - self.first_index :]
-        del self._ends[index - self.first_index :]
+        number = self._number_of(index)
+        del self._batches[number:]
+        del self._ends[number:]
 
     def evict(self, written_index: int, keep_bytes: int) -> None:
         """Remove the oldest batches through ``written_index``, down to ``keep_bytes``.
@@ -81,26 +86,38 @@ class Tail:
         if excess <= keep_bytes >> 3:
             return
         count = bisect_right(self._ends, self._start + excess - 1) + 1
-        self._forget_first(min(count, written_index + 1 - self.first_index))
+        self._forget_first(min(count, self._number_of(written_index + 1)))
 
     def forget(self, written_index: int) -> None:
         """Remove the batches through ``written_index``, because their segment was compacted."""
-        self._forget_first(min(written_index + 1 - self.first_index, len(self._batches)))
+        self._forget_first(min(self._number_of(written_index + 1), len(self._batches)))
 
     def _forget_first(self, count: int) -> None:
         if count > 0:
+            first_index = self._batches[count - 1].header.next_index
             # One statement without a call, so that the exception of a signal handler cannot leave
             # it half done.
             self._start, self._batches, self._ends, self.first_index = (
                 self._ends[count - 1],
                 self._batches[count:],
                 self._ends[count:],
-                self.first_index + count,
+                first_index,
             )
 
     def _end_before(self, index: int) -> int:
-        at = index - self.first_index
+        at = self._number_of(index)
         return self._ends[at - 1] if at else self._start
+
+    def _number_of(self, index: int) -> int:
+        """The position in the list of the batch that covers ``index``. At the end of the log, the
+        length of the list."""
+        if self._gaps_end <= self.first_index:
+            return index - self.first_index
+        return bisect_right(self._batches, index, key=_next_index)
+
+
+def _next_index(batch: Batch) -> int:
+    return batch.header.next_index
 
 
 def _base_offset(batch: Batch) -> int:

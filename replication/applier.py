@@ -115,13 +115,15 @@ class Applier:
         while self.applied_index < commit_index:
             first = Index(self.applied_index + 1)
             for batch in self._log.slice(first, min(_READ_BYTES, self._chunk_bytes)):
-                if batch.header.index > commit_index or applied_bytes >= self._chunk_bytes:
+                if batch.header.last_index > commit_index or applied_bytes >= self._chunk_bytes:
                     break
                 self._apply_batch(batch)
                 applied_bytes += batch.size_bytes + BATCH_COST_BYTES
             if applied_bytes >= self._chunk_bytes:
                 self._wake()
                 break
+            if self.applied_index < first:
+                break  # the commit index is within a GAP
         self._barriers.applied(self.applied_index)
 
     def _install_pending(self, state: StateSnapshot) -> None:

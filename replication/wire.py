@@ -146,12 +146,12 @@ def _check_continues(
     previous: Batch | None = None
     for batch in batches:
         header = batch.header
-        index += 1
-        if header.index != index or header.term < term:
+        if header.index != index + 1 or header.term < term:
             raise ProtocolError(
-                f"batch {header.index} of term {header.term} is in the place of batch {index} "
-                f"and after one of term {term}"
+                f"batch {header.index} of term {header.term} is in the place of batch "
+                f"{index + 1} and after one of term {term}"
             )
+        index += header.index_count
         if header.flags & ENCRYPTED:
             raise ProtocolError(f"batch {index} is encrypted: nodes must send batches decrypted")
         term = header.term

@@ -1,9 +1,10 @@
 """How a follower adds the batches of its leader to its log (Raft §5.3; figure 2, AppendEntries)."""
 
+from bisect import bisect_left
 from dataclasses import dataclass
 
 from quorumlog.errors import InvariantViolation
-from quorumlog.log.batch import Batch, Kind
+from quorumlog.log.batch import Batch, BatchHeader, Kind, gap_batch
 from quorumlog.replication.core.log_port import RaftLog
 from quorumlog.replication.core.members import Configurations, Members
 from quorumlog.replication.core.messages import AppendRequest, AppendResponse
@@ -40,7 +41,7 @@ def accept(
         return Accepted(_refusal(log, commit_index, request))
     truncated_from = _append_new(log, configurations, commit_index, request.batches)
     # The request says nothing about batches after its last one.
-    match_index = Index(prev_index + len(request.batches))
+    match_index = request.last_index
     response = AppendResponse(request.term, True, match_index, round=request.round)
     return Accepted(response, truncated_from)
 
@@ -72,6 +73,8 @@ def _append_new(
     truncate_from: Index | None = None
     for number, batch in enumerate(batches):
         index = batch.header.index
+        if batch.header.index_count > 1:
+            index = _first_to_compare(log, batch.header)
         if index > log.last_index:
             new = batches[number:]
             break
@@ -91,10 +94,37 @@ def _append_new(
     if truncate_from is not None:
         log.truncate(truncate_from)
         configurations.truncate(truncate_from)
+    if new[0].header.index < log.next_index:
+        new = (_rest_of_gap(log, new[0].header), *new[1:])
     log.append(new)
     for index, members in changes:
         configurations.append(index, members)
     return truncate_from
+
+
+def _first_to_compare(log: RaftLog, gap: BatchHeader) -> Index:
+    """The first index of ``gap`` that ``log`` lacks or has with another term. If there is none, the
+    last index of the gap.
+
+    The log agrees with the leader's up to each batch that has the term of the gap (Log Matching).
+    So these batches come first, and a binary search finds their end.
+    """
+    indexes = range(max(gap.index, log.start_index), min(gap.next_index, log.next_index))
+    equal = bisect_left(indexes, True, key=lambda index: log.term_at(index) != gap.term)
+    return Index(min(indexes.start + equal, gap.last_index))
+
+
+def _rest_of_gap(log: RaftLog, gap: BatchHeader) -> Batch:
+    """The part of ``gap`` after the end of ``log``. The leader cannot cut it, because it no longer
+    knows the offsets of the batches that the gap replaces."""
+    return gap_batch(
+        log.next_index,
+        gap.next_index - log.next_index,
+        log.end_offset,
+        gap.next_offset - log.end_offset,
+        gap.term,
+        gap.timestamp_ms,
+    )
 
 
 def _committed_conflict(index: Index, commit_index: Index, term: int) -> InvariantViolation:

@@ -363,7 +363,7 @@ class Leadership:
                 batches = log.slice(first_index, limit_bytes)
                 request = self._request(first_index, commit_index, batches)
                 shared[first_index, limit_bytes] = request
-            last_index = request.prev_index + len(request.batches)
+            last_index = request.last_index
             size_bytes = sum([batch.size_bytes for batch in request.batches])
             if self._should_coalesce(progress, last_index, size_bytes):
                 break
@@ -386,13 +386,14 @@ class Leadership:
         progress = self._peers.get(peer)
         if progress is None or progress.probing or not batches:
             return None
-        first_index = batches[0].header.index
-        if first_index != progress.next_index or first_index < self._log.start_index:
+        first = batches[0].header
+        is_next = first.index <= progress.next_index < first.next_index
+        if not is_next or first.index < self._log.start_index:
             return None
-        progress.sent(batches[-1].header.index, sum(batch.size_bytes for batch in batches))
+        progress.sent(batches[-1].header.last_index, sum(batch.size_bytes for batch in batches))
         progress.sent_commit_index = commit_index
         self.due = True
-        return self._request(first_index, commit_index, batches)
+        return self._request(first.index, commit_index, batches)
 
     def _should_coalesce(self, progress: Progress, last_index: int, size_bytes: int) -> bool:
         """Whether to hold back a small request until the next response of the follower."""
@@ -406,7 +407,8 @@ class Leadership:
     def _request(
         self, first_index: int, commit_index: Index, batches: Sequence[Batch]
     ) -> AppendRequest:
-        prev_index = Index(first_index - 1)
+        # A GAP may begin before ``first_index``. The follower skips the part that it has.
+        prev_index = Index((batches[0].header.index if batches else first_index) - 1)
         return AppendRequest(
             self._term,
             prev_index,

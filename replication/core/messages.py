@@ -54,6 +54,11 @@ class AppendRequest:
     round: int = 0
     """The newest round of the leader, from 1."""
 
+    @property
+    def last_index(self) -> Index:
+        """The last index that the request covers. A GAP batch covers several."""
+        return self.batches[-1].header.last_index if self.batches else self.prev_index
+
 
 @dataclass(frozen=True, slots=True)
 class AppendResponse:

@@ -256,7 +256,7 @@ BUGS_FOR_RANDOM_GROUPS = [
         follower,
         "",
         "accept",
-        "Index(prev_index + len(request.batches))",
+        "request.last_index",
         "log.last_index",
     ),
     Bug(
