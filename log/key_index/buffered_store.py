@@ -19,6 +19,7 @@ from quorumlog.log.key_index.store import (
     Entry,
     KeyStore,
     MemoryKeyStore,
+    Removals,
 )
 from quorumlog.types import Offset
 
@@ -108,6 +109,10 @@ class BufferedKeyStore:
             recent.store.write(changes, covered)
             if len(merged.entries) >= _MAX_ENTRIES:
                 self._flush()
+
+    def forget_compacted(self, removals: Removals) -> None:
+        self.flush()
+        self._store.forget_compacted(removals)
 
     def forget_before(self, start_offset: int) -> None:
         self.flush()

@@ -7,7 +7,7 @@ from threading import Lock
 from typing import Final
 
 from quorumlog.errors import IndexOutOfRange, StorageError
-from quorumlog.log.batch import Batch, Kind
+from quorumlog.log.batch import SPARSE, Batch, Kind
 from quorumlog.log.key_index.store import (
     NOTHING_COVERED,
     Changes,
@@ -15,6 +15,7 @@ from quorumlog.log.key_index.store import (
     DamagedIndex,
     Entry,
     KeyStore,
+    Removals,
 )
 from quorumlog.log.key_index.truncation import Truncation, truncation_of
 from quorumlog.log.key_index.versions import versions_of
@@ -48,6 +49,9 @@ class KeyIndex:
         self._covered = NOTHING_COVERED
         self._is_stopped = False
         self._forgotten_to = Offset(0)
+        self._missed_through = Index(0)
+        """The store was closed while the log got, and perhaps compacted, the batches through
+        here."""
 
     def open(self) -> None:
         """Compare the store with the log. Blocks."""
@@ -59,6 +63,8 @@ class KeyIndex:
             return
         if is_ours:
             self._covered = covered
+            if covered != NOTHING_COVERED:
+                self._missed_through = self._log.last_index
         else:
             self._discard(f"the log has no such batch {covered.last_index}")
 
@@ -75,7 +81,7 @@ class KeyIndex:
 
     def _discard(self, cause: str) -> None:
         _log.warning("key_index_discarded", error=cause)
-        self._covered = NOTHING_COVERED
+        self._covered, self._missed_through = NOTHING_COVERED, Index(0)
         try:
             self._store.clear()
         except DamagedIndex as error:
@@ -139,6 +145,11 @@ class KeyIndex:
     def _add(self, batch: Batch, changes: Changes, newest: dict[bytes, int]) -> None:
         """Add the records of ``batch`` to ``changes``. ``newest`` has the versions in them."""
         header = batch.header
+        if header.index <= self._missed_through and (
+            header.kind is Kind.GAP or header.flags & SPARSE
+        ):
+            # A removed tombstone may have deleted a key that the store has.
+            raise DamagedIndex(f"batch {header.index} was compacted before the index had it")
         if header.kind is Kind.COMMAND:
             self._truncate(truncation_of(batch.body), changes, newest)
         if header.kind is not Kind.RECORDS:
@@ -171,6 +182,21 @@ class KeyIndex:
             known = -1 if entry is None else entry.version
         return known
 
+    def forget_compacted(self, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
+        """Forget the records that compaction removes. ``changed`` has batches that the index
+        covers, in their order, each with what remains of it. Blocks. Raises DamagedIndex."""
+        removals = Removals()
+        for batch, rest in changed:
+            kept = set() if rest is None else {record.delta for record in versions_of(rest)[0]}
+            for record in versions_of(batch)[0]:
+                if record.delta not in kept:
+                    offset = Offset(batch.header.base_offset + record.delta)
+                    removals.last_offsets[record.key] = offset
+                    if record.record_id:
+                        removals.record_ids.append((record.record_id, offset))
+        with self._advancing:
+            self._store.forget_compacted(removals)
+
     # -- queries -------------------------------------------------------------------------------
 
     def newest(self, key: bytes) -> Entry | None:
@@ -190,6 +216,11 @@ class KeyIndex:
         tombstone: it deletes those before."""
         start_offset = max(min_offset, self._log.start_offset)
         return self._store.entries(key, start_offset, version, limit, reverse=reverse)
+
+    def first_offset(self, key: bytes) -> int:
+        """The offset of the first record of ``key`` that is not deleted, or 0."""
+        entries = self.entries(key, 0, 1)
+        return entries[0].offset if entries else 0
 
     def version_at(self, key: bytes, offset: int) -> int:
         """The version of the first record of ``key`` that is not before ``offset``. If there is

@@ -24,6 +24,7 @@ from quorumlog.log.key_index.store import (
     Covered,
     DamagedIndex,
     Entry,
+    Removals,
 )
 from quorumlog.types import Index, Offset
 
@@ -149,8 +150,10 @@ class SqliteKeyStore:
             (key, entry.version, _place_of(key, entry.version, entry.offset, entry.is_tombstone))
             for key, entry in changes.entries
         ]
+        newest = {key: entry.version for key, entry in changes.entries}
         with self._transaction() as writer:
             writer.executemany("INSERT OR REPLACE INTO entries VALUES (?, ?, ?)", rows)
+            writer.executemany("DELETE FROM entries WHERE key = ? AND version > ?", newest.items())
             if changes.first_versions:
                 writer.executemany(
                     "DELETE FROM entries WHERE key = ? AND version < ?",
@@ -161,6 +164,21 @@ class SqliteKeyStore:
             )
             writer.execute("DELETE FROM covered")
             writer.execute("INSERT INTO covered VALUES (?, ?)", covered)
+
+    def forget_compacted(self, removals: Removals) -> None:
+        ends = [(key, offset + 1 << 17) for key, offset in removals.last_offsets.items()]
+        with self._transaction() as writer:
+            # The limit of the version ends the search, because a key can have a million versions.
+            writer.executemany(
+                "DELETE FROM entries WHERE key = ?1 AND version < coalesce(("
+                "  SELECT version FROM entries WHERE key = ?1 AND place >= ?2"
+                "  ORDER BY version LIMIT 1"
+                f"), {_NO_VERSION})",
+                ends,
+            )
+            writer.executemany(
+                "DELETE FROM record_ids WHERE id = ? AND offset = ?", removals.record_ids
+            )
 
     def forget_before(self, start_offset: int) -> None:
         with self._transaction() as writer:

@@ -44,6 +44,15 @@ class Changes:
             del self.first_versions[key]
 
 
+@dataclass(slots=True)
+class Removals:
+    """Records that compaction removes. They are always the oldest ones of their keys."""
+
+    last_offsets: dict[bytes, Offset] = field(default_factory=dict)
+    """Of each key, the offset of the newest removed record."""
+    record_ids: list[tuple[bytes, Offset]] = field(default_factory=list)
+
+
 class DamagedIndex(Exception):
     """The store is damaged, or cannot be read or written. The index has to be rebuilt."""
 
@@ -81,7 +90,14 @@ class KeyStore(Protocol):
         """The offset of the newest record with this id. It may be deleted."""
         ...
 
-    def write(self, changes: Changes, covered: Covered) -> None: ...
+    def write(self, changes: Changes, covered: Covered) -> None:
+        """An entry replaces those of its key with the same or a higher version. The versions of a
+        key begin again when all its records were deleted."""
+        ...
+
+    def forget_compacted(self, removals: Removals) -> None:
+        """Delete the entries and ids of these records, as far as the store has them."""
+        ...
 
     def forget_before(self, start_offset: int) -> None:
         """Free the space of the entries before ``start_offset``."""
@@ -149,6 +165,16 @@ class MemoryKeyStore:
             del entries[: bisect_left(entries, first_version, key=_version_of)]
         self._record_ids.update(changes.record_ids)
         self._covered = covered
+
+    def forget_compacted(self, removals: Removals) -> None:
+        for key, last_offset in removals.last_offsets.items():
+            entries = self._entries.get(key, [])
+            del entries[: bisect_left(entries, last_offset + 1, key=_offset_of)]
+            if not entries and self._entries.pop(key, None) is not None:
+                del self._keys[bisect_left(self._keys, key)]
+        for record_id, offset in removals.record_ids:
+            if self._record_ids.get(record_id) == offset:
+                del self._record_ids[record_id]
 
     def forget_before(self, start_offset: int) -> None:
         for key, entries in list(self._entries.items()):

@@ -18,7 +18,14 @@ from quorumlog.errors import ConditionFailed, DiskFull, InvalidArgument, RecordI
 from quorumlog.log.config import LogConfig
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
-from quorumlog.log.key_index.store import Changes, Covered, Entry, KeyStore, MemoryKeyStore
+from quorumlog.log.key_index.store import (
+    Changes,
+    Covered,
+    Entry,
+    KeyStore,
+    MemoryKeyStore,
+    Removals,
+)
 from quorumlog.log.paths import KEY_INDEX_NAME
 from quorumlog.log.records import encode_record
 from quorumlog.types import MAX_RECORD_BYTES, Index, Offset
@@ -100,6 +107,39 @@ def test_a_store_forgets_what_is_deleted(store: KeyStore) -> None:
     store.clear()
     assert store.covered().last_index == 0
     assert store.newest(b"a", 0) is None
+
+
+def test_a_store_forgets_what_compaction_removes(store: KeyStore) -> None:
+    write(store, b"a", entry(0, 0), entry(1, 2), entry(2, 4))
+    write(store, b"b", entry(0, 1, tombstone=True))
+    store.write(Changes(record_ids=[(b"x", Offset(0)), (b"y", Offset(4))]), Covered(Index(7), b"h"))
+    last_offsets = {b"a": Offset(2), b"b": Offset(1), b"unknown": Offset(3)}
+    store.forget_compacted(Removals(last_offsets, [(b"x", Offset(0)), (b"y", Offset(2))]))
+    assert store.entries(b"a", 0, 0, 9, reverse=False) == [entry(2, 4)]
+    assert store.keys(b"", None, 9) == [b"a"]
+    assert (store.offset_of(b"x"), store.offset_of(b"y")) == (None, 4)
+
+
+def test_versions_begin_again_in_a_store_that_still_has_the_removed_tombstone(
+    store: KeyStore,
+) -> None:
+    write(store, b"a", entry(5, 0, tombstone=True))
+    write(store, b"a", entry(0, 7), last_index=2)
+    assert store.newest(b"a", 0) == entry(0, 7)
+
+
+def test_an_index_that_missed_a_removed_tombstone_is_rebuilt(tmp_path: Path) -> None:
+    with quorumlog.open(tmp_path, key_index=True) as log:
+        log.append_keyed([(b"a", b"1"), (b"b", b"1")])
+        assert [*log.list_keys()] == [b"a", b"b"]
+    at_once = Compaction(min_dirty_ratio=0, max_lag_s=0, tombstone_delay_s=0)
+    with quorumlog.open(tmp_path, compaction=at_once) as log:
+        log.append(None, key=b"a")
+        log.housekeep()
+        log.housekeep()
+        assert [record.key for record in log.read()] == [b"b"]
+    with quorumlog.open(tmp_path, key_index=True) as log:
+        assert [*log.list_keys()] == [b"b"]
 
 
 @pytest.mark.parametrize("seed", range(5))
