@@ -8,7 +8,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from quorumlog.api._pb import quorumlog_pb2
 from quorumlog.api.limits import Limits
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.model import ClusterSettings, NodeInfo, Topic, check_cleanup
+from quorumlog.broker.metadata.model import ClusterSettings, NodeInfo, Topic
 from quorumlog.broker.port import (
     At,
     BrokerPort,
@@ -31,7 +31,14 @@ from quorumlog.log._pb.record_pb2 import Header, Record
 from quorumlog.log.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.records import check_records
 from quorumlog.rpc_status import clip, metadata_of, on_wire
-from quorumlog.types import ABSENT, PRESENT, ExpectedVersions, KeyState, VersionedRecord
+from quorumlog.types import (
+    ABSENT,
+    PRESENT,
+    CheckpointMove,
+    ExpectedVersions,
+    KeyState,
+    VersionedRecord,
+)
 
 _MAX_UINT64 = (1 << 64) - 1
 
@@ -150,7 +157,18 @@ def failed_response(error: ConditionFailed) -> quorumlog_pb2.AppendKeyedResponse
     failed = [
         quorumlog_pb2.FailedCondition(key=each.key, actual=each.actual) for each in error.failed
     ]
-    return quorumlog_pb2.AppendKeyedResponse(failed=failed)
+    return quorumlog_pb2.AppendKeyedResponse(
+        failed=failed,
+        actual_checkpoint=None if error.checkpoint is None else error.checkpoint.actual,
+        actual_end=None if error.end is None else error.end.actual,
+    )
+
+
+def checkpoint_move_of(request: quorumlog_pb2.AppendKeyedRequest) -> CheckpointMove | None:
+    move = request.checkpoint
+    return (
+        CheckpointMove(move.name, move.start, move.end) if request.HasField("checkpoint") else None
+    )
 
 
 def keyed_record_message(record: VersionedRecord) -> quorumlog_pb2.KeyedRecord:
@@ -193,19 +211,14 @@ def topic_message(broker: BrokerPort, topic: Topic) -> quorumlog_pb2.Topic:
         name=topic.name,
         partitions=partitions,
         replicas=topic.replicas,
-        config=quorumlog_pb2.TopicConfig(**asdict(topic.config), cleanup="delete"),
+        config=quorumlog_pb2.TopicConfig(**asdict(topic.config)),
         id=topic_id_of(broker.metadata.cluster_id, topic.partitions[0].group),
     )
 
 
 def topic_config(message: quorumlog_pb2.TopicConfig) -> metadata_pb2.TopicConfig:
-    """Return the settings in ``message`` for a metadata command, without checking their values.
-
-    Raises:
-        InvalidArgument: an unsupported value of ``cleanup``.
-    """
-    check_cleanup(message.cleanup)
-    named = {field.name: value for field, value in message.ListFields() if field.name != "cleanup"}
+    """Return the settings in ``message`` for a metadata command, without checking their values."""
+    named = {field.name: value for field, value in message.ListFields()}
     return metadata_pb2.TopicConfig(**named)
 
 

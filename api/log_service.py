@@ -10,6 +10,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from quorumlog.api._pb import quorumlog_pb2, quorumlog_pb2_grpc
 from quorumlog.api.convert import (
+    checkpoint_move_of,
     conditions_of,
     draft_of,
     failed_response,
@@ -208,6 +209,7 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
                 request.expected_end if request.HasField("expected_end") else None,
                 batch.fencing_token,
                 TopicId(request.topic_id),
+                checkpoint_move_of(request),
             )
         except ConditionFailed as error:
             # Not as a status: its details have a limit of 8 KiB.

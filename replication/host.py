@@ -7,10 +7,14 @@ from functools import partial
 from typing import Final
 
 from quorumlog.errors import Closed, Corrupt, InvariantViolation, StorageError
+from quorumlog.log.cleaning.compaction import Compactor
+from quorumlog.log.cleaning.compaction_pass import OnRemoved
+from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.log import LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, Disk, PeerTransport, Worker
+from quorumlog.replication.catch_up.clean_points import FIRST_CLEAN_TYPE, CleanPoints
 from quorumlog.replication.catch_up.messages import is_repair_message
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.catch_up.resync import ONLY_COPY_ADVICE
@@ -37,7 +41,7 @@ from quorumlog.replication.reopening import Reopener
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.saved_state import MachineState
 from quorumlog.replication.space_monitor import SPACE_GROUP, SpaceMonitor
-from quorumlog.replication.state_machine import StateMachine
+from quorumlog.replication.state_machine import Compacting, StateMachine
 from quorumlog.types import GroupId, Index, NodeId
 
 HARD_STATE_THREADS: Final = 4
@@ -138,6 +142,9 @@ class GroupHost:
             pacer=pacer,
             rng=rng,
             send=transport.send,
+        )
+        self.clean_points = CleanPoints(
+            node_id=node_id, rng=rng, send=transport.send, remove=self.remove_replica
         )
         self._opener = Opener(
             node_id=node_id,
@@ -244,6 +251,28 @@ class GroupHost:
 
     def path_of(self, group: GroupId) -> str:
         return self._files.path_of(group)
+
+    def create_compactor(
+        self,
+        replica: Replica,
+        settings: Compaction,
+        first_offset: Callable[[bytes], int],
+        on_removed: OnRemoved,
+    ) -> Compactor:
+        """A compactor for the log of ``replica``, for :meth:`Trimmer.compact`."""
+        config = self._specs[replica.group].log_config
+        return Compactor(
+            replica.log,
+            self._disk,
+            self.path_of(replica.group),
+            config.segment_bytes,
+            settings,
+            self.clock,
+            replica.trimmer.stop,
+            config.keys,
+            first_offset,
+            on_removed,
+        )
 
     async def open_group(
         self,
@@ -354,9 +383,11 @@ class GroupHost:
     async def _repair_or_resync(self, replica: Replica, error: Corrupt) -> None:
         """Repair the closed log of ``replica``, or quarantine it. Raises as
         :func:`start_resync`."""
-        group = replica.group
+        group, machine = replica.group, replica.state_machine
         config = self._specs[group].log_config
-        if await self._repairer.repair(replica, self.path_of(group), error, config):
+        # A segment of another replica could bring back records whose tombstones are removed here.
+        may_repair = not (isinstance(machine, Compacting) and machine.is_compacted)
+        if may_repair and await self._repairer.repair(replica, self.path_of(group), error, config):
             return
         if self._closed:
             raise Closed("this node is closing")
@@ -498,6 +529,7 @@ class GroupHost:
         self._closed = True
         self._clocks.close()
         await self._repairer.close()
+        await self.clean_points.close()
         await self._reopener.close()
         for group in sorted(self.replicas):
             try:
@@ -513,6 +545,8 @@ class GroupHost:
         if replica is not None:
             if is_repair_message(payload):
                 self._repairer.receive(sender, group, payload)
+            elif len(payload) and payload[0] >= FIRST_CLEAN_TYPE:
+                self.clean_points.receive(sender, replica, payload)
             else:
                 replica.receive(sender, payload)
         elif group == HEARTBEAT_GROUP:

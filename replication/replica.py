@@ -282,19 +282,21 @@ class Replica:
         - NotLeader: another batch was committed in its place. It will never be committed.
         """
         self._check_accepts(uses_reserve)
-        size_bytes = len(draft.body)
-        pending_bytes = self._proposals.pending_bytes
-        if pending_bytes and pending_bytes + size_bytes > self._config.max_pending_bytes:
-            raise Overloaded(
-                f"{pending_bytes} bytes are waiting to be committed on this node, and the limit "
-                f"is {self._config.max_pending_bytes}: try again in a moment"
-            )
+        self._check_room(len(draft.body))
         outcome = self._append(
             lambda wall_ms, now: self.core.append_entry([draft], wall_ms, now)[0]
         )
         if uses_reserve:
             self._urgent_index = self.log.last_index
         return outcome
+
+    def propose_pair(self, first: Draft, second: Draft) -> "asyncio.Future[Any]":
+        """As :meth:`propose`, for two consecutive batches. Both are appended, or neither. The
+        future is that of ``second``. If the leader changes, ``first`` may be committed alone."""
+        self._check_accepts()
+        self._check_room(len(first.body) + len(second.body))
+        self._append(lambda wall_ms, now: self.core.append_entry([first], wall_ms, now)[0])
+        return self._append(lambda wall_ms, now: self.core.append_entry([second], wall_ms, now)[0])
 
     def change_members(self, members: Members) -> "asyncio.Future[Any]":
         """Change the configuration of the group. Raises as :meth:`propose`, and InvalidArgument."""
@@ -429,6 +431,14 @@ class Replica:
                 )
         if not self.serving:
             raise NotLeader()
+
+    def _check_room(self, size_bytes: int) -> None:
+        pending_bytes = self._proposals.pending_bytes
+        if pending_bytes and pending_bytes + size_bytes > self._config.max_pending_bytes:
+            raise Overloaded(
+                f"{pending_bytes} bytes are waiting to be committed on this node, and the limit "
+                f"is {self._config.max_pending_bytes}: try again in a moment"
+            )
 
     def _append(self, propose: Callable[[int, float], Batch]) -> "asyncio.Future[Any]":
         try:

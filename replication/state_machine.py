@@ -88,3 +88,13 @@ class PartwiseSnapshot(Protocol):
         """Return :meth:`StateMachine.snapshot` in parts. They have the state at the time of this
         call, although batches are applied before the last part is read."""
         ...
+
+
+@runtime_checkable
+class Compacting(Protocol):
+    """A state machine that can let its replicas compact their logs."""
+
+    @property
+    def is_compacted(self) -> bool:
+        """Whether it has done so. Then the replicas may have different batches at one index."""
+        ...

@@ -7,9 +7,12 @@ differ between replicas: their segments end at different offsets, and are delete
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from threading import Event
 from typing import Any, TypeVar
 
 from quorumlog.errors import Closed, StorageError
+from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
+from quorumlog.log.cleaning.compaction_plan import Order
 from quorumlog.log.log import Log, SegmentInfo
 from quorumlog.ports import Worker
 from quorumlog.replication.core.raft import RaftCore
@@ -48,7 +51,9 @@ class Trimmer:
         self._wake = wake
         self._failed = failed
         self._work: asyncio.Future[Any] | None = None
-        self._closed = False
+        self._pass: asyncio.Future[CompactionReport | None] | None = None
+        self.stop = Event()
+        """Set when the replica closes. It ends a pass of compaction."""
 
     def apply_log_start(self) -> None:
         """Advance the start of the log to the one in the committed state.
@@ -122,17 +127,30 @@ class Trimmer:
         self._log.advance_start(min(start.offset, self._log.find_committed_offset()))
         return await self._remove(start.free_index)
 
+    async def compact(
+        self, compactor: Compactor, order: Order, worker: Worker
+    ) -> CompactionReport | None:
+        """Run one pass on ``worker``, because it may take hours. The other methods can be called in
+        the meantime. Returns and raises as :meth:`Compactor.run`."""
+        self._check_open()
+        self._pass = asyncio.ensure_future(worker.run(partial(compactor.run, order=order)))
+        return await asyncio.shield(self._pass)
+
     async def close(self) -> None:
         """Wait for the work in progress, and start nothing more. The log is to be closed next."""
-        self._closed = True
-        if self._work is not None:
-            await asyncio.wait([self._work])
+        self.stop.set()
+        for work in (self._work, self._pass):
+            if work is not None:
+                await asyncio.wait([work])
+
+    def _check_open(self) -> None:
+        if self.stop.is_set():
+            raise Closed("this replica is closed")
 
     async def _run(self, function: Callable[[], T]) -> T:
         while self._work is not None and not self._work.done():
             await asyncio.wait([self._work])
-        if self._closed:
-            raise Closed("this replica is closed")
+        self._check_open()
         self._work = work = asyncio.ensure_future(self._worker.run(function))
         # It continues if the caller is cancelled. close() waits for it.
         return await asyncio.shield(work)

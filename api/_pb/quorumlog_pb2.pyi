@@ -87,20 +87,32 @@ class KeyCondition(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., version: _Optional[int] = ..., present: bool = ...) -> None: ...
 
 class AppendKeyedRequest(_message.Message):
-    __slots__ = ("topic", "partition", "batch", "conditions", "expected_end", "topic_id")
+    __slots__ = ("topic", "partition", "batch", "conditions", "expected_end", "topic_id", "checkpoint")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     BATCH_FIELD_NUMBER: _ClassVar[int]
     CONDITIONS_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_END_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     batch: Batch
     conditions: _containers.RepeatedCompositeFieldContainer[KeyCondition]
     expected_end: int
     topic_id: int
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[KeyCondition, _Mapping]]] = ..., expected_end: _Optional[int] = ..., topic_id: _Optional[int] = ...) -> None: ...
+    checkpoint: CheckpointMove
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[KeyCondition, _Mapping]]] = ..., expected_end: _Optional[int] = ..., topic_id: _Optional[int] = ..., checkpoint: _Optional[_Union[CheckpointMove, _Mapping]] = ...) -> None: ...
+
+class CheckpointMove(_message.Message):
+    __slots__ = ("name", "start", "end")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    start: int
+    end: int
+    def __init__(self, name: _Optional[str] = ..., start: _Optional[int] = ..., end: _Optional[int] = ...) -> None: ...
 
 class FailedCondition(_message.Message):
     __slots__ = ("key", "actual")
@@ -111,18 +123,22 @@ class FailedCondition(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., actual: _Optional[int] = ...) -> None: ...
 
 class AppendKeyedResponse(_message.Message):
-    __slots__ = ("base_offset", "timestamp_ms", "versions", "is_duplicate", "failed")
+    __slots__ = ("base_offset", "timestamp_ms", "versions", "is_duplicate", "failed", "actual_checkpoint", "actual_end")
     BASE_OFFSET_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
     IS_DUPLICATE_FIELD_NUMBER: _ClassVar[int]
     FAILED_FIELD_NUMBER: _ClassVar[int]
+    ACTUAL_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    ACTUAL_END_FIELD_NUMBER: _ClassVar[int]
     base_offset: int
     timestamp_ms: int
     versions: _containers.RepeatedScalarFieldContainer[int]
     is_duplicate: bool
     failed: _containers.RepeatedCompositeFieldContainer[FailedCondition]
-    def __init__(self, base_offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., is_duplicate: bool = ..., failed: _Optional[_Iterable[_Union[FailedCondition, _Mapping]]] = ...) -> None: ...
+    actual_checkpoint: int
+    actual_end: int
+    def __init__(self, base_offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., is_duplicate: bool = ..., failed: _Optional[_Iterable[_Union[FailedCondition, _Mapping]]] = ..., actual_checkpoint: _Optional[int] = ..., actual_end: _Optional[int] = ...) -> None: ...
 
 class ReadKeyRequest(_message.Message):
     __slots__ = ("topic", "partition", "key", "version", "reverse", "max_records", "topic_id", "min_offset")
@@ -399,7 +415,7 @@ class Notes(_message.Message):
     def __init__(self, fencing_token: _Optional[int] = ..., checkpoints: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class TopicConfig(_message.Message):
-    __slots__ = ("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes", "cleanup", "key_index")
+    __slots__ = ("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes", "cleanup", "key_index", "min_compaction_lag_ms", "max_compaction_lag_ms", "tombstone_retention_ms", "max_tombstone_retention_ms")
     FSYNC_FIELD_NUMBER: _ClassVar[int]
     RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     RETENTION_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -407,6 +423,10 @@ class TopicConfig(_message.Message):
     SEGMENT_BYTES_FIELD_NUMBER: _ClassVar[int]
     CLEANUP_FIELD_NUMBER: _ClassVar[int]
     KEY_INDEX_FIELD_NUMBER: _ClassVar[int]
+    MIN_COMPACTION_LAG_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_COMPACTION_LAG_MS_FIELD_NUMBER: _ClassVar[int]
+    TOMBSTONE_RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_TOMBSTONE_RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     fsync: str
     retention_ms: int
     retention_bytes: int
@@ -414,7 +434,11 @@ class TopicConfig(_message.Message):
     segment_bytes: int
     cleanup: str
     key_index: bool
-    def __init__(self, fsync: _Optional[str] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., retention_records: _Optional[int] = ..., segment_bytes: _Optional[int] = ..., cleanup: _Optional[str] = ..., key_index: bool = ...) -> None: ...
+    min_compaction_lag_ms: int
+    max_compaction_lag_ms: int
+    tombstone_retention_ms: int
+    max_tombstone_retention_ms: int
+    def __init__(self, fsync: _Optional[str] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., retention_records: _Optional[int] = ..., segment_bytes: _Optional[int] = ..., cleanup: _Optional[str] = ..., key_index: bool = ..., min_compaction_lag_ms: _Optional[int] = ..., max_compaction_lag_ms: _Optional[int] = ..., tombstone_retention_ms: _Optional[int] = ..., max_tombstone_retention_ms: _Optional[int] = ...) -> None: ...
 
 class CreateTopicRequest(_message.Message):
     __slots__ = ("name", "partitions", "replicas", "config")

@@ -1,18 +1,25 @@
 """Compaction of one log, one pass at a time."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import DiskFull, StorageError
-from quorumlog.log.cleaning.compaction_pass import CompactionContext, Pass, Totals
-from quorumlog.log.cleaning.compaction_plan import Compaction, plan_pass
+from quorumlog.log.cleaning.compaction_pass import CompactionContext, OnRemoved, Pass, Totals
+from quorumlog.log.cleaning.compaction_plan import (
+    Compaction,
+    Order,
+    Plan,
+    is_carried_out,
+    plan_order,
+    plan_pass,
+)
 from quorumlog.log.cleaning.key_map import PRODUCER_BYTES, NewestBatches
 from quorumlog.log.cleaning.record_ages import SteadyClock
 from quorumlog.log.cleaning.segment_rewrite import SegmentRewriter
 from quorumlog.log.compacted_file import remove_attempts
 from quorumlog.log.disk_errors import is_full, shortage_of
-from quorumlog.log.log import Log
+from quorumlog.log.log import Log, SegmentInfo
 from quorumlog.log.pacer import Pacer, Stopped, StopSignal
 from quorumlog.ports import Clock, Disk
 from quorumlog.types import Offset
@@ -56,6 +63,7 @@ class Compactor:
         stop: StopSignal,
         keys: "KeyRing | None" = None,
         first_offset: Callable[[bytes], int] = lambda _: 0,
+        on_removed: OnRemoved | None = None,
     ) -> None:
         """
         Args:
@@ -67,6 +75,7 @@ class Compactor:
             keys: the key ring of the log. Rewritten segments are encrypted with the active key.
             first_offset: returns the offset of the first record of a key that is not deleted. For
                 ``keeps_history``.
+            on_removed: lets a key index forget the records that are removed.
         """
         self._disk = disk
         self._directory = directory
@@ -79,7 +88,7 @@ class Compactor:
         key_id = "" if keys is None else keys.active
         # A clock that is set forward must not shorten the delay of tombstones.
         self._context = CompactionContext(
-            log, SteadyClock(clock), settings, producers, key_id, first_offset
+            log, SteadyClock(clock), settings, producers, key_id, first_offset, on_removed
         )
         self._finished_to = Offset(0)
         self._full_at = Offset(0)
@@ -88,8 +97,15 @@ class Compactor:
     def settings(self) -> Compaction:
         return self._context.settings
 
-    def run(self, before_segment: Callable[[], object] = lambda: None) -> CompactionReport | None:
-        """Run a pass if one is due. Otherwise return None.
+    def has_carried_out(self, order: Order, segments: Sequence[SegmentInfo]) -> bool:
+        """Whether ``order`` needs no further pass over ``segments``, which are those of the log."""
+        return is_carried_out(segments, order, self._finished_to)
+
+    def run(
+        self, before_segment: Callable[[], object] = lambda: None, order: Order | None = None
+    ) -> CompactionReport | None:
+        """Run a pass if one is due: by ``order``, or without one by the settings. Otherwise return
+        None.
 
         The pass calls ``before_segment`` before it reads a segment. That function may delete
         segments, because a pass over a large log takes hours. If it raises, the pass ends.
@@ -106,7 +122,7 @@ class Compactor:
             LogFenced, Closed
         """
         try:
-            return self._run(before_segment)
+            return self._run(before_segment, order)
         except OSError as error:
             message = f"the compaction of {self._directory} failed"
             if is_full(error):
@@ -116,10 +132,12 @@ class Compactor:
             message = f"{message} ({error.strerror or error})"
             raise StorageError(f"{message}: check the disk") from error
 
-    def _run(self, before_segment: Callable[[], object]) -> CompactionReport | None:
+    def _plan(self, segments: Sequence[SegmentInfo], order: Order | None) -> Plan | None:
         context = self._context
-        segments = context.log.segments()
-        plan = plan_pass(
+        if order is not None:
+            floor = context.log.commit_floor
+            return plan_order(segments, order, floor, self._finished_to, self._full_at)
+        return plan_pass(
             segments,
             context.settings,
             context.clock.wall_ms(),
@@ -128,6 +146,13 @@ class Compactor:
             context.key_id,
             self._full_at,
         )
+
+    def _run(
+        self, before_segment: Callable[[], object], order: Order | None
+    ) -> CompactionReport | None:
+        context = self._context
+        segments = context.log.segments()
+        plan = self._plan(segments, order)
         if plan is None:
             return None
         remove_attempts(self._disk, self._directory)

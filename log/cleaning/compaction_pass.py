@@ -11,6 +11,7 @@ MiB.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Final
 
 from quorumlog.errors import Corrupt, InvalidBatch
 from quorumlog.log.batch import Batch, BatchHeader, Kind
@@ -21,6 +22,7 @@ from quorumlog.log.cleaning.compaction_plan import (
     Horizon,
     Plan,
     clean_state_of,
+    has_tombstones_before,
     is_delay_over,
     is_horizon_due,
     joined_state,
@@ -38,6 +40,11 @@ from quorumlog.log.segment_maintenance import SegmentInfo
 from quorumlog.ports import Clock
 from quorumlog.types import Offset
 
+_REPORT_BYTES: Final = 1024 * 1024
+
+OnRemoved = Callable[[Sequence[tuple[Batch, Batch | None]]], None]
+"""Gets batches that lose records, each with what remains of it, before the log changes."""
+
 
 @dataclass(frozen=True, slots=True)
 class CompactionContext:
@@ -53,6 +60,7 @@ class CompactionContext:
     first_offset: Callable[[bytes], int]
     """Returns the offset of the first record of a key that is not deleted. For
     ``keeps_history``."""
+    on_removed: OnRemoved | None = None
 
 
 @dataclass(slots=True)
@@ -209,8 +217,22 @@ class Pass:
         return (
             info.cleaned_to < self.cleaned_to
             or info.key_id != self._context.key_id
-            or is_horizon_due(info, self._context.settings, self._plan.now_ms)
+            or self._has_tombstones_to_remove(info)
         )
+
+    def _has_tombstones_to_remove(self, info: SegmentInfo) -> bool:
+        if self._plan.order is None:
+            return is_horizon_due(info, self._context.settings, self._plan.now_ms)
+        return has_tombstones_before(info, self._tombstones_before(info))
+
+    def _tombstones_before(self, info: SegmentInfo) -> Offset:
+        """The offset before which the tombstones of a segment are removed."""
+        plan, since_ms = self._plan, info.horizon_ms
+        if plan.order is not None:
+            return min(plan.order.tombstones_before, plan.clean_point)
+        if since_ms and is_delay_over(since_ms, self._context.settings, plan.now_ms):
+            return min(info.horizon_offset, plan.clean_point)
+        return Offset(0)
 
     def _clean(self, info: SegmentInfo) -> None:
         """Rewrite a segment if it has records to remove. Otherwise mark it as clean."""
@@ -241,25 +263,35 @@ class Pass:
         self.totals.records_dropped += outcome.dropped
 
     def _rules_for(self, info: SegmentInfo) -> FilterRules:
-        since_ms, settings = info.horizon_ms, self._context.settings
-        before = 0
-        if since_ms and is_delay_over(since_ms, settings, self._plan.now_ms):
-            before = min(info.horizon_offset, self._plan.clean_point)
         return FilterRules(
             self._keys,
             self._context.producers,
             max(self.cleaned_to, info.cleaned_to),
             self._context.log.start_offset,
-            Offset(before),
+            self._tombstones_before(info),
+            self._plan.order,
         )
 
     def _filter_all(
         self, info: SegmentInfo, rules: FilterRules, outcome: _Outcome
     ) -> Iterator[tuple[BatchHeader, Batch | None]]:
+        on_removed = self._context.on_removed
+        changed: list[tuple[Batch, Batch | None]] = []
+        read_bytes = 0
         for batch in self._rewriter.batches(info):
             filtered = self._filtered(info, batch, rules)
             outcome.add(batch, filtered)
             yield batch.header, filtered.batch
+            if on_removed is None:
+                continue
+            if filtered.dropped:
+                changed.append((batch, filtered.batch))
+            # All batches count, because each one in the list keeps its whole read in memory.
+            read_bytes += batch.size_bytes
+            is_last = batch.header.next_index == info.next_index
+            if changed and (is_last or read_bytes >= _REPORT_BYTES):
+                on_removed(changed)
+                changed, read_bytes = [], 0
 
     def _filtered(self, info: SegmentInfo, batch: Batch, rules: FilterRules) -> FilteredBatch:
         header = batch.header

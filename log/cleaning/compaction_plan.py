@@ -15,9 +15,12 @@ tombstone. Segments with tombstones store in their *horizon* since when this is 
 - The horizon applies to the whole log, because otherwise new segments would postpone it too.
 - A horizon in the future comes from a clock that was ahead, and would keep tombstones forever. It
   is replaced.
+
+The replicas of a partition decide none of this themselves. Each follows the same :class:`Order`.
+There, the horizon of a segment only says which tombstones were removed from it.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Sequence, Set
 from dataclasses import dataclass
 from math import inf
 from typing import Final, Protocol
@@ -127,6 +130,28 @@ def joined_state(run: Sequence[CleanableSegment]) -> CleanState:
 
 
 @dataclass(frozen=True, slots=True)
+class Order:
+    """What the committed state of a partition lets each of its replicas remove.
+
+    Attributes:
+        offset: a record is removed if its key has a newer one before this offset.
+        tombstones_before: the tombstones before this offset are removed.
+        commands_through: the commands through this index are removed, except truncations of keys.
+            A later command repeats their effects.
+        applied_index: the state is that after this batch. Nothing is removed before this batch is
+            in a sealed segment, because only then it is synced with every setting of ``fsync``.
+        remembered: the base offsets of the batches that the state remembers of producers. Their
+            headers are kept, so that every replica can rebuild the state.
+    """
+
+    offset: Offset
+    tombstones_before: Offset
+    commands_through: Index
+    applied_index: Index
+    remembered: Set[int] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
 class Plan:
     """The plan of one pass.
 
@@ -138,6 +163,7 @@ class Plan:
         goal: the pass cleans up to this offset, if the map is large enough.
         horizon: the horizon to keep. None: the pass sets a new one.
         now_ms: the start time of the pass.
+        order: the order that the pass follows. None: the log has no other replicas.
     """
 
     ready: int
@@ -146,6 +172,7 @@ class Plan:
     goal: Offset
     horizon: Horizon | None
     now_ms: int
+    order: Order | None = None
 
 
 def plan_pass(
@@ -172,7 +199,7 @@ def plan_pass(
     ready = _ready(segments, settings, now_ms, commit_floor)
     if not ready:
         return None
-    clean_point = min(max(segment.cleaned_to, segment.base_offset) for segment in ready)
+    clean_point = clean_point_of(ready)
     furthest = max(segment.cleaned_to for segment in ready)
     end = ready[-1].next_offset
     was_interrupted = furthest > max(clean_point, finished_to)
@@ -187,6 +214,51 @@ def plan_pass(
     map_from = Offset(max(min(full_at, goal), clean_point))
     horizon = _horizon_to_keep(ready, clean_point, settings, now_ms)
     return Plan(len(ready), clean_point, map_from, goal, horizon, now_ms)
+
+
+def plan_order(
+    segments: Sequence[CleanableSegment],
+    order: Order,
+    commit_floor: int,
+    finished_to: int = 0,
+    full_at: int = 0,
+) -> Plan | None:
+    """The next pass for ``order``. None: it is carried out, or the segments that it needs are not
+    sealed and committed yet. The other arguments are those of :func:`plan_pass`."""
+    sealed = _ready(segments, Compaction(), 0, commit_floor)
+    if not sealed or sealed[-1].next_index <= order.applied_index:
+        return None
+    if is_carried_out(sealed, order, finished_to):
+        return None
+    ready = [segment for segment in sealed if segment.base_offset < order.offset]
+    clean_point = clean_point_of(ready)
+    goal = max(order.offset, clean_point)
+    map_from = Offset(max(min(full_at, goal), clean_point))
+    # A tombstone is removed only after the older records of its key. The time only has to be above
+    # 0, which means that a segment has no tombstones.
+    horizon = Horizon(min(order.tombstones_before, clean_point), 1)
+    return Plan(len(ready), clean_point, map_from, goal, horizon, 0, order)
+
+
+def is_carried_out(
+    segments: Sequence[CleanableSegment], order: Order, finished_to: int = 0
+) -> bool:
+    """Whether no pass can remove more for ``order``. For ``finished_to`` see :func:`plan_pass`."""
+    clean_point = clean_point_of(segments)
+    before = min(order.tombstones_before, clean_point)
+    return max(clean_point, finished_to) >= order.offset and not any(
+        has_tombstones_before(segment, before) for segment in segments
+    )
+
+
+def clean_point_of(segments: Sequence[CleanableSegment]) -> Offset:
+    """The offset before which each key has one record in ``segments``."""
+    return min(max(segment.cleaned_to, segment.base_offset) for segment in segments)
+
+
+def has_tombstones_before(segment: CleanableSegment, offset: int) -> bool:
+    """Whether a segment of a replica may have tombstones before ``offset``."""
+    return segment.horizon_ms > 0 and max(segment.horizon_offset, segment.base_offset) < offset
 
 
 def is_horizon_due(segment: CleanableSegment, settings: Compaction, now_ms: int) -> bool:

@@ -16,9 +16,12 @@ from quorumlog.log.batch import (
     Batch,
     BatchHeader,
     Kind,
+    gap_batch,
 )
+from quorumlog.log.cleaning.compaction_plan import Order
 from quorumlog.log.cleaning.key_map import KeyMap, NewestBatches
 from quorumlog.log.compression import shrink
+from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.key_index.versions import remaining_versions
 from quorumlog.log.records import encode_sparse_body, iterate_keyed
 from quorumlog.types import Buffer, Offset
@@ -35,6 +38,7 @@ class FilterRules:
         start_offset: records before this offset are deleted, so they are removed.
         tombstones_before: a tombstone that is the newest record of its key is removed if it is
             before this offset.
+        order: in a replica of a partition, it decides about commands, and replaces ``producers``.
     """
 
     keys: KeyMap
@@ -42,6 +46,24 @@ class FilterRules:
     cleaned_to: Offset
     start_offset: Offset
     tombstones_before: Offset
+    order: Order | None = None
+
+    def needs_header(self, header: BatchHeader) -> bool:
+        """Whether a batch without remaining records is needed to recognize duplicates."""
+        if not header.producer_id:
+            return False
+        if self.order is not None:
+            return header.base_offset in self.order.remembered
+        return not self.producers.has_newer(header.producer_id, header.index)
+
+    def is_repeated(self, batch: Batch) -> bool:
+        """Whether ``batch`` is a command whose effect a later command repeats."""
+        return (
+            self.order is not None
+            and batch.header.kind == Kind.COMMAND
+            and batch.header.index <= self.order.commands_through
+            and truncation_of(batch.body) is None
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,12 +100,10 @@ def filter_batch(
     if header.kind == Kind.GAP:
         return FilteredBatch(None)
     if header.kind != Kind.RECORDS:
-        return FilteredBatch(batch)
+        return FilteredBatch(None if rules.is_repeated(batch) else batch)
     kept, tombstones, dropped = _select(header, batch.body, rules)
-    if not kept:
-        producer_id = header.producer_id
-        if not producer_id or rules.producers.has_newer(producer_id, header.index):
-            return FilteredBatch(None, dropped=dropped)
+    if not kept and not rules.needs_header(header):
+        return FilteredBatch(None, dropped=dropped)
     if not dropped:
         return FilteredBatch(batch, tombstones)
     body = encode_sparse_body(kept) + remaining_versions(batch, kept) if kept else b""
@@ -162,15 +182,6 @@ def with_gaps(filtered: Iterable[tuple[BatchHeader, Batch | None]]) -> Iterator[
 
 
 def _gap(first: BatchHeader, index_count: int, record_count: int, timestamp_ms: int) -> Batch:
-    header = BatchHeader(
-        crc32c(b""),
-        0,
-        record_count,
-        first.index,
-        first.term,
-        first.base_offset,
-        timestamp_ms,
-        kind=Kind.GAP,
-        index_count=index_count,
+    return gap_batch(
+        first.index, index_count, first.base_offset, record_count, first.term, timestamp_ms
     )
-    return Batch(header, header.encode(), b"")

@@ -1,10 +1,41 @@
-"""Checks the conditions that a program passes to an append."""
+"""Checks the conditions that a program passes to an append, and reports those that fail."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from operator import index
+from typing import TypeVar
 
-from quorumlog.errors import InvalidArgument
+from quorumlog.errors import ConditionFailed, FailedOffset, InvalidArgument, WrongExpectedOffset
 from quorumlog.types import MAX_VERSION, ExpectedVersions, KeyState
+
+T = TypeVar("T")
+
+
+def prepare_if_met(
+    prepare: Callable[[], T],
+    expected_end: int | None,
+    end: int,
+    checkpoint: FailedOffset | None = None,
+) -> T:
+    """Return ``prepare()``, which checks the keys, if the other conditions are met too.
+
+    Args:
+        end: the end of the log.
+        checkpoint: set if the checkpoint of the append is not as expected.
+
+    Raises:
+        ConditionFailed: with all conditions that are not met.
+        WrongExpectedOffset: only the end is not as expected.
+    """
+    wrong_end = None if expected_end in (None, end) else FailedOffset(expected_end or 0, end)
+    try:
+        prepared = prepare()
+    except ConditionFailed as error:
+        raise ConditionFailed(error.failed, checkpoint, wrong_end) from None
+    if checkpoint is not None:
+        raise ConditionFailed((), checkpoint, wrong_end)
+    if wrong_end is not None:
+        raise WrongExpectedOffset(*wrong_end)
+    return prepared
 
 
 def checked_versions(expected: object) -> ExpectedVersions:

@@ -2,7 +2,7 @@
 
 One byte for the type, then the fields, little-endian. The types start at 64; lower ones are those
 of the core (:mod:`quorumlog.replication.wire`). Messages 68 and 69 belong to no term, and any two
-replicas may exchange them.
+replicas may exchange them. Types from 70 on are in :mod:`.clean_points`.
 
 ====  ============  =============================================================================
 type  message       fields

@@ -380,23 +380,47 @@ class FailedCondition(NamedTuple):
     actual: int | None
 
 
+class FailedOffset(NamedTuple):
+    """The end of a log, or a checkpoint, that was not at the expected offset."""
+
+    expected: int
+    actual: int
+
+
 class ConditionFailed(QuorumlogError):
-    """Conditions of an append were not met. Nothing was appended. ``failed`` lists all of them."""
+    """Conditions of an append were not met. Nothing was appended.
+
+    Attributes:
+        failed: all keys that are not as expected.
+        checkpoint: set if the checkpoint of the append is not at its ``start``.
+        end: set if ``expected_end`` is wrong too. If only that is wrong, the error is
+            :class:`WrongExpectedOffset`.
+    """
 
     reason = "CONDITION_FAILED"
 
-    def __init__(self, failed: Sequence[FailedCondition]) -> None:
-        self.failed = tuple(failed)
-        first = self.failed[0]
-        what = _difference(f"key {_shortened(first.key)}", first.expected, first.actual)
-        super().__init__(f"{what}{_more(self.failed)}: read the key again before trying again")
+    def __init__(
+        self,
+        failed: Sequence[FailedCondition],
+        checkpoint: FailedOffset | None = None,
+        end: FailedOffset | None = None,
+    ) -> None:
+        self.failed, self.checkpoint, self.end = tuple(failed), checkpoint, end
+        if checkpoint is not None:
+            expected, actual = checkpoint
+            what = f"the checkpoint is at {actual}, and was expected at {expected}"
+            advice = "continue from there"
+        else:
+            first = self.failed[0]
+            what = _difference(f"key {_shortened(first.key)}", first.expected, first.actual)
+            advice = "read the key again before trying again"
+        offsets = [each for each in (checkpoint, end) if each is not None]
+        super().__init__(f"{what}{_more([*self.failed, *offsets])}: {advice}")
 
     def details(self) -> dict[str, str]:
-        return {
-            "failed": json.dumps(
-                [[each.key.hex(), each.expected, each.actual] for each in self.failed]
-            )
-        }
+        keys = [[each.key.hex(), each.expected, each.actual] for each in self.failed]
+        found = {"failed": keys, "checkpoint": self.checkpoint, "end": self.end}
+        return {name: json.dumps(value) for name, value in found.items() if value is not None}
 
 
 class FailedVersion(NamedTuple):

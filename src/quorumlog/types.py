@@ -137,6 +137,18 @@ Start = Literal["earliest", "latest"] | int | datetime
 offset, or a time: the first record that was appended at or after it."""
 
 
+class CheckpointMove(NamedTuple):
+    """A checkpoint that moves from ``start`` to ``end`` together with the records of an append.
+
+    The append is refused if the checkpoint exists and is not at ``start``. The checkpoint is stored
+    in the partition of the records. Its numbers may be offsets of another partition.
+    """
+
+    name: str
+    start: int
+    end: int
+
+
 class Appended(NamedTuple):
     """The result of an append with versions.
 

@@ -153,7 +153,7 @@ async def test_retention_limits_are_stored_and_returned(
 @pytest.mark.parametrize(
     ("config", "says"),
     [
-        (pb.TopicConfig(cleanup="compact"), "cannot be compacted yet"),
+        (pb.TopicConfig(tombstone_retention_ms=-2), "tombstone_retention_ms must be 0 to"),
         (pb.TopicConfig(cleanup="both"), "cleanup must be delete"),
         (pb.TopicConfig(retention_ms=0), "retention_ms must be 1"),
         (pb.TopicConfig(segment_bytes=1), "segment_bytes must be 65536"),

@@ -81,6 +81,7 @@ def test_a_bug_in_a_task_of_the_controller_is_reported_and_not_retried() -> None
             on_failure=failures.append,
             key_stores=SimKeyStores(random.Random(1)),
             index_worker=SimWorker(Process("n1"), random.Random(1), WorkerSpeed()),
+            compaction_worker=SimWorker(Process("n1"), random.Random(1), WorkerSpeed()),
         )
         controller._local_replicas.reconcile = broken
         await controller.start("cluster", Members((node,)))
@@ -119,6 +120,7 @@ def make() -> Controller:
         clock=SimClock(loop),
         key_stores=SimKeyStores(random.Random(1)),
         index_worker=SimWorker(Process("n1"), random.Random(1), WorkerSpeed()),
+        compaction_worker=SimWorker(Process("n1"), random.Random(1), WorkerSpeed()),
     )
 
 

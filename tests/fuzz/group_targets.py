@@ -13,8 +13,10 @@ from quorumlog.broker.partition.client_state_commands import (
     ForgetCheckpoint,
     RaiseFence,
     SetCheckpoint,
+    SetCheckpointWithRecords,
     decode_client_state_command,
 )
+from quorumlog.broker.partition.compaction_state import CompactionState
 from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.errors import Corrupt, ProtocolError
@@ -22,6 +24,7 @@ from quorumlog.replicated.command import TrimCommand, UserCommand, decode_comman
 from quorumlog.replicated.messages import Outcome, Verdict
 from quorumlog.replicated.state import GroupState, StoredResults, decode_state, encode_state
 from quorumlog.replication.catch_up import messages as catch_up
+from quorumlog.replication.catch_up.clean_points import CleanMessage, CleanType
 from quorumlog.replication.catch_up.messages import (
     ChunkAnswer,
     EndAnswer,
@@ -80,6 +83,16 @@ def _catch_up_messages() -> list[bytes]:
     ]
 
 
+def _clean_messages() -> list[bytes]:
+    return [CleanMessage(kind, 9, 4).encode() for kind in CleanType]
+
+
+def _check_clean_message(data: bytes) -> None:
+    expect(
+        CleanMessage.decode(data).encode() == data, "a decoded message encodes to the same bytes"
+    )
+
+
 def _check_catch_up(data: bytes) -> None:
     again = catch_up.encode(catch_up.decode(data))
     expect(again == data, "a decoded message encodes to the same bytes")
@@ -89,6 +102,8 @@ def _check_catch_up(data: bytes) -> None:
 
 
 _CLIENT_STATE: Final = ClientState(7, {"billing": Offset(9), "ü": Offset(0)})
+_COMPACTION: Final = CompactionState(Offset(9), Offset(0), Index(4), Offset(8), 1000, Offset(7))
+_STAGED: Final = SetCheckpointWithRecords("input", Offset(3))
 
 
 def _partition_states() -> list[bytes]:
@@ -96,6 +111,7 @@ def _partition_states() -> list[bytes]:
         PartitionState(WHOLE_LOG, 0, b"").encode(),
         PartitionState(LogStart(Offset(9), Index(4)), 7, b"producers").encode(),
         PartitionState(LogStart(Offset(9), Index(4)), 7, b"producers", _CLIENT_STATE).encode(),
+        PartitionState(WHOLE_LOG, 0, b"producers", _CLIENT_STATE, _COMPACTION, _STAGED).encode(),
         b"QLT\x01",
     ]
 
@@ -109,7 +125,9 @@ def _check_partition_state(data: bytes) -> None:
 
 def _start_commands() -> list[bytes]:
     command = StartCommand(Offset(9), Index(4), 7)
-    return [command.encode(), replace(command, client_state=_CLIENT_STATE).encode()]
+    with_client_state = replace(command, client_state=_CLIENT_STATE)
+    with_compaction = replace(with_client_state, compaction=_COMPACTION)
+    return [each.encode() for each in (command, with_client_state, with_compaction)]
 
 
 def _client_state_commands() -> list[bytes]:
@@ -118,6 +136,7 @@ def _client_state_commands() -> list[bytes]:
         SetCheckpoint("billing", Offset(9)),
         SetCheckpoint("ü", Offset(0), rewind=True),
         ForgetCheckpoint("billing"),
+        _STAGED,
     )
     return [command.encode() for command in commands]
 
@@ -215,6 +234,7 @@ def _check_outcome(data: bytes) -> None:
 GROUP_TARGETS: Final = (
     Target("heartbeats", _check_heartbeat, (ProtocolError,), _heartbeats),
     Target("catch-up", _check_catch_up, (ProtocolError,), _catch_up_messages),
+    Target("clean-points", _check_clean_message, (ProtocolError,), _clean_messages),
     Target("partition-state", _check_partition_state, (ProtocolError,), _partition_states),
     Target("start-command", _check_start_command, (ProtocolError,), _start_commands),
     Target(

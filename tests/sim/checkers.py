@@ -5,6 +5,7 @@ compares a state only if its state machine was called. At the end of a run, all 
 again. :mod:`sim.history` contains the history of each group, and the checks of it.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from quorumlog.errors import Corrupt
@@ -52,6 +53,8 @@ class _Seen:
     """While it is recovering, its durable batches before its log was quarantined."""
     promised_term: int = 0
     """The newest term in its messages."""
+    complete_from: int = 0
+    """Before this index, its state may lack the effects of batches that compaction removed."""
 
 
 class Checker(ConvergenceChecks):
@@ -156,7 +159,7 @@ class Checker(ConvergenceChecks):
         if was_leader and core.commit_index > seen.commit_index:
             self._check_commit_rule(node, group, replica, seen)
         self._follow_commits(node, history, seen, replica)
-        if replica.pending_state is None:
+        if replica.pending_state is None and replica.applied_index >= seen.complete_from:
             progress = _progress_of(replica)
             if seen.compared_at != progress:
                 self._check_state(node, history, replica)
@@ -187,7 +190,8 @@ class Checker(ConvergenceChecks):
             )
         check_vote_kept(node, history, replica)
         durable = seen.batches[log.start_index - 1 : seen.durable_index]
-        found = list(log.batches(log.start_index)) if log.last_index >= log.start_index else []
+        stored = log.batches(log.start_index) if log.last_index >= log.start_index else ()
+        found = _uncompacted(node, history, seen, stored)
         for before, after in zip(durable, found, strict=False):
             if bytes(before.head) != bytes(after.head):
                 raise Violation(
@@ -238,7 +242,10 @@ class Checker(ConvergenceChecks):
             )
         del batches[same:]
         while len(batches) < log.last_index:
-            for batch in log.slice(len(batches) + 1, _SLICE_BYTES):
+            stored = log.slice(len(batches) + 1, _SLICE_BYTES)
+            # A gap may begin before the requested index.
+            known = len(batches) + 1 - stored[0].header.index
+            for batch in _uncompacted(node, history, seen, stored)[known:]:
                 prev_term = batches[-1].header.term if batches else 0
                 history.appended(node, batch, prev_term)
                 if self.ages is not None:
@@ -284,7 +291,10 @@ class Checker(ConvergenceChecks):
         """Check the states of all replicas."""
         for node in self._members:
             for group, replica in node.host.replicas.items() if node.host else ():
-                if replica.pending_state is None:
+                is_complete = (
+                    replica.applied_index >= self._seen_of(node.node_id, group).complete_from
+                )
+                if replica.pending_state is None and is_complete:
                     self._check_state(node.node_id, self.history(group), replica)
 
     def _check_start(self, node: NodeId, history: GroupHistory, replica: Replica) -> None:
@@ -384,6 +394,19 @@ class Checker(ConvergenceChecks):
                     f"{node} group {group} acknowledges {message.match_index}, "
                     f"but is durable only through {durable_index}"
                 )
+
+
+def _uncompacted(
+    node: NodeId, history: GroupHistory, seen: _Seen, stored: Iterable[Batch]
+) -> list[Batch]:
+    """Return the batches of a log, with the committed ones in place of compacted ones."""
+    batches: list[Batch] = []
+    for batch in stored:
+        originals = history.originals(node, batch)
+        batches += originals or [batch]
+        if originals:
+            seen.complete_from = len(history.committed)
+    return batches
 
 
 def _progress_of(replica: Replica) -> tuple[object, ...]:

@@ -6,8 +6,10 @@ from operator import attrgetter
 
 from quorumlog.broker._pb.metadata_pb2 import Command
 from quorumlog.broker.partition.client_state_commands import is_client_state_command
+from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
 from quorumlog.broker.partition.start_command import StartCommand
-from quorumlog.log.batch import Batch, Kind
+from quorumlog.log.batch import SPARSE, Batch, Kind
+from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.records import decode_records
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
 from quorumlog.types import METADATA_GROUP, Index
@@ -35,6 +37,8 @@ class GroupHistory:
     """The values of the committed records, by offset."""
     starts: list[LogStart] = field(default_factory=lambda: [WHOLE_LOG])
     """The start of the log after each number of applied batches."""
+    compaction: CompactionState = NOT_COMPACTED
+    """After the last committed batch."""
     _seen: dict[tuple[int, int], tuple[bytes, int]] = field(default_factory=dict)
     _offset_of: dict[bytes, int] = field(default_factory=dict)
     _last_number: dict[bytes, int] = field(default_factory=dict)
@@ -67,6 +71,27 @@ class GroupHistory:
                 f"group {self.group}: batch {header.index} of term {header.term} on {node} differs "
                 f"from that of other nodes: {header}, after a batch of term {prev_term}"
             )
+
+    def originals(self, node: str, batch: Batch) -> list[Batch] | None:
+        """Return the committed batches that a compacted batch replaces. None: it is not compacted.
+
+        Checks that it has their terms, offsets and time.
+        """
+        header = batch.header
+        if header.kind is not Kind.GAP and not header.flags & SPARSE:
+            return None
+        found = self.committed[header.index - 1 : header.last_index]
+        if (
+            not any(self.compaction)
+            or len(found) != header.index_count
+            or any(each.header.term != header.term for each in found)
+            or any(each.header.kind in (Kind.NOOP, Kind.CONFIG) for each in found)
+            or found[0].header.base_offset != header.base_offset
+            or found[-1].header.next_offset != header.next_offset
+            or found[-1].header.timestamp_ms != header.timestamp_ms
+        ):
+            raise Violation(f"group {self.group}: {node} has {header} instead of {found}")
+        return found
 
     def commit(self, node: str, term: int, batch: Batch) -> None:
         """Record that ``node`` has committed ``batch`` in ``term``.
@@ -101,9 +126,10 @@ class GroupHistory:
             return before
         if self.group == METADATA_GROUP:
             return self._metadata_start_after(node, batch)
-        if is_client_state_command(batch.body):
+        if is_client_state_command(batch.body) or truncation_of(batch.body):
             return before
         command = StartCommand.decode(batch.body)
+        self.compaction = self.compaction.merged(command.compaction)
         if command.start_offset > header.base_offset or command.free_index >= header.index:
             raise Violation(f"group {self.group}: {node} commits {command} as {header}")
         return LogStart(

@@ -37,6 +37,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.types import Index
 from sim.faults import QUIET_LINK
 from sim.mutant import Mutant
+from sim.mutants_of_compaction import COMPACTION_MUTANTS
 from sim.mutants_of_keys import KEY_MUTANTS
 from sim.mutants_of_machines import MACHINE_MUTANTS
 from sim.mutants_of_members import MEMBER_MUTANTS
@@ -466,6 +467,7 @@ MUTANTS: Final = (
         shape=_with_recreated_topic,
     ),
     *KEY_MUTANTS,
+    *COMPACTION_MUTANTS,
     *STATE_MUTANTS,
     *MEMBER_MUTANTS,
     *MACHINE_MUTANTS,

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from quorumlog.broker.reconcilers.retention import RetentionReconciler
+from quorumlog.broker.reconcilers.partition_ages import PartitionAges
 from quorumlog.replication.clocks import ClockOffsets
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.space_reserve import SpaceReserve
@@ -12,7 +12,7 @@ from sim.mutant import Mutant
 
 def _uses_own_clock(is_older: Any) -> Any:
     def mutant(
-        self: RetentionReconciler, replica: object, ages: object, age_s: float | None
+        self: PartitionAges, replica: object, limit: str, age_s: float | None, seen: object = None
     ) -> Any:
         """Release 0.1 does this: retention uses only the wall clock of the leader."""
         if age_s is None:
@@ -49,8 +49,8 @@ def _refuses_deletions(propose: Any) -> Any:
 MACHINE_MUTANTS: Final = (
     Mutant(
         "retention uses one clock",
-        RetentionReconciler,
-        "_is_older",
+        PartitionAges,
+        "is_older",
         _uses_own_clock,
         20,
         shape=with_wrong_clocks,

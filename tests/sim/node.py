@@ -347,6 +347,7 @@ class SimNode:
             balance=world.settings.balance,
             key_stores=self._key_stores,
             index_worker=self._worker,
+            compaction_worker=self._worker,
         )
         self.host, self._controller = host, controller
         metadata = controller.metadata

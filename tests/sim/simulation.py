@@ -23,6 +23,7 @@ from quorumlog.types import GroupId, NodeId
 from sim.campaign import SeedFailed
 from sim.checkers import Checker
 from sim.churn import Churn
+from sim.compaction import COMPACTED_TOPIC, CompactedTopic, with_compaction
 from sim.disk import SimulatedCrash
 from sim.faults import QUIET_LINK, Nemesis
 from sim.history import Violation
@@ -97,7 +98,7 @@ def run(seed: int, echo: Callable[[str], None] | None = None) -> Result:
     # When the garbage collector is enabled again, the simulation is no longer referenced. So the
     # collector does not scan it repeatedly.
     with garbage_collector_disabled():
-        return Simulation(with_machine_faults(Swarm.drawn(seed)), echo).run()
+        return Simulation(with_compaction(with_machine_faults(Swarm.drawn(seed))), echo).run()
 
 
 class Simulation:
@@ -161,6 +162,15 @@ class Simulation:
             lambda: self.checker.history(self._group_of(0, KEYED_TOPIC)),
             self.trace,
         )
+        self.compacted = CompactedTopic(
+            swarm,
+            self.loop,
+            self._world.fabric,
+            self.machines.servers,
+            lambda: self._group_of(0, COMPACTED_TOPIC),
+            lambda: self.checker.history(self._group_of(0, COMPACTED_TOPIC)),
+            self.trace,
+        )
         self.recreation = TopicRecreation(
             swarm,
             self.loop,
@@ -207,6 +217,7 @@ class Simulation:
                 *self.survey.names,
                 *self.holders.names,
                 *self.keyed.names,
+                *self.compacted.names,
                 "operator",
                 "churn",
                 *self.recreation.names,
@@ -247,7 +258,8 @@ class Simulation:
         while not all(self._knows_all(node) for node in self.nodes.values()):
             await asyncio.sleep(0.05)
         plain = (TOPIC, *self.survey.topics, *self.holders.topics, *self.recreation.topics)
-        for topic, config in ({topic: {} for topic in plain} | self.keyed.topics).items():
+        topics = {topic: {} for topic in plain} | self.keyed.topics | self.compacted.topics
+        for topic, config in topics.items():
             await self.workload.create_topic(topic, **config)
             while not all(node.metadata.has_topic(topic) for node in self.nodes.values()):
                 await asyncio.sleep(0.05)
@@ -259,6 +271,7 @@ class Simulation:
         self.survey.start()
         self.holders.start()
         self.keyed.start()
+        self.compacted.start()
         self.recreation.start()
         if self.swarm.moves:
             self.operator.start()
@@ -277,17 +290,20 @@ class Simulation:
         await self.survey.finish()
         await self.holders.finish()
         await self.keyed.finish()
+        await self.compacted.finish()
         await self.recreation.finish()
         while not (
             self.checker.converged()
             and self.checker.moved()
             and self.nemesis.is_all_repaired
             and self.keyed.has_indexes(self.nodes)
+            and self.compacted.is_compacted(self.nodes)
         ):
             await asyncio.sleep(0.05)
         self.checker.check_metadata()
         self.checker.check_starts()
         self.keyed.check(self.nodes)
+        self.compacted.check(self.nodes)
         self._check_all_read()
         if self.swarm.slow_disks:
             self.loop.end_s = self.loop.time() + 2 * LIVENESS_S

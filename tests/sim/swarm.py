@@ -125,6 +125,8 @@ class Swarm:
     """A topic is deleted, created again, and gets more partitions, while its clients continue."""
     keyed: int = 0
     """The number of clients that append to keys with expected versions."""
+    cleanup: str = ""
+    """The setting of a compacted topic (:mod:`sim.compaction`). Empty: there is none."""
     disk_bytes: int = 0
     """The size of each disk (:mod:`sim.machine_faults`). 0: no limit."""
     wrong_clocks: bool = False

@@ -1,6 +1,7 @@
 """Simulations of a whole cluster. A failing seed prints the command that repeats it."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import islice
 
 import pytest
@@ -27,6 +28,13 @@ ONCE = {swarm.seed for swarm in (*CHURNING, *DELETING, *CRASHING)}
 @pytest.mark.parametrize("seed", [seed for seed in range(SEEDS) if seed not in ONCE])
 def test_the_cluster_keeps_its_guarantees_and_recovers_from_faults(seed: int) -> None:
     run(seed)
+
+
+@pytest.mark.parametrize(("seed", "cleanup"), [(1000, "compact"), (1003, "scavenge")])
+def test_the_replicas_of_a_compacted_topic_agree_after_faults(seed: int, cleanup: str) -> None:
+    simulation = Simulation(replace(Swarm.drawn(seed), cleanup=cleanup))
+    simulation.run()
+    assert any(any(history.compaction) for history in simulation.checker.histories.values())
 
 
 def test_seeds_have_all_kinds_of_settings() -> None:

@@ -55,6 +55,7 @@ from quorumlog.log.records import decode_records
 from quorumlog.ports import Member, MemberState
 from quorumlog.types import (
     METADATA_GROUP,
+    CheckpointMove,
     ExpectedVersions,
     GroupId,
     NodeId,
@@ -298,6 +299,7 @@ class FakeBroker:
         expected_end: int | None = None,
         fencing_token: int = 0,
         topic_id: TopicId = ANY_TOPIC,
+        checkpoint: CheckpointMove | None = None,
     ) -> KeyedAck:
         """Append without checking the conditions and the ids of the records."""
         log = self._led(topic, partition, topic_id)

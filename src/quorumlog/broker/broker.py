@@ -48,7 +48,7 @@ from quorumlog.log.batch import Draft
 from quorumlog.ports import Membership, MemberState
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.types import ExpectedVersions, GroupId, NodeId
+from quorumlog.types import CheckpointMove, ExpectedVersions, GroupId, NodeId
 
 _TRANSFER_TIMEOUT_S = 5.0
 _COMMIT_TIMEOUT_S = 10.0
@@ -179,13 +179,19 @@ class Broker:
         return index.prepare(draft).draft
 
     def _append_records(
-        self, led: LedPartition, draft: Draft, fencing_token: int
+        self,
+        led: LedPartition,
+        draft: Draft,
+        fencing_token: int,
+        checkpoint: CheckpointMove | None = None,
     ) -> "asyncio.Future[ProduceAck]":
         """Append a new batch of records. Every append of every service passes this method, so this
         is the place to refuse records."""
         if fencing_token:
             self._client_state.admit(led, fencing_token)
-        outcome: asyncio.Future[ProduceAck] = led.append(draft)
+        outcome: asyncio.Future[ProduceAck] = (
+            led.append(draft) if checkpoint is None else led.append_moving(draft, checkpoint)
+        )
         key = (led.group, int(led.replica.log.last_index))
         self._in_flight[key] = outcome
 
@@ -205,10 +211,11 @@ class Broker:
         expected_end: int | None = None,
         fencing_token: int = 0,
         topic_id: TopicId = ANY_TOPIC,
+        checkpoint: CheckpointMove | None = None,
     ) -> KeyedAck:
         """Append to a topic with a key index if all conditions are met; see :class:`BrokerPort`."""
         return await self._keyed_records.append(
-            topic, partition, draft, conditions, expected_end, fencing_token, topic_id
+            topic, partition, draft, conditions, expected_end, fencing_token, topic_id, checkpoint
         )
 
     async def read_key(

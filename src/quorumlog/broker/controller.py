@@ -19,11 +19,13 @@ from quorumlog.broker.metadata.proposer import MetadataProposer
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import PeerCalls, Unreachable
 from quorumlog.broker.reconcilers.claim_check import ClaimCheck, is_address
+from quorumlog.broker.reconcilers.compaction import CompactionReconciler
 from quorumlog.broker.reconcilers.drain import DrainReconciler
 from quorumlog.broker.reconcilers.gossip_view import GossipView
 from quorumlog.broker.reconcilers.key_indexes import KeyIndexReconciler, KeyStores
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig, LeaderBalanceReconciler
 from quorumlog.broker.reconcilers.liveness import FailureDetector, LivenessReconciler
+from quorumlog.broker.reconcilers.local_compaction import LocalCompactionReconciler
 from quorumlog.broker.reconcilers.local_replicas import LocalReplicaReconciler
 from quorumlog.broker.reconcilers.loop import ReconcileLoop, Reconciler
 from quorumlog.broker.reconcilers.metadata_voters import MetadataVoterReconciler
@@ -77,6 +79,7 @@ class Controller:
         can_accept: Callable[[], bool] = lambda: True,
         key_stores: KeyStores,
         index_worker: Worker,
+        compaction_worker: Worker,
     ) -> None:
         """Nothing runs before :meth:`start`.
 
@@ -88,6 +91,7 @@ class Controller:
             capacity: the number of partitions that this node can open; None: no limit.
             key_stores: the stores of the key indexes.
             index_worker: builds the key indexes, and does nothing else.
+            compaction_worker: compacts partitions, and does nothing else.
             can_accept: whether this process has a file descriptor for another connection.
             on_failure: called with the exception if a bug ended a task of this controller. The
                 controller cannot continue then.
@@ -113,6 +117,8 @@ class Controller:
         self._drain_loop = ReconcileLoop(delay_s=_DELAY_S)
         self._balance_loop = ReconcileLoop(interval_s=balance.rest_s)
         self.retention_loop = ReconcileLoop(interval_s=retention.interval_s)
+        self._compaction_loop = ReconcileLoop(interval_s=retention.interval_s)
+        self._local_compaction_loop = ReconcileLoop(interval_s=retention.interval_s)
         self.reachability = Reachability(
             node_id=node_id,
             cluster_id=lambda: self.cluster_id,
@@ -164,6 +170,21 @@ class Controller:
             node_id=node_id, host=host, metadata=self.metadata, clock=host.clock, config=retention
         )
         host.space.on_low(self.retention_loop.trigger)
+        self._compaction = CompactionReconciler(
+            host=host,
+            partitions=self._retention.partitions,
+            ages=self._retention.ages,
+            interval_s=retention.interval_s,
+            on_committed=self._local_compaction_loop.trigger,
+        )
+        self._local_compaction = LocalCompactionReconciler(
+            host=host,
+            partitions=self._retention.partitions,
+            indexes=self.key_indexes,
+            worker=compaction_worker,
+            config=retention,
+        )
+        host.clean_points.on_emptied = self._replica_loop.trigger
         self._trimming = LogTrimming(
             replica=lambda: self.replica,
             clock=clock,
@@ -268,6 +289,8 @@ class Controller:
                 self._drain_loop.run(self._drain),
                 *(ReconcileLoop(interval_s=_INTERVAL_S).run(each) for each in periodic),
                 self.retention_loop.run(self._retention),
+                self._compaction_loop.run(self._compaction),
+                self._local_compaction_loop.run(self._local_compaction),
                 self._trimming.run(),
                 self._balance_loop.run(self._leader_balance),
                 self._local_replicas.complete_group_list(

@@ -18,7 +18,14 @@ from quorumlog.broker.status.replica_states import ReplicaStates
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.log.batch import Draft
 from quorumlog.ports import Member
-from quorumlog.types import Buffer, ExpectedVersions, GroupId, NodeId, VersionedRecord
+from quorumlog.types import (
+    Buffer,
+    CheckpointMove,
+    ExpectedVersions,
+    GroupId,
+    NodeId,
+    VersionedRecord,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,14 +218,16 @@ class BrokerPort(Protocol):
         expected_end: int | None = None,
         fencing_token: int = 0,
         topic_id: TopicId = ANY_TOPIC,
+        checkpoint: CheckpointMove | None = None,
     ) -> KeyedAck:
         """Append a batch to a topic with a key index if all conditions are met.
 
         If the partition has a record with the id of a new one, nothing is appended, and the result
-        is that of the first request, whatever the conditions are.
+        is that of the first request, whatever the conditions are. ``checkpoint`` moves together
+        with the records.
 
         Raises:
-            ConditionFailed: keys are not as expected.
+            ConditionFailed: keys or the checkpoint are not as expected.
             RecordIdReused: the partition has another record with one of the ids.
             InvalidArgument: the topic has no key index.
             All errors of :meth:`append_at`.

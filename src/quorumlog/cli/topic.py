@@ -66,8 +66,45 @@ _SETTING_OPTIONS = (
     ),
     click.option(
         "--cleanup",
-        type=click.Choice(["delete", "compact"]),
-        help="How old records are removed. Only delete is supported.",
+        type=click.Choice(["delete", "compact", "scavenge"]),
+        help=(
+            "Choose what is removed in addition to the retention limits. delete: nothing. compact: "
+            "each record whose key has a newer one. scavenge: the deleted and truncated streams "
+            "of an event store; it cannot be changed again."
+        ),
+    ),
+    click.option(
+        "--min-compaction-lag-ms",
+        type=_LIMIT,
+        metavar="MS",
+        help=("Do not compact the records of the last MS milliseconds. [default: one minute]"),
+    ),
+    click.option(
+        "--max-compaction-lag-ms",
+        type=_LIMIT,
+        metavar="MS",
+        help=(
+            "Compact a partition when a record has waited for MS milliseconds, even if the "
+            "partition is idle. -1: no limit. [default: one day]"
+        ),
+    ),
+    click.option(
+        "--tombstone-retention-ms",
+        type=_LIMIT,
+        metavar="MS",
+        help=(
+            "Keep a tombstone for MS milliseconds after the older records of its key were "
+            "removed. -1: forever. [default: one day]"
+        ),
+    ),
+    click.option(
+        "--max-tombstone-retention-ms",
+        type=_LIMIT,
+        metavar="MS",
+        help=(
+            "Keep a tombstone for up to MS milliseconds while a checkpoint has not passed it. "
+            "-1: no limit. [default: seven days]"
+        ),
     ),
 )
 

@@ -86,9 +86,8 @@ class AdminClient:
             fsync: ``always`` or ``interval``, see :class:`TopicConfig`.
             exist_ok: if the topic exists, return it unchanged instead of raising ``TopicExists``.
             config: a :class:`TopicConfig`, or a dict with some of its fields.
-            retention_ms, retention_bytes, retention_records, segment_bytes: these settings as
-                arguments. Newer settings are only in ``config``.
-            cleanup: only ``delete`` is supported.
+            retention_ms, retention_bytes, retention_records, segment_bytes, cleanup: these settings
+                as arguments. Newer settings are only in ``config``.
 
         Raises:
             TopicExists, InvalidArgument.

@@ -46,7 +46,15 @@ from quorumlog.codec import Codec
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.system import PathArgument
-from quorumlog.types import Appended, ExpectedVersions, RecordLike, Start, V, VersionedRecord
+from quorumlog.types import (
+    Appended,
+    CheckpointMove,
+    ExpectedVersions,
+    RecordLike,
+    Start,
+    V,
+    VersionedRecord,
+)
 
 if TYPE_CHECKING:
     from quorumlog.eventstore.aio import AsyncEventStore
@@ -245,6 +253,7 @@ class AsyncClient(AdminClient):
         expected_end: int | None = None,
         partition: int | None = None,
         fencing_token: int | None = None,
+        checkpoint: CheckpointMove | None = None,
         topic_id: str | None = None,
     ) -> Appended:
         """Append ``records`` as one atomic batch if all conditions are met. Needs the topic setting
@@ -262,9 +271,11 @@ class AsyncClient(AdminClient):
             expected_end: append only if the partition ends at this offset.
             partition: None: the partition of the keys, which must be the same for all.
             fencing_token: token of the lock under which this program writes.
+            checkpoint: a checkpoint of the partition that moves together with the records, for
+                example the position in the topic that they were made from.
 
         Raises:
-            ConditionFailed: lists the keys that are not as expected. Nothing was appended.
+            ConditionFailed: lists all conditions that are not met. Nothing was appended.
             RecordIdReused: the partition has another record with the id of a new one.
             WrongExpectedOffset, StaleFencingToken, RecordTooLarge, InvalidArgument: nothing was
                 appended.
@@ -280,6 +291,7 @@ class AsyncClient(AdminClient):
             partition,
             fencing_token,
             topic_id,
+            checkpoint,
         )
 
     async def newest(

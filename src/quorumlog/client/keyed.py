@@ -19,6 +19,7 @@ from quorumlog.client.transport import LOG_SERVICE, MessageT
 from quorumlog.errors import (
     ConditionFailed,
     FailedCondition,
+    FailedOffset,
     InvalidArgument,
     OutcomeUnknown,
     Unavailable,
@@ -32,6 +33,7 @@ from quorumlog.partitioning import partition_of_key
 from quorumlog.types import (
     PRESENT,
     Appended,
+    CheckpointMove,
     ExpectedVersions,
     KeyState,
     Offset,
@@ -63,6 +65,7 @@ class KeyedCalls:
         partition: int | None,
         fencing_token: int | None,
         topic_id: str | None,
+        checkpoint: CheckpointMove | None,
     ) -> Appended:
         """Implement ``AsyncClient.append_keyed``."""
         if expected_end is not None:
@@ -86,6 +89,7 @@ class KeyedCalls:
             ),
             conditions=starmap(_condition, conditions.items()),
             expected_end=expected_end,
+            checkpoint=None if checkpoint is None else _move_message(checkpoint),
         )
         try:
             response = await self._call(
@@ -96,8 +100,8 @@ class KeyedCalls:
             raise OutcomeUnknown(
                 f"the records may or may not have been appended: {error}"
             ) from error
-        if response.failed:
-            raise ConditionFailed([_failed(each, conditions) for each in response.failed])
+        if response.failed or response.HasField("actual_checkpoint"):
+            raise _refusal(request, response, conditions)
         return Appended(
             Offset(response.base_offset), tuple(response.versions), response.is_duplicate
         )
@@ -225,6 +229,28 @@ def _condition(key: bytes, expected: int | KeyState) -> pb.KeyCondition:
     if isinstance(expected, KeyState):
         return pb.KeyCondition(key=key, present=expected is PRESENT)
     return pb.KeyCondition(key=key, version=expected)
+
+
+def _move_message(move: object) -> pb.CheckpointMove:
+    if not isinstance(move, CheckpointMove) or not isinstance(move.name, str):
+        raise InvalidArgument(
+            f"checkpoint must be a quorumlog.CheckpointMove(name, start, end), not {move!r}"
+        )
+    checked_offset(move.start, "the start of a checkpoint")
+    checked_offset(move.end, "the end of a checkpoint")
+    return pb.CheckpointMove(name=move.name, start=move.start, end=move.end)
+
+
+def _refusal(
+    request: pb.AppendKeyedRequest, response: pb.AppendKeyedResponse, conditions: ExpectedVersions
+) -> ConditionFailed:
+    checkpoint = FailedOffset(request.checkpoint.start, response.actual_checkpoint)
+    end = FailedOffset(request.expected_end, response.actual_end)
+    return ConditionFailed(
+        [_failed(each, conditions) for each in response.failed],
+        checkpoint if response.HasField("actual_checkpoint") else None,
+        end if response.HasField("actual_end") else None,
+    )
 
 
 def _failed(message: pb.FailedCondition, conditions: ExpectedVersions) -> FailedCondition:

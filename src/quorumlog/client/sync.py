@@ -38,7 +38,15 @@ from quorumlog.client.transport import Connector
 from quorumlog.codec import Codec
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.system import PathArgument
-from quorumlog.types import Appended, ExpectedVersions, RecordLike, Start, V, VersionedRecord
+from quorumlog.types import (
+    Appended,
+    CheckpointMove,
+    ExpectedVersions,
+    RecordLike,
+    Start,
+    V,
+    VersionedRecord,
+)
 
 if TYPE_CHECKING:
     from quorumlog.eventstore.event_types import EventTypes
@@ -110,9 +118,8 @@ class Client:
             fsync: ``always`` or ``interval``, see :class:`TopicConfig`.
             exist_ok: if the topic exists, return it unchanged instead of raising ``TopicExists``.
             config: a :class:`TopicConfig`, or a dict with some of its fields.
-            retention_ms, retention_bytes, retention_records, segment_bytes: these settings as
-                arguments. Newer settings are only in ``config``.
-            cleanup: only ``delete`` is supported.
+            retention_ms, retention_bytes, retention_records, segment_bytes, cleanup: these settings
+                as arguments. Newer settings are only in ``config``.
 
         Raises:
             TopicExists, InvalidArgument.
@@ -357,6 +364,7 @@ class Client:
         expected_end: int | None = None,
         partition: int | None = None,
         fencing_token: int | None = None,
+        checkpoint: CheckpointMove | None = None,
         topic_id: str | None = None,
     ) -> Appended:
         """Append ``records`` as one atomic batch if all conditions are met. Needs the topic setting
@@ -374,9 +382,11 @@ class Client:
             expected_end: append only if the partition ends at this offset.
             partition: None: the partition of the keys, which must be the same for all.
             fencing_token: token of the lock under which this program writes.
+            checkpoint: a checkpoint of the partition that moves together with the records, for
+                example the position in the topic that they were made from.
 
         Raises:
-            ConditionFailed: lists the keys that are not as expected. Nothing was appended.
+            ConditionFailed: lists all conditions that are not met. Nothing was appended.
             RecordIdReused: the partition has another record with the id of a new one.
             WrongExpectedOffset, StaleFencingToken, RecordTooLarge, InvalidArgument: nothing was
                 appended.
@@ -392,6 +402,7 @@ class Client:
                 expected_end=expected_end,
                 partition=partition,
                 fencing_token=fencing_token,
+                checkpoint=checkpoint,
                 topic_id=topic_id,
             )
         )

@@ -90,7 +90,7 @@ class NodeConfig:
     fsync_interval_ms: int = 1_000
     """For topics with ``fsync`` = ``interval``: time after which data is on disk. 10 to 60000."""
     retention_interval_ms: int = 30_000
-    """How often the node looks for old segments to delete. 100 to 3600000."""
+    """How often the node looks for records to delete or compact. 100 to 3600000."""
     leader_return_ms: int = 10_000
     """A restarted node leads its preferred partitions again after this time. A higher value moves
     leaders less often when a node is unstable. 0 to 3600000."""
@@ -103,6 +103,9 @@ class NodeConfig:
     scrub_bytes_s: int = 4 * 1024 * 1024
     """Rate at which sealed segments are checked for corruption, in bytes per second over all
     partitions. 4 KiB to 1 GiB. 0: never."""
+    compaction_bytes_s: int = 16 * 1024 * 1024
+    """Rate at which compaction reads and writes, in bytes per second over all partitions. The
+    default takes about a quarter of a core while it runs. 4 KiB to 1 GiB."""
     disk_reserve_bytes: int = 32 * 1024 * 1024
     """Disk space that is kept for elections, metadata and deletions when the disk is full, at most
     a sixteenth of the disk. 0 to 64 GiB. 0: a full disk does not recover by itself."""
@@ -143,6 +146,7 @@ class NodeConfig:
         if self.scrub_bytes_s:
             otherwise = ", or 0 to disable scrubbing"
             _within("scrub_bytes_s", self.scrub_bytes_s, MIN_BYTES_S, 1 << 30, otherwise)
+        _within("compaction_bytes_s", self.compaction_bytes_s, MIN_BYTES_S, 1 << 30)
         _within("disk_reserve_bytes", self.disk_reserve_bytes, 0, 64 << 30)
         _within("max_record_bytes", self.max_record_bytes, 1 << 10, MAX_CONFIGURED_RECORD_BYTES)
         _within("heartbeat_ms", self.heartbeat_ms, 5, self.election_timeout_ms // 3)

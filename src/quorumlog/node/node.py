@@ -131,8 +131,9 @@ class Node:
         config = self.config
         worker, hard_state_worker = ThreadWorker(_DISK_THREADS), ThreadWorker(HARD_STATE_THREADS)
         stack.callback(worker.close)
-        index_worker = ThreadWorker(1)
+        index_worker, compaction_worker = ThreadWorker(1), ThreadWorker(1)
         stack.callback(index_worker.close)
+        stack.callback(compaction_worker.close)
         if config.keys:
             self._keys = await worker.run(lambda: KeyRing.load(config.keys))
             check_library()
@@ -200,6 +201,7 @@ class Node:
             retention=RetentionConfig(
                 interval_s=config.retention_interval_ms / 1000,
                 max_lag_s=config.retention_max_lag_ms / 1000,
+                compaction_bytes_s=config.compaction_bytes_s,
             ),
             balance=BalanceConfig(settle_s=config.leader_return_ms / 1000),
             on_failure=self._fail,
@@ -207,6 +209,7 @@ class Node:
             can_accept=has_free_descriptor,
             key_stores=SqliteKeyStores(f"{parent_of(self._data.groups)}/key-indexes"),
             index_worker=index_worker,
+            compaction_worker=compaction_worker,
         )
         stack.push_async_callback(self._controller.close)
         self.broker = Broker(

@@ -14,11 +14,21 @@ from quorumlog.types import GroupId, NodeId
 
 FSYNC_MODES: Final = ("always", "interval")
 
+DELETE: Final = "delete"
+COMPACT: Final = "compact"
+SCAVENGE: Final = "scavenge"
+CLEANUP_POLICIES: Final = (DELETE, COMPACT, SCAVENGE)
+
 UNSET: Final = -1
 """For a limit: there is none. For ``segment_bytes``: the setting of the node."""
 
 RELEASES_OF_SETTINGS: Final = {
     "key_index": (0, 2),
+    "cleanup": (0, 2),
+    "min_compaction_lag_ms": (0, 2),
+    "max_compaction_lag_ms": (0, 2),
+    "tombstone_retention_ms": (0, 2),
+    "max_tombstone_retention_ms": (0, 2),
     "metadata_voters": (0, 2),
     "named_voters": (0, 2),
 }
@@ -30,7 +40,8 @@ A node stops when it gets a command with a setting that it does not know. So a s
 changed only when every node runs its release. Snapshots contain a setting only if it differs from
 its default, so that nodes of different releases write equal bytes."""
 
-MAX_RETENTION_MS: Final = 1000 * 366 * 86_400 * 1000
+_DAY_MS: Final = 86_400_000
+MAX_RETENTION_MS: Final = 1000 * 366 * _DAY_MS
 MIN_SEGMENT_BYTES: Final = 64 * 1024
 MAX_SEGMENT_BYTES: Final = 2 << 30
 _MAX_COUNT: Final = 2**63 - 1
@@ -41,6 +52,10 @@ _BOUNDS: Final = {
     "retention_bytes": (MIN_SEGMENT_BYTES, _MAX_COUNT, "no limit"),
     "retention_records": (1, _MAX_COUNT, "no limit"),
     "segment_bytes": (MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES, "the setting of the nodes"),
+    "min_compaction_lag_ms": (0, MAX_RETENTION_MS, "no minimum"),
+    "max_compaction_lag_ms": (0, MAX_RETENTION_MS, "no limit"),
+    "tombstone_retention_ms": (0, MAX_RETENTION_MS, "keeping all tombstones"),
+    "max_tombstone_retention_ms": (0, MAX_RETENTION_MS, "no limit"),
 }
 """The lowest and the highest value of each number in :class:`TopicConfig`, and what ``UNSET``
 means."""
@@ -50,7 +65,8 @@ means."""
 class TopicConfig:
     """The configuration of a topic. It applies to each of its partitions.
 
-    A segment is deleted as soon as it exceeds one of the three retention limits.
+    A segment is deleted as soon as it exceeds one of the three retention limits, with every
+    value of ``cleanup``.
 
     Attributes:
         fsync: ``always``: an acknowledged record is on the disks of a majority. ``interval``: it is
@@ -60,6 +76,18 @@ class TopicConfig:
         retention_records: keep the newest records, up to this number of offsets; -1: no limit.
         segment_bytes: the size of a segment, the unit of deletion; -1: the setting of the nodes.
         key_index: keep an index of the keys, with versions.
+        cleanup: ``delete``: only retention deletes records. ``compact``: also remove each record
+            whose key has a newer one. ``scavenge``: also remove the records that a tombstone or
+            ``truncate_key`` has deleted, and keep all others. It is for event stores, needs
+            ``key_index``, and cannot be changed again.
+        min_compaction_lag_ms: do not compact records that are younger than this. A repeated
+            ``append_keyed`` is recognized only as long as its records exist.
+        max_compaction_lag_ms: compact a partition when a record has waited this long, even if there
+            is little to remove or the partition is idle; -1: no limit.
+        tombstone_retention_ms: keep a tombstone for this time after all replicas have removed the
+            older records of its key; -1: forever.
+        max_tombstone_retention_ms: keep it for up to this time if a checkpoint has not passed it;
+            -1: no limit.
     """
 
     fsync: str = "always"
@@ -68,6 +96,11 @@ class TopicConfig:
     retention_records: int = UNSET
     segment_bytes: int = UNSET
     key_index: bool = False
+    cleanup: str = DELETE
+    min_compaction_lag_ms: int = 60_000
+    max_compaction_lag_ms: int = _DAY_MS
+    tombstone_retention_ms: int = _DAY_MS
+    max_tombstone_retention_ms: int = 7 * _DAY_MS
 
     @property
     def retention(self) -> Retention:
@@ -93,6 +126,11 @@ def check_topic_config(message: metadata_pb2.TopicConfig) -> None:
     """Raise InvalidArgument if a field has an invalid value. Fields may be missing."""
     if message.fsync and message.fsync not in FSYNC_MODES:
         raise InvalidArgument(f"fsync must be {' or '.join(FSYNC_MODES)}, not {message.fsync!r}")
+    if message.cleanup and message.cleanup not in CLEANUP_POLICIES:
+        raise InvalidArgument(
+            f"cleanup must be delete, compact or scavenge, not {message.cleanup!r}; the retention "
+            "limits apply with each of them"
+        )
     for name, (lowest, highest, otherwise) in _BOUNDS.items():
         value = getattr(message, name)
         if message.HasField(name) and value != UNSET and not lowest <= value <= highest:
@@ -101,15 +139,15 @@ def check_topic_config(message: metadata_pb2.TopicConfig) -> None:
             )
 
 
-def check_cleanup(cleanup: str) -> None:
-    """Raise InvalidArgument unless ``cleanup`` is ``delete`` or empty."""
-    if cleanup == "compact":
+def check_cleanup(before: TopicConfig, after: TopicConfig) -> None:
+    """Raise InvalidArgument unless a topic's settings can change from ``before`` to ``after``."""
+    if before.cleanup == SCAVENGE and after.cleanup != SCAVENGE:
         raise InvalidArgument(
-            "cleanup must be delete: topics of a cluster cannot be compacted yet; an embedded "
-            "log can be, with quorumlog.open(path, compaction=...)"
+            f"cleanup cannot be changed from scavenge to {after.cleanup}: to pause it, set a long "
+            "min_compaction_lag_ms"
         )
-    if cleanup not in ("", "delete"):
-        raise InvalidArgument(f"cleanup must be delete, not {cleanup!r}")
+    if after.cleanup == SCAVENGE and not after.key_index:
+        raise InvalidArgument("cleanup scavenge needs the key index: set key_index too")
 
 
 MAX_PARTITIONS_PER_TOPIC: Final = 10_000

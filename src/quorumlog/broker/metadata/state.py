@@ -28,6 +28,7 @@ from quorumlog.broker.metadata.model import (
     PartitionInfo,
     Topic,
     TopicConfig,
+    check_cleanup,
     check_replica_count,
 )
 from quorumlog.broker.metadata.placement import (
@@ -378,6 +379,7 @@ class MetadataState:
         if message.name in self._partitions.topics:
             raise TopicExists(message.name)
         config = TopicConfig().changed_by(message.config)
+        check_cleanup(TopicConfig(), config)
         topic = Topic(message.name, message.replicas, config, ())
         return self._grow(topic, message.partitions, message.candidates)
 
@@ -391,6 +393,7 @@ class MetadataState:
             )
         replicas = message.replicas or topic.replicas
         config = topic.config.changed_by(message.config)
+        check_cleanup(topic.config, config)
         altered = replace(topic, config=config, replicas=replicas)
         reassignments: list[Reassignment] = []
         if message.replicas:

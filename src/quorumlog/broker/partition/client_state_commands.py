@@ -5,7 +5,8 @@ offset  size  field              meaning (little-endian)
 ======  ====  =================  ===============================================================
 0       4     magic              ``QLC``, 1
 4       1     what               1: raise the fencing token; 2: advance a checkpoint, never back;
-                                 3: set a checkpoint, also back; 4: delete a checkpoint
+                                 3: set a checkpoint, also back; 4: delete a checkpoint; 5: set a
+                                 checkpoint together with the records of the next batch
 5       8     number             the token, or the checkpoint's offset; 0 if ``what`` is 4
 13      n     name               of the checkpoint, UTF-8; empty if ``what`` is 1
 ======  ====  =================  ===============================================================
@@ -22,7 +23,7 @@ from quorumlog.types import Buffer, Offset
 
 _MAGIC: Final = b"QLC\x01"
 _HEAD: Final = struct.Struct("<4sBQ")
-_FENCE, _ADVANCE, _SET, _FORGET = 1, 2, 3, 4
+_FENCE, _ADVANCE, _SET, _FORGET, _WITH_RECORDS = 1, 2, 3, 4, 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +72,25 @@ class ForgetCheckpoint:
         return _HEAD.pack(_MAGIC, _FORGET, 0) + self.name.encode()
 
 
-ClientStateCommand = RaiseFence | SetCheckpoint | ForgetCheckpoint
+@dataclass(frozen=True, slots=True)
+class SetCheckpointWithRecords:
+    """Sets a checkpoint when the next batch is applied, unless that is the no-op of a new leader.
+
+    The leader appends this command and the records together. So a no-op follows exactly if the
+    records were lost, and the checkpoint moves with the records or not at all.
+    """
+
+    name: str
+    offset: Offset
+
+    def applied_to(self, client_state: ClientState) -> ClientState:
+        return client_state.with_checkpoint(self.name, self.offset)
+
+    def encode(self) -> bytes:
+        return _HEAD.pack(_MAGIC, _WITH_RECORDS, self.offset) + self.name.encode()
+
+
+ClientStateCommand = RaiseFence | SetCheckpoint | ForgetCheckpoint | SetCheckpointWithRecords
 
 
 def client_state_draft(command: ClientStateCommand) -> Draft:
@@ -99,6 +118,8 @@ def decode_client_state_command(body: Buffer) -> ClientStateCommand:
             command = SetCheckpoint(name, Offset(number), rewind=what == _SET)
         elif what == _FORGET and name and not number:
             command = ForgetCheckpoint(name)
+        elif what == _WITH_RECORDS and name:
+            command = SetCheckpointWithRecords(name, Offset(number))
     if command is None:
         raise ProtocolError(
             f"this release does not know the client state command {bytes(body[:5])!r}, "

@@ -1,16 +1,18 @@
 """The key index of one partition on this node."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
 from quorumlog.errors import NotLeader, QuorumlogError, Unavailable
-from quorumlog.log.batch import Draft
+from quorumlog.log.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedBatch
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.reading import read_entries
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
+from quorumlog.log.pacer import Stopped
 from quorumlog.logger import get_logger
 from quorumlog.ports import Worker
 from quorumlog.replication.replica import Replica
@@ -117,10 +119,15 @@ class PartitionKeyIndex:
         """Up to ``limit`` records of ``key`` from ``version`` on, or back from it; and whether
         there may be more."""
         try:
-            entries = self._index.entries(
-                key, version, limit, reverse=reverse, min_offset=min_offset
-            )
-            return list(read_entries(self.replica.log, entries)), len(entries) == limit
+            while True:
+                entries = self._index.entries(
+                    key, version, limit, reverse=reverse, min_offset=min_offset
+                )
+                records = list(read_entries(self.replica.log, entries))
+                if records or len(entries) < limit:
+                    return records, len(entries) == limit
+                # Compaction has removed all these records. An empty page would end the read.
+                version = entries[-1].version + (-1 if reverse else 1)
         except DamagedIndex as error:
             raise self._damaged(error) from error
 
@@ -135,6 +142,35 @@ class PartitionKeyIndex:
         except DamagedIndex as error:
             raise self._damaged(error) from error
         return kept, found[-1] if len(found) == limit else None
+
+    # -- for compaction, on its thread ---------------------------------------------------------
+
+    @property
+    def covered_index(self) -> int:
+        return self._index.covered_index
+
+    def first_offset(self, key: bytes, through_index: int) -> int:
+        """See :meth:`KeyIndex.first_offset`. Raises Stopped unless the index has the batches
+        through ``through_index``."""
+        with self._stopping_at_damage():
+            offset = self._index.first_offset(key)
+        if self._index.covered_index < through_index:
+            raise Stopped
+        return offset
+
+    def forget_compacted(self, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
+        """See :meth:`KeyIndex.forget_compacted`. Raises Stopped if the index is damaged or
+        closed."""
+        with self._stopping_at_damage():
+            self._index.forget_compacted(changed)
+
+    @contextmanager
+    def _stopping_at_damage(self) -> Iterator[None]:
+        try:
+            yield
+        except DamagedIndex as error:
+            self._damage = error
+            raise Stopped from error
 
     def _damaged(self, error: DamagedIndex) -> NotLeader:
         self._damage = error

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
@@ -20,13 +21,18 @@ from quorumlog.errors import (
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId
+from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.key_index.reading import batch_at, earlier_versions
 from quorumlog.log.key_index.truncation import Truncation
-from quorumlog.types import ExpectedVersions, GroupId
+from quorumlog.types import CheckpointMove, ExpectedVersions, GroupId
 
 _MAX_RECORDS: Final = 1000
 _MAX_KEYS: Final = 1000
 _COMMIT_TIMEOUT_S: Final = 10.0
+
+AppendRecords = Callable[
+    [LedPartition, Draft, int, CheckpointMove | None], "asyncio.Future[ProduceAck]"
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +49,7 @@ class KeyedRecordHandler:
 
     lead: Lead
     indexes: Mapping[GroupId, PartitionKeyIndex]
-    append_records: "Callable[[LedPartition, Draft, int], asyncio.Future[ProduceAck]]"
+    append_records: AppendRecords
     has_index: Callable[[str], bool]
     in_flight: "Mapping[tuple[GroupId, int], asyncio.Future[ProduceAck]]"
 
@@ -56,6 +62,7 @@ class KeyedRecordHandler:
         expected_end: int | None,
         fencing_token: int,
         topic_id: TopicId,
+        checkpoint: CheckpointMove | None,
     ) -> KeyedAck:
         """Implement :meth:`BrokerPort.append_keyed`."""
         while True:
@@ -63,10 +70,12 @@ class KeyedRecordHandler:
             index = self._index_of(led, topic)
             last_index = int(led.replica.log.last_index)
             try:
-                prepared = index.prepare(draft, conditions)
-                end = led.replica.log.end_offset
-                if expected_end is not None and end != expected_end:
-                    raise WrongExpectedOffset(expected_end, end)
+                prepared = prepare_if_met(
+                    partial(index.prepare, draft, conditions),
+                    expected_end,
+                    led.replica.log.end_offset,
+                    None if checkpoint is None else led.check_move(checkpoint),
+                )
             except KnownRecordId as known:
                 return await self._earlier(led, draft, known)
             except IndexBehind:
@@ -77,7 +86,8 @@ class KeyedRecordHandler:
                 await self._commit_through(led, last_index)
                 await led.read_barrier()
                 raise
-            ack = await asyncio.shield(self.append_records(led, prepared.draft, fencing_token))
+            outcome = self.append_records(led, prepared.draft, fencing_token, checkpoint)
+            ack = await asyncio.shield(outcome)
             return KeyedAck(ack.base_offset, ack.timestamp_ms, prepared.versions)
 
     async def read(

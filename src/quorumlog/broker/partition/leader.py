@@ -16,11 +16,13 @@ from quorumlog.broker.partition.client_state_commands import (
     ForgetCheckpoint,
     RaiseFence,
     SetCheckpoint,
+    SetCheckpointWithRecords,
     client_state_draft,
 )
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.errors import (
+    FailedOffset,
     InvalidArgument,
     NotLeader,
     OffsetOutOfRange,
@@ -29,7 +31,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.batch import Draft
 from quorumlog.replication.replica import Replica
-from quorumlog.types import GroupId, Offset
+from quorumlog.types import CheckpointMove, GroupId, Offset
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +57,37 @@ class LedPartition:
             return self.replica.propose(draft, uses_reserve=uses_reserve)
         except NotLeader as error:
             raise NotLeader(leader=self.leader_address()) from error
+
+    def append_moving(self, draft: Draft, move: CheckpointMove) -> "asyncio.Future[Any]":
+        """Like :meth:`append`, and set a checkpoint together with the records."""
+        command = SetCheckpointWithRecords(move.name, Offset(move.end))
+        try:
+            outcome = self.replica.propose_pair(client_state_draft(command), draft)
+        except NotLeader as error:
+            raise NotLeader(leader=self.leader_address()) from error
+        self.machine.command_appended(command)
+        return outcome
+
+    def check_move(self, move: CheckpointMove) -> FailedOffset | None:
+        """Return where the checkpoint is at the end of the log, if that is not the start of
+        ``move``. Raises InvalidArgument."""
+        check_checkpoint_name(move.name)
+        if move.end < move.start:
+            raise InvalidArgument(
+                f"a checkpoint must move forward, not from {move.start} to {move.end}"
+            )
+        self.check_room_for(move.name)
+        actual = self.machine.latest_client_state.checkpoints.get(move.name, move.start)
+        return None if actual == move.start else FailedOffset(move.start, actual)
+
+    def check_room_for(self, checkpoint: str) -> None:
+        """Raise InvalidArgument if the checkpoint is new and the partition has too many."""
+        known = self.machine.latest_client_state.checkpoints
+        if checkpoint not in known and len(known) >= MAX_CHECKPOINTS:
+            raise InvalidArgument(
+                f"the partition already has {MAX_CHECKPOINTS} checkpoints, which is the limit: "
+                "delete those that no reader uses any more"
+            )
 
     async def read_barrier(self) -> None:
         """Like :meth:`Replica.read_barrier`, but NotLeader contains the leader's address.
@@ -132,12 +165,7 @@ class ClientStateHandler:
         start, end = led.readable
         if not 0 <= offset <= end:
             raise OffsetOutOfRange(offset, start, end)
-        known = led.machine.latest_client_state.checkpoints
-        if name not in known and len(known) >= MAX_CHECKPOINTS:
-            raise InvalidArgument(
-                f"partition {partition} of {topic} already has {MAX_CHECKPOINTS} checkpoints, "
-                "which is the limit: delete those that no reader uses any more"
-            )
+        led.check_room_for(name)
         command = SetCheckpoint(name, Offset(offset), rewind)
         client_state = await self._committed(self._propose(led, command))
         return client_state.checkpoints[name]

@@ -1,11 +1,14 @@
-"""The state machine of a partition: the start of its log, its producers and its client state."""
+"""The state machine of a partition: the start and the compaction of its log, its producers and its
+client state."""
 
 from quorumlog.broker.partition.client_state import EMPTY, ClientState
 from quorumlog.broker.partition.client_state_commands import (
     ClientStateCommand,
+    SetCheckpointWithRecords,
     decode_client_state_command,
     is_client_state_command,
 )
+from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
 from quorumlog.broker.partition.producers import PendingProducers, ProducerTable
 from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.start_command import StartCommand
@@ -23,13 +26,16 @@ class PartitionMachine:
 
     A replica whose first segments were removed can rebuild this state from the rest of its log.
     The command that deleted those segments is always in the rest, and repeats what they contained.
+    The same holds for the commands that compaction removes.
     """
 
     def __init__(self) -> None:
         self.producers = ProducerTable()
         self.pending = PendingProducers(self.producers)
         self.client_state = EMPTY
+        self.compaction = NOT_COMPACTED
         self._start = WHOLE_LOG
+        self._staged: ClientStateCommand | None = None
         self._appended_client_state: ClientState | None = None
 
     @property
@@ -39,6 +45,10 @@ class PartitionMachine:
     @property
     def log_start(self) -> LogStart:
         return self._start
+
+    @property
+    def is_compacted(self) -> bool:
+        return self.compaction != NOT_COMPACTED
 
     @property
     def latest_client_state(self) -> ClientState:
@@ -55,6 +65,10 @@ class PartitionMachine:
 
     def apply(self, batch: Batch) -> ProduceAck | LogStart | ClientState | None:
         header = batch.header
+        if self._staged is not None:
+            if header.kind is not Kind.NOOP:
+                self.client_state = self._staged.applied_to(self.client_state)
+            self._staged = None
         if header.kind is Kind.COMMAND:
             return self._command(batch)
         if header.kind is not Kind.RECORDS:
@@ -67,23 +81,33 @@ class PartitionMachine:
         """The command that deletes the records before ``offset``.
 
         Only for a leader that has applied the log through ``free_index``."""
+        return self._draft(offset, free_index, self.compaction)
+
+    def compaction_draft(self, compaction: CompactionState) -> Draft:
+        """The command that advances the compaction to ``compaction``.
+
+        Only for a leader that has applied the log through ``compaction.commands_through``."""
+        return self._draft(0, 0, self.compaction.merged(compaction))
+
+    def _draft(self, offset: int, free_index: int, compaction: CompactionState) -> Draft:
         start = self._start
         offset, free_index = max(offset, start.offset), max(free_index, start.free_index)
         forgotten_through = max(
             self.producers.forgotten_through, self.producers.largest_id_before(offset)
         )
         command = StartCommand(
-            Offset(offset), Index(free_index), forgotten_through, self.latest_client_state
+            Offset(offset),
+            Index(free_index),
+            forgotten_through,
+            self.latest_client_state,
+            compaction,
         )
         return Draft.of(command.encode(), kind=Kind.COMMAND)
 
     def _command(self, batch: Batch) -> LogStart | ClientState:
         try:
             if is_client_state_command(batch.body):
-                self.client_state = decode_client_state_command(batch.body).applied_to(
-                    self.client_state
-                )
-                return self.client_state
+                return self._change_client_state(decode_client_state_command(batch.body))
             if truncation_of(batch.body) is not None:
                 return self._start  # only the key index applies it
             command = StartCommand.decode(batch.body)
@@ -93,7 +117,15 @@ class PartitionMachine:
                 f"upgrade this node: {error}"
             ) from error
         self._move_start(batch.header, command)
+        self.compaction = self.compaction.merged(command.compaction)
         return self._start
+
+    def _change_client_state(self, command: ClientStateCommand) -> ClientState:
+        if isinstance(command, SetCheckpointWithRecords):
+            self._staged = command
+        else:
+            self.client_state = command.applied_to(self.client_state)
+        return self.client_state
 
     def _move_start(self, header: BatchHeader, command: StartCommand) -> None:
         before = self._start
@@ -110,7 +142,12 @@ class PartitionMachine:
     def snapshot(self) -> bytes:
         producers = self.producers
         return PartitionState(
-            self._start, producers.forgotten_through, producers.snapshot(), self.client_state
+            self._start,
+            producers.forgotten_through,
+            producers.snapshot(),
+            self.client_state,
+            self.compaction,
+            self._staged,
         ).encode()
 
     def restore(self, snapshot: bytes) -> None:
@@ -119,6 +156,8 @@ class PartitionMachine:
         self.producers.restore(state.producers, state.forgotten_through)
         self._start = state.start
         self.client_state = state.client_state
+        self.compaction = state.compaction
+        self._staged = state.staged
 
     def appended(self, header: BatchHeader) -> None:
         if header.kind is Kind.RECORDS:

@@ -150,6 +150,11 @@ class ProducerTable:
                     return Duplicate(batch.base_offset, batch.timestamp_ms)
         return None
 
+    def remembered_offsets(self) -> frozenset[int]:
+        """The base offsets of all batches in the table."""
+        entries = self._producers.values()
+        return frozenset(batch.base_offset for entry in entries for batch in batches_of(entry))
+
     def snapshot(self) -> bytes:
         """The table as bytes. Equal tables give equal bytes."""
         return join_entries(self._producers.values())

@@ -12,8 +12,12 @@ offset  size  field              meaning
 
 If the partition has client state, version 2 is written: the length of the client state (4 bytes)
 and the client state itself (:mod:`quorumlog.broker.partition.client_state`) come before the
-producers. The oldest format consists of the producer table alone, and can still be read. The caller
-that stores the bytes adds a checksum.
+producers. Version 3 is written only if it is needed. After the client state, it has the state of
+compaction (:mod:`quorumlog.broker.partition.compaction_state`), and the length (4 bytes) and the
+body of a command that waits for the next batch.
+
+The oldest format consists of the producer table alone, and can still be read. The caller that
+stores the bytes adds a checksum.
 """
 
 import struct
@@ -21,12 +25,23 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.broker.partition.client_state import EMPTY, ClientState
+from quorumlog.broker.partition.client_state_commands import (
+    ClientStateCommand,
+    decode_client_state_command,
+)
+from quorumlog.broker.partition.compaction_state import (
+    COMPACTION_STATE_BYTES,
+    NOT_COMPACTED,
+    CompactionState,
+)
 from quorumlog.errors import ProtocolError
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
 from quorumlog.types import Index, Offset
 
 _MAGIC: Final = b"QLN\x01"
 _WITH_CLIENT_STATE: Final = b"QLN\x02"
+_WITH_COMPACTION: Final = b"QLN\x03"
+_MAGICS: Final = (_MAGIC, _WITH_CLIENT_STATE, _WITH_COMPACTION)
 _TABLE_ALONE: Final = b"QLT"
 _HEAD: Final = struct.Struct("<4sQQQ")
 _LENGTH: Final = struct.Struct("<I")
@@ -34,20 +49,25 @@ _LENGTH: Final = struct.Struct("<I")
 
 @dataclass(frozen=True, slots=True)
 class PartitionState:
-    """``producers`` is a producer table as bytes."""
+    """``producers`` is a producer table as bytes. ``staged`` waits for the next batch."""
 
     start: LogStart
     forgotten_through: int
     producers: bytes
     client_state: ClientState = EMPTY
+    compaction: CompactionState = NOT_COMPACTED
+    staged: ClientStateCommand | None = None
 
     def encode(self) -> bytes:
-        magic, client_state = _MAGIC, b""
-        if not self.client_state.is_empty:
-            encoded = self.client_state.encode()
-            magic, client_state = _WITH_CLIENT_STATE, _LENGTH.pack(len(encoded)) + encoded
+        magic, parts = _MAGIC, b""
+        if self.compaction != NOT_COMPACTED or self.staged is not None:
+            staged = b"" if self.staged is None else self.staged.encode()
+            magic = _WITH_COMPACTION
+            parts = _sized(self.client_state.encode()) + self.compaction.encode() + _sized(staged)
+        elif not self.client_state.is_empty:
+            magic, parts = _WITH_CLIENT_STATE, _sized(self.client_state.encode())
         head = _HEAD.pack(magic, self.start.offset, self.start.free_index, self.forgotten_through)
-        return head + client_state + self.producers
+        return head + parts + self.producers
 
     @staticmethod
     def decode(encoded: bytes) -> "PartitionState":
@@ -55,19 +75,32 @@ class PartitionState:
         table."""
         if encoded.startswith(_TABLE_ALONE):
             return PartitionState(WHOLE_LOG, 0, encoded)
-        if len(encoded) < _HEAD.size or encoded[:4] not in (_MAGIC, _WITH_CLIENT_STATE):
+        if len(encoded) < _HEAD.size or encoded[:4] not in _MAGICS:
             raise ProtocolError(
                 "this release cannot read the state of a partition that begins with "
                 f"{encoded[:4]!r}, {len(encoded)} bytes"
             )
         magic, start_offset, free_index, forgotten_through = _HEAD.unpack_from(encoded)
         start = LogStart(Offset(start_offset), Index(free_index))
-        rest, client_state = encoded[_HEAD.size :], EMPTY
-        if magic == _WITH_CLIENT_STATE:
-            if len(rest) < _LENGTH.size:
-                raise ProtocolError(
-                    f"the state of a partition is truncated after {len(encoded)} bytes"
-                )
-            end = _LENGTH.size + _LENGTH.unpack_from(rest)[0]
-            client_state, rest = ClientState.decode(rest[_LENGTH.size : end]), rest[end:]
-        return PartitionState(start, forgotten_through, rest, client_state)
+        rest, client_state, compaction, staged = encoded[_HEAD.size :], EMPTY, NOT_COMPACTED, None
+        if magic != _MAGIC:
+            part, rest = _split_sized(rest)
+            client_state = ClientState.decode(part)
+        if magic == _WITH_COMPACTION:
+            compaction = CompactionState.decode(rest)
+            part, rest = _split_sized(rest[COMPACTION_STATE_BYTES:])
+            staged = decode_client_state_command(part) if part else None
+        return PartitionState(start, forgotten_through, rest, client_state, compaction, staged)
+
+
+def _sized(part: bytes) -> bytes:
+    return _LENGTH.pack(len(part)) + part
+
+
+def _split_sized(encoded: bytes) -> tuple[bytes, bytes]:
+    """The part that :func:`_sized` has put at the beginning, and the rest. Raises ProtocolError."""
+    if len(encoded) >= _LENGTH.size:
+        end = _LENGTH.size + _LENGTH.unpack_from(encoded)[0]
+        if end <= len(encoded):
+            return encoded[_LENGTH.size : end], encoded[end:]
+    raise ProtocolError(f"the state of a partition is truncated in its last {len(encoded)} bytes")

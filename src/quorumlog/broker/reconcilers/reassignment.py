@@ -16,6 +16,7 @@ from typing import Final
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.errors import QuorumlogError
 from quorumlog.logger import get_logger
 from quorumlog.replication.core.leadership import Leadership
@@ -173,7 +174,7 @@ class ReassignmentReconciler:
             for node in new_voters
         )
         begins = step is not None and step.voters == members.voters and not members.learners
-        if step is not None and (may_begin or not begins):
+        if step is not None and (may_begin or not begins) and self._may_join(replica, step):
             try:
                 replica.change_members(step)
             except QuorumlogError as error:
@@ -186,6 +187,17 @@ class ReassignmentReconciler:
                     learners=step.learners,
                 )
         return _Progress(is_complete=False, is_catching_up=is_catching_up)
+
+    def _may_join(self, replica: Replica, step: Members) -> bool:
+        """Whether the nodes that ``step`` adds may copy the log. If it is compacted, they must not
+        have an older part of it (:mod:`quorumlog.replication.catch_up.clean_points`)."""
+        machine = replica.state_machine
+        if not isinstance(machine, PartitionMachine) or not machine.is_compacted:
+            return True
+        added = [node for node in step.all_nodes if node not in replica.core.members.all_nodes]
+        # A list, so that all of them are asked at once.
+        answers = [self._host.clean_points.is_empty(replica, node) for node in added]
+        return all(answers)
 
     def _completed(self, replica: Replica, partition: PartitionInfo) -> _Progress:
         key = (partition.reassignment_index, replica.core.members_index)

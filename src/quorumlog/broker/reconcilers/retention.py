@@ -5,10 +5,6 @@ start on every replica (:mod:`quorumlog.broker.partition.machine`). Each replica
 its own segments. The command also names the batches that no replica needs any more: the leader
 waits for a follower that is behind, unless it has not heard from it for ``max_lag_s``. Until then
 the records are deleted for readers, but the files remain.
-
-A leader never deletes by age on the basis of its own wall clock alone. It uses the time that a
-majority of the nodes agrees on, otherwise that of the earliest clock, or the time for which the
-process itself has seen the records (:mod:`quorumlog.log.cleaning.record_ages`).
 """
 
 import asyncio
@@ -18,22 +14,16 @@ from typing import Final
 
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions
+from quorumlog.broker.reconcilers.partition_ages import PartitionAges
 from quorumlog.errors import (
-    Closed,
     ConfigError,
-    Corrupt,
-    InvariantViolation,
-    LogFenced,
-    QuorumlogError,
-    StorageError,
-    Unavailable,
 )
-from quorumlog.log.cleaning.record_ages import IsOlder, RecordAges, SteadyClock
+from quorumlog.log.cleaning.record_ages import IsOlder, RecordAges
 from quorumlog.log.cleaning.retention import Deletable, Retention, find_deletable
 from quorumlog.log.log import SegmentInfo
 from quorumlog.logger import get_logger
 from quorumlog.ports import Clock
-from quorumlog.replication.clocks import ClockTrust
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.log_trimming import free_index_of
 from quorumlog.replication.replica import Replica
@@ -42,7 +32,9 @@ from quorumlog.types import GroupId, NodeId, Offset
 
 _log = get_logger(__name__)
 
-_BUSY_INTERVAL_S: Final = 1.0
+_RETENTION: Final = "retention"
+
+BUSY_INTERVAL_S: Final = 1.0
 """The interval while there is something to delete: each file needs several steps."""
 
 _LOW_SPACE_INTERVAL_S: Final = 0.2
@@ -62,6 +54,8 @@ class RetentionConfig:
     """Deleted records remain on disk for a follower that still needs them, unless the leader has
     not heard from it for this time. The follower then starts again from its leader's state. A
     longer time keeps files for longer."""
+    compaction_bytes_s: int = 16 * 1024 * 1024
+    """The most bytes that compaction reads and writes per second, in all partitions together."""
 
     def __post_init__(self) -> None:
         if self.interval_s <= 0:
@@ -83,27 +77,18 @@ class RetentionReconciler:
         config: RetentionConfig,
     ) -> None:
         """``clock`` must be the clock that timestamps the batches: ``host.clock``."""
-        self._node_id = node_id
+        self.partitions = OpenPartitions(node_id, host, metadata)
+        self.ages = PartitionAges(host, clock)
         self._host = host
-        self._metadata = metadata
         self._clock = clock
         self._config = config
         self._proposed: dict[GroupId, asyncio.Future[object]] = {}
-        self._ages: dict[GroupId, RecordAges] = {}
-        self._steady: SteadyClock | None = None
-        """Starts when a majority first agrees on the time. It ignores later steps forward, because
-        all clocks may be set forward together."""
-        self._now_ms: int | None = None
-        """The time for the ages in this turn; None: no other node's clock is known."""
-        self._is_agreed = True
-        self._damaged: dict[GroupId, Replica] = {}
-        """Replicas with a damaged segment that was already logged."""
 
     async def reconcile(self) -> float:
         """Check every partition of this node; the next call is due soon if it deleted something."""
         interval_s = self._config.interval_s
         if await self.delete_due():
-            interval_s = min(interval_s, _BUSY_INTERVAL_S)
+            interval_s = min(interval_s, BUSY_INTERVAL_S)
         if self._host.space.is_low:
             interval_s = min(interval_s, _LOW_SPACE_INTERVAL_S)
         return interval_s
@@ -114,64 +99,23 @@ class RetentionReconciler:
         An error in one partition does not affect the others.
         """
         is_busy = False
-        self._update_time()
-        partitions = self._metadata.groups_of(self._node_id)
-        if len(self._ages) > len(partitions):
-            groups = {partition.group for _, partition in partitions}
-            self._ages = {group: ages for group, ages in self._ages.items() if group in groups}
-        for topic, partition in partitions:
-            replica = self._host.replicas.get(partition.group)
-            if replica is None or replica.failure is not None:
-                continue
-            try:
-                name = f"{topic.name}/{partition.partition}"
-                is_busy |= await self._delete_due_in(replica, topic.config.retention, name)
-            except (Closed, LogFenced, Unavailable):
-                pass  # the replica is being closed, or another node leads the partition now
-            except InvariantViolation as error:
-                replica.fail(error)
-            except Corrupt as error:
-                self._report_damage(replica, error)
-            except (QuorumlogError, OSError) as error:
-                _log.warning("retention_failed", group=partition.group, error=str(error))
-            except Exception as error:
-                # A bug: fence this replica, and continue with the other partitions.
-                replica.fail(error)
+        self.ages.update()
+        for partition in self.partitions:
+            with self.partitions.isolated(partition.replica, "retention_failed"):
+                is_busy |= await self._delete_due_in(partition)
         return is_busy
 
-    def _update_time(self) -> None:
-        """Set the time for this turn. Log when the nodes begin or cease to agree on it."""
-        time = self._host.cluster_time
-        self._now_ms = None if time is None else time.wall_ms
-        if time is None:
-            return
-        if self._steady is None and time.is_agreed:
-            self._steady = SteadyClock(self._clock)
-        if self._steady is not None:
-            self._now_ms = min(time.wall_ms, self._steady.wall_ms())
-        if time.is_agreed is not self._is_agreed:
-            self._is_agreed = time.is_agreed
-            if time.is_agreed:
-                _log.info("retention_by_majority_again")
-            else:
-                offsets_s = {
-                    node: round(ahead_s, 3) for node, ahead_s in self._host.clock_offsets_s.items()
-                }
-                _log.warning("retention_by_earliest_clock", peers_ahead_s=offsets_s)
-
-    async def _delete_due_in(self, replica: Replica, limits: Retention, name: str) -> bool:
-        machine = replica.state_machine
-        if not isinstance(machine, PartitionMachine):
-            raise InvariantViolation(f"group {replica.group} is not a partition")
+    async def _delete_due_in(self, partition: OpenPartition) -> bool:
+        name, config, replica, machine = partition
+        limits = config.retention
         if not limits.is_limited and machine.log_start.offset == 0:
             return False
         segments, damage = await replica.trimmer.segments_before_damage()
         if damage is not None:
             # Segments before the damaged one are deleted nevertheless: the disk may be full.
-            self._report_damage(replica, damage)
-        ages = self._ages_of(replica)
-        is_busy = self._roll(replica, ages, limits)
-        is_older = self._is_older(replica, ages, limits.age_s)
+            self.partitions.report_damage(replica, damage)
+        is_busy = self._roll(replica, self.ages.of(replica, _RETENTION), limits)
+        is_older = self.ages.is_older(replica, _RETENTION, limits.age_s)
         if replica.serving and replica.group not in self._proposed:
             is_busy |= self._propose(replica, machine, segments, limits, is_older, name)
         if not _is_deletable(segments[0], machine.log_start):
@@ -190,35 +134,6 @@ class RetentionReconciler:
                 next_offset=removed_segments[-1].next_offset,
             )
         return bool(removed) or is_busy
-
-    def _ages_of(self, replica: Replica) -> RecordAges:
-        ages = self._ages.get(replica.group)
-        if ages is None:
-            log = replica.log
-            ages = self._ages[replica.group] = RecordAges(
-                self._clock, log.end_offset, log.last_timestamp_ms
-            )
-        return ages
-
-    def _is_older(self, replica: Replica, ages: RecordAges, age_s: float | None) -> IsOlder:
-        """The function that tells whether the records of a segment are older than ``age_s``."""
-        if age_s is None:
-            return _never
-        ages.observe(replica.high_watermark.value, age_s)
-        if self._now_ms is not None:
-            return ages.by_cluster_time(age_s, self._now_ms)
-        if self._host.clock_trust is ClockTrust.ALONE:
-            return ages.by_local_clock(age_s)
-        return ages.by_monotonic_clock(age_s)
-
-    def _report_damage(self, replica: Replica, error: StorageError) -> None:
-        if self._damaged.get(replica.group) is replica:
-            return
-        self._damaged[replica.group] = replica
-        damage = error.damage if isinstance(error, Corrupt) else str(error)
-        _log.warning("retention_met_damage", group=replica.group, error=damage)
-        if isinstance(error, Corrupt):
-            self._host.report_damage(replica.group, error)
 
     def _roll(self, replica: Replica, ages: RecordAges, limits: Retention) -> bool:
         """Seal the active segment if its records are due for deletion soon.
@@ -284,10 +199,6 @@ def log_deletion(
         reason=reason,
         **more,
     )
-
-
-def _never(segment: object) -> bool:
-    return False
 
 
 def _is_deletable(segment: SegmentInfo, start: LogStart) -> bool:

@@ -1,0 +1,206 @@
+"""Decides how far the partitions that this node leads are compacted (docs/decisions/0024).
+
+Each decision is a command, and every replica carries it out (:mod:`.local_compaction`). A key is
+deleted in three steps:
+
+1. The records are compacted up to an offset. The tombstone of the key remains.
+2. When every member has done so, the leader commits that offset and the time: the *horizon*.
+3. The tombstones before the horizon are removed when it is ``tombstone_retention_ms`` old and all
+   checkpoints have passed it, or when it is ``max_tombstone_retention_ms`` old.
+
+A partition has one horizon at a time. Otherwise new tombstones would postpone the removal.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from quorumlog.broker.metadata.model import COMPACT, DELETE, SCAVENGE, UNSET
+from quorumlog.broker.partition.compaction_state import CompactionState
+from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions
+from quorumlog.broker.reconcilers.partition_ages import PartitionAges
+from quorumlog.broker.reconcilers.retention import BUSY_INTERVAL_S
+from quorumlog.log.cleaning.compaction_plan import clean_point_of, has_tombstones_before
+from quorumlog.log.log import SegmentInfo
+from quorumlog.logger import get_logger
+from quorumlog.replication.host import GroupHost
+from quorumlog.replication.replica import Replica
+from quorumlog.types import GroupId, Offset
+
+MIN_DIRTY_RATIO: Final = 0.5
+"""A partition is compacted when this share of its sealed segments, by size, never was. So each
+record is read about twice."""
+
+_log = get_logger(__name__)
+
+
+class _Records(NamedTuple):
+    """The records before ``next_offset``, whose age counts from ``last_timestamp_ms``."""
+
+    next_offset: Offset
+    last_timestamp_ms: int
+
+
+class CompactionReconciler:
+    """Proposes one command at a time for each partition."""
+
+    def __init__(
+        self,
+        *,
+        host: GroupHost,
+        partitions: OpenPartitions,
+        ages: PartitionAges,
+        interval_s: float,
+        on_committed: Callable[[], None],
+    ) -> None:
+        """``on_committed`` is called when a command was applied on this node."""
+        self._host = host
+        self._partitions = partitions
+        self._ages = ages
+        self._busy_interval_s = min(interval_s, BUSY_INTERVAL_S)
+        self._on_committed = on_committed
+        self._proposed: set[GroupId] = set()
+
+    async def reconcile(self) -> float | None:
+        """Take the next step in each partition. The next call is due soon if there was one."""
+        is_busy = False
+        self._ages.update()
+        for partition in self._partitions:
+            replica = partition.replica
+            if partition.config.cleanup == DELETE or replica.group in self._proposed:
+                continue
+            if replica.serving and not replica.is_low_on_space:
+                with self._partitions.isolated(replica, "compaction_failed"):
+                    is_busy |= await self._step(partition)
+        return self._busy_interval_s if is_busy else None
+
+    async def _step(self, partition: OpenPartition) -> bool:
+        segments, _ = await partition.replica.trimmer.segments_before_damage()
+        state = partition.machine.compaction
+        if partition.config.cleanup == SCAVENGE:
+            return self._advance(partition, segments)
+        if state.scavenged_to:
+            return False  # this node has not applied the change of the setting yet
+        if state.horizon_offset > state.tombstones_before:
+            has_stepped = self._release_tombstones(partition)
+        else:
+            has_stepped = await self._set_horizon(partition, segments)
+        return has_stepped or self._advance(partition, segments)
+
+    # -- records -------------------------------------------------------------------------------
+
+    def _advance(self, partition: OpenPartition, segments: Sequence[SegmentInfo]) -> bool:
+        """Let the replicas compact more records, if that is due."""
+        _, config, replica, machine = partition
+        state, end = machine.compaction, replica.high_watermark.value
+        first = max(state.compacted_to, state.scavenged_to, replica.log.start_offset)
+        if first >= end or not replica.serving:
+            return False
+        is_late = self._ages.is_older(replica, "max lag", _seconds(config.max_compaction_lag_ms))(
+            _Records(Offset(first + 1), _timestamp_at(replica, first))
+        )
+        if is_late and replica.log.active_base_offset <= first:
+            replica.trimmer.roll()
+            return True
+        ready = list(takewhile(lambda each: each.next_offset <= end, segments[:-1]))
+        if config.min_compaction_lag_ms > 0:
+            age_s = _seconds(config.min_compaction_lag_ms)
+            ready = list(takewhile(self._ages.is_older(replica, "min lag", age_s), ready))
+        if not ready or ready[-1].next_offset <= first:
+            return False
+        if not is_late and _dirty_ratio(ready, first) < MIN_DIRTY_RATIO:
+            return False
+        offset, applied = ready[-1].next_offset, replica.applied_index
+        if config.cleanup == COMPACT:
+            self._propose(partition, CompactionState(compacted_to=offset, commands_through=applied))
+        else:
+            self._propose(partition, CompactionState(scavenged_to=offset, commands_through=applied))
+        return True
+
+    # -- tombstones ----------------------------------------------------------------------------
+
+    async def _set_horizon(self, partition: OpenPartition, segments: Sequence[SegmentInfo]) -> bool:
+        """Commit a new horizon, if there are tombstones whose older records no member has."""
+        _, config, replica, machine = partition
+        before = machine.compaction.horizon_offset
+        if config.tombstone_retention_ms == UNSET or not _has_new_tombstones(
+            segments, before, clean_point_of(segments)
+        ):
+            return False
+        clean_point = await self._host.clean_points.of_members(replica)
+        if clean_point is None:
+            return False
+        # The clean point of a log without records is its end.
+        offset = min(clean_point, machine.compaction.compacted_to)
+        if not _has_new_tombstones(segments, before, offset):
+            return False
+        now_ms = self._host.clock.wall_ms()
+        self._propose(partition, CompactionState(horizon_offset=offset, horizon_ms=now_ms))
+        return True
+
+    def _release_tombstones(self, partition: OpenPartition) -> bool:
+        """Let the replicas remove the tombstones before the horizon, if that is due."""
+        name, config, replica, machine = partition
+        offset = machine.compaction.horizon_offset
+        horizon = _Records(offset, machine.compaction.horizon_ms)
+        is_old, is_overdue = (
+            self._ages.is_older(replica, limit, _seconds(age_ms), offset)(horizon)
+            for limit, age_ms in (
+                ("tombstones", config.tombstone_retention_ms),
+                ("max tombstones", config.max_tombstone_retention_ms),
+            )
+        )
+        behind = _checkpoints_before(partition, offset)
+        if not is_old or (behind and not is_overdue):
+            return False
+        self._propose(partition, CompactionState(tombstones_before=offset))
+        if behind:
+            _log.warning(
+                "tombstones_removed_unread",
+                partition=name,
+                before_offset=offset,
+                checkpoints=behind,
+            )
+        return True
+
+    def _propose(self, partition: OpenPartition, state: CompactionState) -> None:
+        replica = partition.replica
+        outcome = replica.propose(partition.machine.compaction_draft(state))
+        self._proposed.add(replica.group)
+
+        def ended(_: "asyncio.Future[object]") -> None:
+            self._proposed.discard(replica.group)
+            self._on_committed()
+
+        outcome.add_done_callback(ended)
+
+
+def _seconds(setting_ms: int) -> float | None:
+    return None if setting_ms == UNSET else setting_ms / 1000
+
+
+def _timestamp_at(replica: Replica, offset: int) -> int:
+    log = replica.log
+    return next(log.headers(log.index_of_offset(offset))).timestamp_ms
+
+
+def _dirty_ratio(segments: Sequence[SegmentInfo], first: int) -> float:
+    """The share of the bytes of ``segments`` from the offset ``first`` on, as if all records of a
+    segment had the same size."""
+    dirty_bytes = sum(
+        each.size_bytes * min((each.next_offset - first) / (each.next_offset - each.base_offset), 1)
+        for each in segments
+        if each.next_offset > max(first, each.base_offset)
+    )
+    return dirty_bytes / sum(each.size_bytes for each in segments)
+
+
+def _has_new_tombstones(segments: Sequence[SegmentInfo], horizon_offset: int, offset: int) -> bool:
+    """Whether there may be tombstones from ``horizon_offset`` to ``offset``."""
+    return offset > horizon_offset and any(has_tombstones_before(each, offset) for each in segments)
+
+
+def _checkpoints_before(partition: OpenPartition, offset: int) -> list[str]:
+    checkpoints = partition.machine.latest_client_state.checkpoints
+    return sorted(name for name, position in checkpoints.items() if position < offset)

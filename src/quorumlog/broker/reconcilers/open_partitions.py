@@ -1,0 +1,84 @@
+"""The open partitions of this node, for reconcilers that work on each of them in turn."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import NamedTuple
+
+from quorumlog.broker.metadata.model import TopicConfig
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.errors import (
+    Closed,
+    Corrupt,
+    InvariantViolation,
+    LogFenced,
+    QuorumlogError,
+    StorageError,
+    Unavailable,
+)
+from quorumlog.logger import get_logger
+from quorumlog.replication.host import GroupHost
+from quorumlog.replication.replica import Replica
+from quorumlog.types import GroupId, NodeId
+
+_log = get_logger(__name__)
+
+
+class OpenPartition(NamedTuple):
+    """``name`` is ``topic/number``."""
+
+    name: str
+    config: TopicConfig
+    replica: Replica
+    machine: PartitionMachine
+
+
+class OpenPartitions:
+    """Iterate over it to get the partitions whose replicas are open and not fenced."""
+
+    def __init__(self, node_id: NodeId, host: GroupHost, metadata: MetadataState) -> None:
+        self._node_id = node_id
+        self._host = host
+        self._metadata = metadata
+        self._damaged: dict[GroupId, Replica] = {}
+        """Replicas with a damaged segment that was already logged."""
+
+    def __iter__(self) -> Iterator[OpenPartition]:
+        for topic, partition in self._metadata.groups_of(self._node_id):
+            replica = self._host.replicas.get(partition.group)
+            if replica is None or replica.failure is not None:
+                continue
+            machine = replica.state_machine
+            if isinstance(machine, PartitionMachine):
+                yield OpenPartition(
+                    f"{topic.name}/{partition.partition}", topic.config, replica, machine
+                )
+            else:
+                replica.fail(InvariantViolation(f"group {replica.group} is not a partition"))
+
+    @contextmanager
+    def isolated(self, replica: Replica, failed_event: str) -> Iterator[None]:
+        """Handle every error of the block, so that it does not affect the other partitions."""
+        try:
+            yield
+        except (Closed, LogFenced, Unavailable):
+            pass  # the replica is being closed, or another node leads the partition now
+        except InvariantViolation as error:
+            replica.fail(error)
+        except Corrupt as error:
+            self.report_damage(replica, error)
+        except (QuorumlogError, OSError) as error:
+            _log.warning(failed_event, group=replica.group, error=str(error))
+        except Exception as error:
+            # A bug: fence this replica, and continue with the other partitions.
+            replica.fail(error)
+
+    def report_damage(self, replica: Replica, error: StorageError) -> None:
+        """Log once that a segment cannot be read, and let the host repair the replica."""
+        if self._damaged.get(replica.group) is replica:
+            return
+        self._damaged[replica.group] = replica
+        damage = error.damage if isinstance(error, Corrupt) else str(error)
+        _log.warning("retention_met_damage", group=replica.group, error=damage)
+        if isinstance(error, Corrupt) and self._host.replicas.get(replica.group) is replica:
+            self._host.report_damage(replica.group, error)
