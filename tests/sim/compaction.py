@@ -34,6 +34,9 @@ _SHARE: Final = 0.15
 _KEYS: Final = (b"a", b"b", b"c", b"d", b"e")
 _WRITERS: Final = ("mover-0", "mover-1")
 _APPENDS: Final = 60
+_LIFETIME: Final = 4
+"""Some keys are deleted after this number of further appends of their writer."""
+
 _TIMEOUT_S: Final = 2.0
 _LONGEST_PAUSE_S: Final = 0.15
 _INPUT_START: Final = 1 << 40
@@ -124,6 +127,10 @@ class CompactedTopic:
         number = self._appends[name]
         records = [RecordData(f"{name}/{number}".encode(), rng.choice(_KEYS))]
         records += [RecordData(None, key) for key in _KEYS if rng.random() < 0.15]
+        # These keys are never used again, so no later record hides that a deletion was missed.
+        if number % _LIFETIME == 0:
+            records.append(RecordData(f"at {name} {number}".encode(), f"{name} {number}".encode()))
+            records.append(RecordData(None, f"{name} {number - _LIFETIME}".encode()))
         move = CheckpointMove(name, _INPUT_START + number, _INPUT_START + number + 1)
         while True:
             try:
@@ -237,7 +244,7 @@ class CompactedTopic:
             )
         index = node.controller.key_indexes[group]._index
         index.advance(replica.applied_index)
-        for key in _KEYS:
+        for key in sorted({each.key for each in _records_in(self._history().committed, 0)}):
             indexed = [each.offset for each in read_entries(log, index.entries(key, 0, 1 << 30))]
             of_key = [each for each in found if each.key == key and each.offset in needed]
             is_present = bool(of_key) and of_key[-1].value is not None
