@@ -25,9 +25,11 @@ from quorumlog.errors import (
 )
 from quorumlog.eventstore import NewEvent
 from quorumlog.log.key_ring import write_new_key
-from quorumlog.node import log_import
+from quorumlog.log.segment import DATA_START
+from quorumlog.node.backup import back_up_node, restore_partition
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
+from support.waiting import until
 
 COMPACTION = Compaction(min_dirty_ratio=0, max_lag_s=0, tombstone_delay_s=0, keeps_history=True)
 
@@ -70,6 +72,10 @@ async def test_an_event_store_continues_as_a_replicated_topic(tmp_path: Path) ->
     (topic,) = quorumlog.import_logs({"accounts": data}, tmp_path / "0").topics
     assert (topic.start_offset, topic.end_offset, topic.key_index) == (0, 124, True)
     assert files == {path: path.read_bytes() for path in data.iterdir()}
+    for segment in data.glob("*.log"):
+        copy = (tmp_path / "0/groups/1" / segment.name).read_bytes()
+        assert copy[DATA_START:] == files[segment][DATA_START:]
+    assert (tmp_path / "0/key-indexes/1.sqlite").read_bytes() == files[data / "keys.sqlite"]
 
     async with AsyncExitStack() as stack:
         nodes = [await stack.enter_async_context(Node(config_in(tmp_path / "0")))]
@@ -107,10 +113,7 @@ async def test_an_event_store_continues_as_a_replicated_topic(tmp_path: Path) ->
         assert versions == [(31,), (31,)]
 
 
-async def test_logs_in_any_state_keep_their_offsets(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(log_import, "MAX_RECORDS_PER_BATCH", 7)
+async def test_logs_in_any_state_keep_their_offsets(tmp_path: Path) -> None:
     write_new_key(str(tmp_path / "keys"), None, date(2026, 12, 1))
     with quorumlog.open(tmp_path / "shortened", segment_bytes=1024) as log:
         log.append_batch(b"%d" % number for number in range(100))
@@ -161,6 +164,37 @@ async def test_logs_in_any_state_keep_their_offsets(
         assert (await client.append_keyed("killed", [(b"key", b"new")])).versions == (2,)
         async with client.producer("shortened") as producer:
             assert (await producer.send(b"last")).offset == 201
+
+        async with Node(
+            config_in(tmp_path / "second", bootstrap_expect=0, join=(node.gossip_address,))
+        ):
+
+            async def is_replicated() -> bool:
+                with suppress(InvalidArgument):
+                    await client.alter_topic("shortened", replicas=2)
+                return len((await client.describe_topic("shortened")).partitions[0].replicas) == 2
+
+            await until(is_replicated)
+            await client.append_at("shortened", 0, 202, [b"on both"])
+    with quorumlog.follow(next((tmp_path / "second/groups").glob("[1-9]"))) as replica:
+        assert [record.offset for record in replica.read()] == [*range(150, 203)]
+
+    # This log has the members and a producer of that cluster. The new one assigns the same id.
+    # The backup of an encrypted node has its partitions by group, and this one is the last.
+    back_up_node(tmp_path / "node", tmp_path / "node-backup")
+    restore_partition(tmp_path / "node-backup", str(len(names)), tmp_path / "restored")
+    quorumlog.import_logs(
+        {"again": tmp_path / "restored"}, tmp_path / "new-node", keys=tmp_path / "keys"
+    )
+    async with (
+        Node(config_in(tmp_path / "new-node", keys=str(tmp_path / "keys"))) as node,
+        quorumlog.AsyncClient(node.address) as client,
+    ):
+        for offset in range(203, 211):
+            async with client.producer("again") as producer:
+                assert (await producer.send(b"new")).offset == offset
+        async with client.consumer("again", follow=False) as consumer:
+            assert [record.offset async for record in consumer] == [*range(150, 211)]
 
 
 def test_what_cannot_be_imported_is_refused(tmp_path: Path) -> None:

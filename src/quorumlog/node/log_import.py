@@ -1,28 +1,31 @@
 """Creates a new cluster whose topics have the records of embedded logs.
 
-The batches are written again with new indexes: Raft replicates one index at a time, and compaction
-of an embedded log replaces many batches by one GAP batch. Consumers and replicas also need each
-offset from 0 on. So batches without records take the place of those that are missing, and a command
-sets the start of the log. Offsets, times and bodies do not change, and so neither do the versions
-and ids of the records.
+The files of an embedded log are those of a replica whose batches all have term 1. So they are
+copied as they are, with the key index. Only a command that repeats the start of the log is
+appended.
+
+A log that was restored from a partition also has the terms, members and producers of another
+cluster. Its records are written again without them.
 """
 
+import shutil
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.broker.metadata.model import PartitionInfo, Topic, TopicConfig, check_topic_name
 from quorumlog.broker.metadata.snapshot import Contents
 from quorumlog.broker.partition.start_command import StartCommand
+from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
 from quorumlog.embedded.opening import typed_errors
 from quorumlog.embedded.options import key_ring
 from quorumlog.errors import ConfigError, LogLocked, OwnedByNode
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.log_copy import LogCopy
-from quorumlog.log.batch import MAX_RECORDS_PER_BATCH, SPARSE, Batch, BatchHeader, Draft, Kind
+from quorumlog.log.batch import MAX_GAP, Batch, BatchHeader, Draft, Kind, gap_batch
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
-from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.log.log import Log
@@ -39,6 +42,7 @@ if TYPE_CHECKING:
     from quorumlog.log.key_ring import KeyRing
 
 _SCRATCH: Final = "copy"
+_READ_BYTES: Final = 64 * 1024
 _TERM: Final = Term(1)
 
 
@@ -70,9 +74,9 @@ def import_logs(
     """Create the new directory ``data_dir`` for the first node of a new cluster, with the records
     of embedded logs and event stores.
 
-    Offsets, times, versions and record ids stay the same. The logs are not changed. Start the node
-    with :class:`quorumlog.Node` or ``quorumlog serve``, add other nodes, and increase the number of
-    replicas.
+    The files are copied, so offsets, times, versions and record ids stay the same. The logs are not
+    changed. Start the node with :class:`quorumlog.Node` or ``quorumlog serve``, add other nodes,
+    and increase the number of replicas.
 
     Args:
         logs: the directory of the log for each topic. The topic has one partition, and a key index
@@ -107,13 +111,14 @@ class _Import:
     def run(self, sources: Mapping[str, str], data_dir: str) -> ImportedLogs:
         with Destination(self._disk, data_dir, replaces=False) as destination:
             cluster = NewCluster(self._disk, self._clock, self._config, destination.path)
+            stores = SqliteKeyStores(f"{destination.path}/{KEY_INDEXES}")
             imported = []
             topics = []
             for number, name in enumerate(sorted(sources), start=1):
                 group = GroupId(number)
-                path = cluster.path_of(group)
+                path, index = cluster.path_of(group), stores.path_of(group)
                 scratch = f"{destination.path}/{_SCRATCH}"
-                imported.append(self._import(name, sources[name], path, scratch))
+                imported.append(self._import(name, sources[name], path, index, scratch))
                 cluster.save_term(group, _TERM)
                 config = TopicConfig(key_index=imported[-1].key_index)
                 topics.append(Topic(name, 1, config, (PartitionInfo(0, group, ()),)))
@@ -133,68 +138,85 @@ class _Import:
             destination.finish()
         return ImportedLogs(cluster.node_id, cluster.cluster_id, tuple(imported))
 
-    def _import(self, name: str, source: str, path: str, scratch: str) -> ImportedTopic:
+    def _import(
+        self, name: str, source: str, path: str, index: Path, scratch: str
+    ) -> ImportedTopic:
         disk = self._disk
-        with _kept_closed(disk, source), closing(self._open(source, scratch)) as log:
-            disk.make_directory(path)
-            newest = self._write(log, path)
-            has_index = disk.exists(f"{source}/{KEY_INDEX_NAME}") or (
+        disk.make_directory(path)
+        with _kept_closed(disk, source):
+            copied = LogCopy(disk, source, path).run()
+            has_file = disk.exists(f"{source}/{KEY_INDEX_NAME}")
+            with closing(self._open(path)) as log:
+                is_foreign = any(map(_is_of_a_cluster, log.headers(log.start_index)))
                 # Backups of a log do not contain its index.
-                newest is not None and bool(versions_of(newest)[1])
-            )
-            imported = ImportedTopic(name, log.start_offset, log.end_offset, has_index)
-        if disk.exists(scratch):
+                has_index = has_file or _has_versions(log)
+            if has_file and not is_foreign and _is_closed(disk, source):
+                # The node would need minutes to build it. It does so if the copy is damaged.
+                index.parent.mkdir(exist_ok=True)
+                shutil.copyfile(f"{source}/{KEY_INDEX_NAME}", index)
+        if is_foreign:
+            disk.rename(path, scratch)
+            disk.make_directory(path)
+            with closing(self._open(scratch)) as old, closing(self._open(path)) as log:
+                _write_records(old, log)
             disk.remove_directory(scratch)
-        return imported
+        with closing(self._open(path)) as log:
+            _prepare_for_replication(log, copied.start_offset)
+        return ImportedTopic(name, copied.start_offset, copied.end_offset, has_index)
 
-    def _open(self, source: str, scratch: str) -> FollowedLog:
-        """Open the log for reading. If it was not closed, this is a copy of it, because a follower
-        does not read the acknowledged records after the last sync."""
-        log = FollowedLog(self._disk, source, self._clock, self._config.keys)
-        if _is_closed(self._disk, source):
-            return log
-        log.close()
-        self._disk.make_directory(scratch)
-        LogCopy(self._disk, source, scratch).run()
-        return FollowedLog(self._disk, scratch, self._clock, self._config.keys)
-
-    def _write(self, source: FollowedLog, directory: str) -> Batch | None:
-        """Write the records of ``source`` to a new log. Return the newest batch of records."""
-        newest: Batch | None = None
-        log = Log.open(self._disk, directory, self._config, self._clock, is_complete=True)
-        with closing(log):
-            for batches in _batches_of(source):
-                for batch in batches:
-                    header = batch.header
-                    if header.kind is Kind.RECORDS:
-                        newest = batch
-                    elif header.kind is not Kind.COMMAND or truncation_of(batch.body) is None:
-                        continue
-                    _fill(log, header.base_offset, header.timestamp_ms)
-                    _append(log, header, batch.body)
-                log.flush()
-            _fill(log, source.end_offset, log.last_timestamp_ms)
-            if source.start_offset > 0:
-                command = StartCommand(source.start_offset, Index(0), forgotten_through=0)
-                draft = Draft.of(command.encode(), kind=Kind.COMMAND)
-                now_ms = log.last_timestamp_ms
-                log.append([draft.stamp(log.next_index, _TERM, log.end_offset, now_ms)])
-            log.advance_commit_floor(log.last_index)
-        return newest
+    def _open(self, directory: str) -> Log:
+        return Log.open(self._disk, directory, self._config, self._clock, is_complete=True)
 
 
-def _batches_of(log: FollowedLog) -> Iterator[list[Batch]]:
-    """All batches from the start offset on."""
-    if log.start_offset < log.end_offset:
-        yield from log.stream(log.index_of_offset(log.start_offset))
+def _is_of_a_cluster(header: BatchHeader) -> bool:
+    """Whether an embedded log cannot have written this batch."""
+    return (
+        header.term != _TERM or header.producer_id != 0 or header.kind in (Kind.NOOP, Kind.CONFIG)
+    )
+
+
+def _has_versions(log: Log) -> bool:
+    """Whether the newest batch of records has the versions of their keys."""
+    index = log.next_index
+    while batches := log.batches_before(index, _READ_BYTES):
+        for batch in reversed(batches):
+            if batch.header.kind is Kind.RECORDS:
+                return bool(versions_of(batch)[1])
+        index = batches[0].header.index
+    return False
+
+
+def _prepare_for_replication(log: Log, start_offset: Offset) -> None:
+    for segment in log.segments():
+        if segment.cleaned_to or segment.horizon_ms:
+            # The topic may be compacted by other rules than the log was.
+            log.maintenance.set_cleaned(segment, 0, 0, 0)
+    if start_offset > 0:
+        command = StartCommand(start_offset, Index(log.start_index - 1), forgotten_through=0)
+        draft = Draft.of(command.encode(), kind=Kind.COMMAND)
+        log.append([draft.stamp(log.next_index, _TERM, log.end_offset, log.last_timestamp_ms)])
+    log.advance_commit_floor(log.last_index)
+
+
+def _write_records(source: Log, log: Log) -> None:
+    """Write the records and truncations of ``source`` to the empty ``log``, with the same offsets,
+    times and bodies."""
+    for batches in source.stream(source.start_index):
+        for batch in batches:
+            header = batch.header
+            is_truncation = header.kind is Kind.COMMAND and truncation_of(batch.body) is not None
+            if header.kind is Kind.RECORDS or is_truncation:
+                _fill(log, header.base_offset, header.timestamp_ms)
+                _append(log, header, batch.body)
+        log.flush()
+    _fill(log, source.end_offset, source.last_timestamp_ms)
 
 
 def _fill(log: Log, end_offset: int, timestamp_ms: int) -> None:
-    """Append batches without records up to ``end_offset``."""
+    """Append gaps up to ``end_offset``."""
     while log.end_offset < end_offset:
-        count = min(end_offset - log.end_offset, MAX_RECORDS_PER_BATCH)
-        batch = Draft.of(b"", count).stamp(log.next_index, _TERM, log.end_offset, timestamp_ms)
-        _append(log, replace(batch.header, flags=SPARSE), b"")
+        count = min(end_offset - log.end_offset, MAX_GAP)
+        log.append([gap_batch(log.next_index, 1, log.end_offset, count, _TERM, timestamp_ms)])
 
 
 def _append(log: Log, header: BatchHeader, body: Buffer) -> None:

@@ -22,7 +22,7 @@ from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.capacity import CAPACITY_TAG, PartitionCapacity
 from quorumlog.broker.metadata.model import MAX_PARTITIONS, UNSET, TopicConfig
 from quorumlog.broker.reconcilers.gossip_view import RUNNING, claims_of
-from quorumlog.broker.reconcilers.key_indexes import SqliteKeyStores
+from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
 from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.discovery.gossip import Gossip
@@ -207,7 +207,7 @@ class Node:
             on_failure=self._fail,
             capacity=self._capacity,
             can_accept=has_free_descriptor,
-            key_stores=SqliteKeyStores(f"{parent_of(self._data.groups)}/key-indexes"),
+            key_stores=SqliteKeyStores(f"{parent_of(self._data.groups)}/{KEY_INDEXES}"),
             index_worker=index_worker,
             compaction_worker=compaction_worker,
         )

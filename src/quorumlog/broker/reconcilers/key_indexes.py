@@ -17,6 +17,9 @@ from quorumlog.types import GroupId, NodeId
 
 _log = get_logger(__name__)
 
+KEY_INDEXES: Final = "key-indexes"
+"""The directory of the stores, in the data directory of a node."""
+
 _FOLLOW_S: Final = 1.0
 """How often the indexes follow their logs. Reads by key do not wait for that."""
 
@@ -46,12 +49,15 @@ class SqliteKeyStores:
     def __init__(self, directory: str) -> None:
         self._directory = Path(directory)
 
+    def path_of(self, group: GroupId) -> Path:
+        return self._directory / f"{group}.sqlite"
+
     def open(self, group: GroupId) -> KeyStore:
         # Imported here, because most nodes do not need SQLite.
         from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
 
         self._directory.mkdir(exist_ok=True)
-        return SqliteKeyStore(str(self._directory / f"{group}.sqlite"))
+        return SqliteKeyStore(str(self.path_of(group)))
 
     def stored(self) -> Sequence[GroupId]:
         names = (path.stem for path in self._directory.glob("*.sqlite"))
