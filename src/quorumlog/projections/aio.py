@@ -134,6 +134,10 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
             if position < error.start:
                 return
             event = None
+        else:
+            if event is None and position < await self._end():
+                # Compaction has removed it, and all later ones.
+                return
         session.check_origin(event)
 
     async def _apply_events(self, thread: ThreadWorker, session: Session, follow: bool) -> None:
@@ -145,6 +149,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
                 try:
                     items = await subscription.next_batch(worker.poll_s)
                 except TimeoutError:
+                    worker.passed(session, subscription.position)
                     await self._call(thread, partial(worker.check_version, session))
                     continue
                 if not items:
@@ -152,13 +157,14 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
                 if worker.needs_end():
                     worker.set_end(await self._end())
                 is_caught_up = await self._call(thread, partial(worker.apply, session, items))
+                worker.passed(session, subscription.position)
                 if is_caught_up and await self._takes_over(thread, session) and not follow:
                     return
 
     async def _takes_over(self, thread: ThreadWorker, session: Session) -> bool:
         """Replace an earlier version. False: that has applied more events of the store."""
         ahead = await self._call(thread, partial(self._worker.take_over, session))
-        if ahead is not None and ahead > await self._end():
+        if ahead is not None and not self.progress.position < ahead <= await self._end():
             replace = partial(self._worker.take_over, session, always=True)
             ahead = await self._call(thread, replace)
         return ahead is None

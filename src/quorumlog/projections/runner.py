@@ -144,6 +144,10 @@ class ProjectionRunner(RunnerBase[EventStore]):
                 # Retention has deleted it.
                 return
             event = None
+        else:
+            if event is None and position < self._end():
+                # Compaction has removed it, and all later ones.
+                return
         session.check_origin(event)
 
     def _apply_events(self, session: Session, follow: bool) -> None:
@@ -156,20 +160,23 @@ class ProjectionRunner(RunnerBase[EventStore]):
                 try:
                     items = subscription.next_batch(worker.poll_s)
                 except TimeoutError:
+                    worker.passed(session, subscription.position)
                     worker.check_version(session)
                     continue
                 if not items:
                     return
                 if worker.needs_end():
                     worker.set_end(self._end())
-                if worker.apply(session, items) and self._takes_over(session) and not follow:
+                is_caught_up = worker.apply(session, items)
+                worker.passed(session, subscription.position)
+                if is_caught_up and self._takes_over(session) and not follow:
                     return
 
     def _takes_over(self, session: Session) -> bool:
         """Replace an earlier version. False: that has applied more events of the store."""
         ahead = self._worker.take_over(session)
-        if ahead is not None and ahead > self._end():
-            # Its events are not in this store.
+        if ahead is not None and not self.progress.position < ahead <= self._end():
+            # Its last events were removed by compaction, or are not in this store.
             ahead = self._worker.take_over(session, always=True)
         return ahead is None
 

@@ -114,6 +114,7 @@ class Worker:
         self._session: Session | None = None
         self._state: RunnerState = "starting"
         self._position = 0
+        self._passed = 0
         self._error: BaseException | None = None
         self._failures = 0
         """Errors of the database since the last transaction that was committed."""
@@ -180,7 +181,7 @@ class Worker:
         """Begin to apply events."""
         position = session.position
         self._begin = self._clock.monotonic_s(), position
-        self._is_caught_up = False
+        self._is_caught_up, self._passed = False, 0
         self._state = "live" if session.status == "live" else "building"
         self._log("info", "projection_started", position=position)
         self._advanced(session)
@@ -197,8 +198,15 @@ class Worker:
         self.wakeup.sleep(_POLL_FOR_WAITERS_S if self.waiters else _POLL_S)
 
     def _advanced(self, session: Session) -> None:
-        self._position = session.position
-        self.waiters.advance(session.position)
+        self._position = max(session.position, self._passed)
+        self.waiters.advance(self._position)
+
+    def passed(self, session: Session, position: int) -> None:
+        """The subscription has returned all events before ``position``, and :meth:`apply` got them.
+        This is beyond the stored position if compaction has removed the last ones."""
+        if not self.wakeup.is_stopped:
+            self._passed = position
+            self._advanced(session)
 
     def _succeeded(self, session: Session) -> None:
         """A transaction was committed."""
