@@ -97,7 +97,7 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
         max_bytes = self._fetch_bytes(request.max_bytes)
         wait_s = min(request.max_wait_ms / 1000, self._limits.max_wait_s)
         fetch = await self._broker.fetch(
-            topic, partition, offset, max_bytes, wait_s, topic_id=topic_id
+            topic, partition, offset, max_bytes, wait_s, request.allow_follower, topic_id
         )
         return FetchMessage.of(fetch, offset, self._broker.metadata.partition_count(topic))
 

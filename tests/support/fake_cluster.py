@@ -8,7 +8,8 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import Any, Generic
 
 from google.protobuf.message import Message
@@ -45,6 +46,8 @@ class FakeNode:
     hung: bool = False
     behind: bool = False
     """Returns metadata as if it had not received any changes yet."""
+    replicated_to: int | None = None
+    """As a follower, it has only the records before this offset. None: it has all."""
 
 
 class FakeCluster:
@@ -398,8 +401,26 @@ class FakeCluster:
         )
 
     def _Fetch(self, address: str, request: pb.FetchRequest) -> pb.FetchResponse:
-        partition = self.leading(address, request)
+        try:
+            partition = self.leading(address, request)
+        except NotLeader:
+            partition = self.topics[request.topic][request.partition]
+            if not request.allow_follower or address not in partition.replicas:
+                raise
+            if (end := self.nodes[address].replicated_to) is not None:
+                batches = [each for each in partition.batches if each.header.next_offset <= end]
+                partition = replace(partition, batches=batches)
         return self.fetched(partition, request.start.offset, request.max_bytes)
+
+    async def hold(self, address: str, request: pb.FetchRequest) -> None:
+        """Wait up to ``max_wait_ms`` while the node has no records for ``request``."""
+        with suppress(QuorumlogError, TimeoutError):
+            async with asyncio.timeout(request.max_wait_ms / 1000):
+                while self.nodes[address].up and not self._has_records(address, request):
+                    await self.topics[request.topic][request.partition].changed.wait()
+
+    def _has_records(self, address: str, request: pb.FetchRequest) -> bool:
+        return self._Fetch(address, request).next_offset > request.start.offset
 
     def fetched(self, partition: FakePartition, offset: int, max_bytes: int) -> pb.FetchResponse:
         data, next_offset = partition.read(offset, max_bytes or 1 << 20)
@@ -524,6 +545,8 @@ class FakeConnection:
         cluster.calls.append((self._address, method.rpartition("/")[2]))
         await asyncio.sleep(cluster.delay_s)
         node = cluster.nodes.get(self._address)
+        if node is not None and isinstance(request, pb.FetchRequest) and request.max_wait_ms:
+            await cluster.hold(self._address, request)
         if node is None or not node.up:
             raise Unavailable(f"connection refused by {self._address}")
         await asyncio.sleep(min(cluster.held_s, timeout_s))

@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal
 
@@ -130,7 +131,7 @@ class AsyncClient(AdminClient):
             request_timeout_s,
             self._nodes.affinity,
         )
-        self._reader_services = ReaderServices(self._nodes, self._routes, self._leader_calls, rng)
+        self.reader_services = ReaderServices(self._nodes, self._routes, self._leader_calls, rng)
         self._producers: dict[Producer[Any], None] = {}
         self._consumers: dict[Consumer[Any], None] = {}
 
@@ -364,7 +365,9 @@ class AsyncClient(AdminClient):
         from quorumlog.eventstore.aio import AsyncEventStore
         from quorumlog.eventstore.opening import opened_keys
 
-        return AsyncEventStore(AsyncTopicLog(self, topic), types, opened_keys(subject_keys))
+        log = AsyncTopicLog(self, topic)
+        open_at_follower = partial(log.open_reader, allow_follower=True)
+        return AsyncEventStore(log, types, opened_keys(subject_keys), open_at_follower)
 
     def consumer(
         self,
@@ -462,7 +465,7 @@ class AsyncClient(AdminClient):
             topic,
             partitions,
             start,
-            self._reader_services,
+            self.reader_services,
             options,
             lambda closed: self._consumers.pop(closed, None),
             wakeup,

@@ -165,6 +165,14 @@ class Routes:
             return None
         return known.partitions[partition].leader
 
+    def known_followers(self, topic: str, partition: int) -> list[str]:
+        """Return the cached addresses of the partition's replicas, except the leader."""
+        known = self._topics.get(topic)
+        if known is None or partition >= len(known.partitions):
+            return []
+        entry = known.partitions[partition]
+        return [replica for replica in entry.replicas if replica != entry.leader]
+
     def failed(self, topic: str, partition: int, address: str, error: QuorumlogError) -> None:
         """Note that ``address`` did not serve the partition, so that the next lookup refreshes the
         cache.

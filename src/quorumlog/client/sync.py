@@ -6,6 +6,7 @@ thread, and waits for it.
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Literal
 
@@ -483,7 +484,8 @@ class Client:
         from quorumlog.eventstore.store import EventStore
 
         log = TopicLog(AsyncTopicLog(self._client, topic), self._background)
-        return EventStore(log, types, opened_keys(subject_keys))
+        open_at_follower = partial(log.open_reader, allow_follower=True)
+        return EventStore(log, types, opened_keys(subject_keys), open_at_follower)
 
     def consumer(
         self,

@@ -49,8 +49,11 @@ class TopicLog:
     def offset_for_time(self, timestamp_ms: int) -> Offset:
         return self._background.run(self._log.offset_for_time(timestamp_ms))
 
-    def open_reader(self, start: Start, key: bytes | None = None) -> "SyncTopicReader":
-        reader = self._background.run(self._log.open_reader(start, key))
+    def open_reader(
+        self, start: Start, key: bytes | None = None, *, allow_follower: bool = False
+    ) -> "SyncTopicReader":
+        opening = self._log.open_reader(start, key, allow_follower=allow_follower)
+        reader = self._background.run(opening)
         return SyncTopicReader(reader, self._background)
 
     def close(self) -> None:

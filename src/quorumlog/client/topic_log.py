@@ -1,14 +1,17 @@
 """A topic as the log of an event store: partition 0, with a key index."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.topic_id import parse_topic_id
 from quorumlog.client.consumer import DEFAULT_FETCH_BYTES
-from quorumlog.client.fetch_calls import fetch_request
+from quorumlog.client.fetch_calls import Page, fetch_request
+from quorumlog.client.follower_reads import FollowerReads
 from quorumlog.errors import Closed, InvalidArgument, UnknownTopic
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.types import (
@@ -27,6 +30,8 @@ _PARTITION: Final = 0
 _WAIT_S: Final = 10.0
 """A node holds a request for new records for at most this time. Then the client sends another
 one."""
+
+_FetchPage = Callable[[pb.FetchRequest], Awaitable[Page]]
 
 
 class AsyncTopicLog:
@@ -88,14 +93,24 @@ class AsyncTopicLog:
         start = datetime.fromtimestamp(timestamp_ms / 1000, UTC)
         return Offset(await self._client.offset(self._topic, _PARTITION, start, topic_id=topic_id))
 
-    async def open_reader(self, start: Start, key: bytes | None = None) -> "TopicReader":
+    async def open_reader(
+        self, start: Start, key: bytes | None = None, *, allow_follower: bool = False
+    ) -> "TopicReader":
+        """With ``allow_follower`` too, the leader is asked for the start and the end: only it knows
+        all that is committed."""
         topic_id = await self._open()
         client, topic = self._client, self._topic
         end_offset = await client.offset(topic, _PARTITION, "latest", topic_id=topic_id)
         offset = end_offset
         if start != "latest":
             offset = await client.offset(topic, _PARTITION, start, topic_id=topic_id)
-        return TopicReader(client, topic, topic_id, key, offset, end_offset, self._closed)
+        calls, parsed_id = client.fetch_calls, parse_topic_id(topic_id)
+        fetch_page: _FetchPage = partial(calls.page, topic_id=parsed_id)
+        if allow_follower:
+            fetch_page = FollowerReads(client.reader_services, calls, parsed_id, end_offset).page
+        return TopicReader(
+            client, topic, topic_id, key, offset, end_offset, fetch_page, self._closed
+        )
 
     async def close(self) -> None:
         """End the readers. The client remains open."""
@@ -149,6 +164,7 @@ class TopicReader:
         key: bytes | None,
         start: int,
         end_offset: int,
+        fetch_page: _FetchPage,
         closed: asyncio.Event,
     ) -> None:
         self.end_offset = end_offset
@@ -157,6 +173,7 @@ class TopicReader:
         self._topic = topic
         self._topic_id = topic_id
         self._key = key
+        self._fetch_page = fetch_page
         self._closed = closed
 
     @property
@@ -216,7 +233,7 @@ class TopicReader:
     ) -> tuple[Sequence[VersionedRecord], _Place]:
         offset = place.offset
         request = fetch_request(self._topic, _PARTITION, offset, DEFAULT_FETCH_BYTES, max_wait_s)
-        page = await self._client.fetch_calls.page(request, parse_topic_id(self._topic_id))
+        page = await self._fetch_page(request)
         records: list[VersionedRecord] = []
         for each in page.batches:
             records += decode_versioned(each.batch.header, each.batch.body, offset)

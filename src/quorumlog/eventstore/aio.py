@@ -12,7 +12,7 @@ from quorumlog.eventstore.encryption import decrypted, encrypted, required_keys,
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected, LoadedStream
-from quorumlog.eventstore.ports import AsyncEventLog
+from quorumlog.eventstore.ports import AsyncEventLog, AsyncOpenReader
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.translation import (
     EventFilter,
@@ -43,10 +43,12 @@ class AsyncEventStore:
         log: AsyncEventLog,
         types: EventTypes | None = None,
         subject_keys: SubjectKeys | None = None,
+        open_at_follower: AsyncOpenReader | None = None,
     ) -> None:
         """Use :func:`quorumlog.open_event_store_async`. ``close`` also closes ``log`` and
-        ``subject_keys``."""
+        ``subject_keys``. A log with replicas passes ``open_at_follower``."""
         self._log = log
+        self._open_at_follower = open_at_follower
         self._types = checked_types(types)
         self._subject_keys = subject_keys
 
@@ -137,6 +139,7 @@ class AsyncEventStore:
         *,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
+        allow_follower: bool = False,
     ) -> AsyncIterator[Event]:
         """The events of all streams in the order of their positions, up to the present end.
 
@@ -145,8 +148,10 @@ class AsyncEventStore:
         Args:
             types: only events of these types: names, or registered classes.
             prefix: only events of streams whose names begin with this.
+            allow_follower: on a cluster, read from a follower while one keeps up, to take load off
+                the leader. The events are the same, but new ones can arrive later.
         """
-        return self._read_to_end(start, event_filter(self._types, types, prefix))
+        return self._read_to_end(start, event_filter(self._types, types, prefix), allow_follower)
 
     def subscribe(
         self,
@@ -155,6 +160,7 @@ class AsyncEventStore:
         stream: str | None = None,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
+        allow_follower: bool = False,
     ) -> AsyncSubscription:
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
 
@@ -169,7 +175,7 @@ class AsyncEventStore:
         chosen = event_filter(self._types, types, prefix)
         key = None if stream is None else stream_key(stream)
         return AsyncSubscription(
-            partial(self._log.open_reader, start, key), chosen, self._events_of
+            partial(self._opener(allow_follower), start, key), chosen, self._events_of
         )
 
     async def wait_for(
@@ -242,6 +248,11 @@ class AsyncEventStore:
             if self._subject_keys is not None:
                 await asyncio.to_thread(self._subject_keys.close)
 
+    def _opener(self, allow_follower: bool) -> AsyncOpenReader:
+        if allow_follower and self._open_at_follower is not None:
+            return self._open_at_follower
+        return self._log.open_reader
+
     async def _read(
         self, key: bytes, start: int | datetime | None, reverse: bool
     ) -> AsyncIterator[Event]:
@@ -261,8 +272,10 @@ class AsyncEventStore:
         for event in await self._events_of(page):
             yield event
 
-    async def _read_to_end(self, start: Start, chosen: EventFilter) -> AsyncIterator[Event]:
-        reader = await self._log.open_reader(start)
+    async def _read_to_end(
+        self, start: Start, chosen: EventFilter, allow_follower: bool
+    ) -> AsyncIterator[Event]:
+        reader = await self._opener(allow_follower)(start, None)
         while reader.offset < reader.end_offset and (records := await reader.read(wait=False)):
             for event in await self._events_of(chosen.select(records)):
                 yield event

@@ -4,7 +4,7 @@ An embedded log with a key index has these methods. A topic of a cluster can hav
 client. Streams are keys, positions are offsets, and versions are those of the keys.
 """
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from typing import Protocol
 
 from quorumlog.types import (
@@ -47,6 +47,10 @@ class RecordReader(Protocol):
         ...
 
 
+OpenReader = Callable[[Start, bytes | None], RecordReader]
+"""As :meth:`EventLog.open_reader`."""
+
+
 class EventLog(Protocol):
     """A log for threads. All methods block. :class:`quorumlog.EmbeddedLog` describes them."""
 
@@ -84,6 +88,10 @@ class AsyncRecordReader(Protocol):
     async def read(
         self, *, wait: bool, timeout_s: float | None = None
     ) -> Sequence[VersionedRecord]: ...
+
+
+AsyncOpenReader = Callable[[Start, bytes | None], Awaitable[AsyncRecordReader]]
+"""As :meth:`AsyncEventLog.open_reader`."""
 
 
 class AsyncEventLog(Protocol):

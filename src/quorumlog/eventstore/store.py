@@ -11,7 +11,7 @@ from quorumlog.eventstore.encryption import decrypted, encrypted, required_keys,
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected, LoadedStream
-from quorumlog.eventstore.ports import EventLog, RecordReader
+from quorumlog.eventstore.ports import EventLog, OpenReader, RecordReader
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subscription import Subscription
 from quorumlog.eventstore.translation import (
@@ -43,10 +43,12 @@ class EventStore:
         log: EventLog,
         types: EventTypes | None = None,
         subject_keys: SubjectKeys | None = None,
+        open_at_follower: OpenReader | None = None,
     ) -> None:
         """Use :func:`quorumlog.open_event_store`. ``close`` also closes ``log`` and
-        ``subject_keys``."""
+        ``subject_keys``. A log with replicas passes ``open_at_follower``."""
         self._log = log
+        self._open_at_follower = open_at_follower
         self._types = checked_types(types)
         self._subject_keys = subject_keys
 
@@ -143,6 +145,7 @@ class EventStore:
         *,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
+        allow_follower: bool = False,
     ) -> Iterator[Event]:
         """The events of all streams in the order of their positions, up to the present end.
 
@@ -151,9 +154,11 @@ class EventStore:
         Args:
             types: only events of these types: names, or registered classes.
             prefix: only events of streams whose names begin with this.
+            allow_follower: on a cluster, read from a follower while one keeps up, to take load off
+                the leader. The events are the same, but new ones can arrive later.
         """
         chosen = event_filter(self._types, types, prefix)
-        return self._read_to_end(self._log.open_reader(start), chosen)
+        return self._read_to_end(self._opener(allow_follower)(start, None), chosen)
 
     def subscribe(
         self,
@@ -162,6 +167,7 @@ class EventStore:
         stream: str | None = None,
         types: Iterable[str | type] | None = None,
         prefix: str = "",
+        allow_follower: bool = False,
     ) -> Subscription:
         """Read events, then :class:`CaughtUp`, and then new events as they are appended.
 
@@ -175,7 +181,7 @@ class EventStore:
         """
         chosen = event_filter(self._types, types, prefix)
         key = None if stream is None else stream_key(stream)
-        return Subscription(self._log.open_reader(start, key), chosen, self._events_of)
+        return Subscription(self._opener(allow_follower)(start, key), chosen, self._events_of)
 
     def wait_for(
         self,
@@ -254,6 +260,11 @@ class EventStore:
         finally:
             if self._subject_keys is not None:
                 self._subject_keys.close()
+
+    def _opener(self, allow_follower: bool) -> OpenReader:
+        if allow_follower and self._open_at_follower is not None:
+            return self._open_at_follower
+        return self._log.open_reader
 
     def _read(self, records: Iterator[VersionedRecord]) -> Iterator[Event]:
         events = filter(is_event, records)

@@ -1,0 +1,133 @@
+"""Fetches from a follower of a partition while one keeps up, and otherwise from the leader.
+
+A follower returns only committed records, and offsets are the same on all replicas. So a change of
+the replica causes no gap and no duplicate. But a follower can be behind, or cut off from the leader
+without knowing it. So only the leader's errors are final, and the leader confirms that there are no
+new records.
+"""
+
+import asyncio
+from contextlib import suppress
+from math import inf
+from typing import Final
+
+from quorumlog.api._pb import quorumlog_pb2 as pb
+from quorumlog.broker.topic_id import TopicId
+from quorumlog.client.fetch_calls import FetchCalls, Page
+from quorumlog.client.nodes import attempt_limit_s
+from quorumlog.client.reader import ReaderServices
+from quorumlog.client.transport import LOG_SERVICE
+from quorumlog.errors import NotLeader, OffsetOutOfRange, QuorumlogError
+
+CONFIRM_S: Final = 5.0
+"""When a follower has had no new records for this time, the leader is asked for them."""
+
+AVOID_S: Final = 10.0
+"""A follower that failed or was behind is not asked again for this time."""
+
+_CATCH_UP_DELAYS_S: Final = (0.05, 0.2)
+"""The waits for a follower that is behind: it learns of a commit a moment after the leader."""
+
+
+class FollowerReads:
+    """For one reader of one partition. It stays with a follower until that fails."""
+
+    def __init__(
+        self, services: ReaderServices, fetches: FetchCalls, topic_id: TopicId, end_offset: int
+    ) -> None:
+        """The records before ``end_offset`` are known to be committed."""
+        self._services = services
+        self._fetches = fetches
+        self._topic_id = topic_id
+        self._end_offset = end_offset
+        self._follower: str | None = None
+        self._avoided: dict[str, float] = {}
+        """The time until which a follower is not asked, by address."""
+        self._waiting_since_s: float | None = None
+        """Since when the reader waits for records without a confirmation of the leader."""
+
+    async def page(self, request: pb.FetchRequest) -> Page:
+        """As ``FetchCalls.page``. Before ``end_offset``, the page always covers new offsets."""
+        self._services.nodes.affinity.check_loop(asyncio.get_running_loop())
+        if self._waiting_since_s is None:
+            self._waiting_since_s = _now_s()
+        page = None
+        # Before the follower is asked, because the program may cancel every wait for it.
+        if self._follower is not None and _now_s() - self._waiting_since_s >= CONFIRM_S:
+            page = await self._missed_by(self._follower, request)
+        page = page or await self._page_from_any(request)
+        if page.next_offset > request.start.offset:
+            self._waiting_since_s = None
+        return page
+
+    async def _missed_by(self, follower: str, request: pb.FetchRequest) -> Page | None:
+        """Return what the leader has beyond the position, or None."""
+        page = await self._fetches.page(_with(request, max_wait_ms=0), self._topic_id)
+        self._waiting_since_s = _now_s()
+        if page.next_offset == request.start.offset:
+            return None
+        self._avoid(follower)
+        return page
+
+    async def _page_from_any(self, request: pb.FetchRequest) -> Page:
+        # Each follower gets one turn: with long time limits, it could be usable again meanwhile.
+        tried: list[str] = []
+        while (address := self._choose(request, tried)) is not None:
+            if (page := await self._page_from(address, request)) is not None:
+                return page
+            tried.append(address)
+            self._avoid(address)
+        return await self._fetches.page(request, self._topic_id)
+
+    def _choose(self, request: pb.FetchRequest, tried: list[str]) -> str | None:
+        if self._follower is None:
+            now_s = _now_s()
+            self._avoided = {each: at_s for each, at_s in self._avoided.items() if at_s > now_s}
+            followers = self._services.routes.known_followers(request.topic, request.partition)
+            if usable := sorted(set(followers).difference(self._avoided, tried)):
+                self._follower = self._services.rng.choice(usable)
+        return self._follower
+
+    def _avoid(self, address: str) -> None:
+        self._follower = None
+        self._avoided[address] = _now_s() + AVOID_S
+
+    async def _page_from(self, address: str, request: pb.FetchRequest) -> Page | None:
+        """Return the response of a follower, or None if it fails or remains behind."""
+        request = _with(request, allow_follower=True, topic_id=self._topic_id)
+        offset = request.start.offset
+        limit_s = attempt_limit_s(0, inf, request.max_wait_ms / 1000)
+        delays_s = iter(_CATCH_UP_DELAYS_S)
+        while True:
+            try:
+                response = await self._services.nodes.call_once(
+                    address, LOG_SERVICE + "Fetch", request, pb.FetchResponse, limit_s
+                )
+                page = Page.of(request, response)
+                if page.next_offset > offset or offset >= self._end_offset:
+                    return page
+            except OffsetOutOfRange as error:
+                if offset < error.start:
+                    return None
+            except NotLeader:
+                # The replica may have moved to another node.
+                with suppress(QuorumlogError):
+                    await self._services.routes.refresh(request.topic)
+                return None
+            except QuorumlogError:
+                return None
+            if (delay_s := next(delays_s, None)) is None:
+                return None
+            await asyncio.sleep(delay_s)
+
+
+def _with(request: pb.FetchRequest, **fields: int) -> pb.FetchRequest:
+    changed = pb.FetchRequest()
+    changed.CopyFrom(request)
+    for name, value in fields.items():
+        setattr(changed, name, value)
+    return changed
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()
