@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from quorumlog.client.client import AsyncClient
+from quorumlog.errors import InvalidArgument
 from quorumlog.eventstore import AsyncEventStore, CaughtUp, Event, NewEvent
 from support.fake_cluster import FakeCluster, client_of
 from support.virtual_time import simulated
@@ -59,3 +60,14 @@ async def test_a_cancelled_task_loses_no_event() -> None:
                 found = await anext(subscription)
             assert isinstance(found, Event)
             assert found.data == number
+
+
+@simulated
+async def test_a_topic_that_would_lose_the_history_of_streams_is_refused() -> None:
+    async with client_of(FakeCluster()) as client:
+        for cleanup in ("delete", "scavenge", "compact"):
+            await client.create_topic(cleanup, config={"key_index": True, "cleanup": cleanup})
+        for topic in ("delete", "scavenge"):
+            await client.event_store(topic).append("a", NewEvent(1, "noted"))
+        with pytest.raises(InvalidArgument, match="its cleanup is compact"):
+            await client.event_store("compact").append("a", NewEvent(1, "noted"))

@@ -8,6 +8,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
+from quorumlog.broker.metadata.model import COMPACT
 from quorumlog.broker.topic_id import parse_topic_id
 from quorumlog.client.consumer import DEFAULT_FETCH_BYTES
 from quorumlog.client.fetch_calls import Page, fetch_request
@@ -133,6 +134,12 @@ class AsyncTopicLog:
         except UnknownTopic:
             topic = await self._client.create_topic(
                 self._topic, config={"key_index": True}, exist_ok=True
+            )
+        if topic.config.cleanup == COMPACT:
+            raise InvalidArgument(
+                f"topic {self._topic} cannot hold an event store: its cleanup is compact, which "
+                "keeps only the newest event of each stream; use a topic whose cleanup is delete "
+                "or scavenge"
             )
         if not topic.config.key_index or len(topic.partitions) != 1:
             raise InvalidArgument(
