@@ -13,7 +13,7 @@ from quorumlog import AsyncClient, CheckpointMove
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.errors import ConditionFailed, InvalidArgument, WrongExpectedOffset
-from quorumlog.log.batch import Kind
+from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.records import decode_records
 from quorumlog.replication.replica import Replica
 from quorumlog.types import ABSENT, NodeId
@@ -259,7 +259,9 @@ async def test_a_checkpoint_does_not_move_if_its_records_are_lost(topic: Topic) 
     )
     log = topic.replica("n1").log
     (noop,), (command, records) = log.slice(1, 1), log.slice(log.last_index - 1, 1 << 20)
-    for following, checkpoints in ((records, {"input": 1}), (noop, {})):
+    # A node that is restored from a backup appends its members.
+    restored_members = Draft.of(b"", kind=Kind.CONFIG).stamp(log.last_index, 9, 0, 0)
+    for following, checkpoints in ((records, {"input": 1}), (noop, {}), (restored_members, {})):
         before, restored = PartitionMachine(), PartitionMachine()
         before.apply(command)
         assert not before.client_state.checkpoints

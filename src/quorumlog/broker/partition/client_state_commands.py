@@ -74,10 +74,10 @@ class ForgetCheckpoint:
 
 @dataclass(frozen=True, slots=True)
 class SetCheckpointWithRecords:
-    """Sets a checkpoint when the next batch is applied, unless that is the no-op of a new leader.
+    """Sets a checkpoint when the next batch is applied, if that has records or is their gap.
 
-    The leader appends this command and the records together. So a no-op follows exactly if the
-    records were lost, and the checkpoint moves with the records or not at all.
+    The leader appends this command and the records together. If the records are lost, the next batch
+    is the no-op of a new leader, or the configuration of a node that was restored from a backup.
     """
 
     name: str

@@ -66,7 +66,7 @@ class PartitionMachine:
     def apply(self, batch: Batch) -> ProduceAck | LogStart | ClientState | None:
         header = batch.header
         if self._staged is not None:
-            if header.kind is not Kind.NOOP:
+            if header.kind in (Kind.RECORDS, Kind.GAP):
                 self.client_state = self._staged.applied_to(self.client_state)
             self._staged = None
         if header.kind is Kind.COMMAND:
