@@ -10,7 +10,9 @@ from typing import Any
 import pytest
 
 from quorumlog import AsyncClient, CheckpointMove
+from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.broker.reconcilers.reassignment import MAX_CATCHING_UP
 from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.errors import ConditionFailed, InvalidArgument, WrongExpectedOffset
 from quorumlog.log.batch import Draft, Kind
@@ -169,6 +171,28 @@ async def test_a_former_replica_is_added_again_only_with_an_empty_log(topic: Top
     cluster.restart(former)
     await cluster.until(lambda: "n4" not in cluster.partition.holders)
     await topic.until_stored((b"b", b"b1"))
+
+
+def test_nodes_that_do_not_empty_their_logs_block_no_other_reassignment() -> None:
+    async def scenario(cluster: MovingCluster) -> None:
+        await cluster.start("n1", "n2", "n3", partitions=3 * (MAX_CATCHING_UP + 1))
+        addresses, process = cluster.machines.servers, Process("client")
+        groups = [partition.group for _, partition in cluster.metadata.groups_of("n1")]
+        *stuck, free = [g for g in groups if cluster.metadata.group(g).replicas[0] == "n1"]
+        async with cluster.fabric.new_client(addresses, process, random.Random(0), 10.0) as client:
+            await client.alter_topic(TOPIC, config=AT_ONCE)
+            async with client.producer(TOPIC) as producer:
+                for number in range(len(groups)):
+                    await producer.send(b"value", key=b"key", partition=number)
+        await asyncio.sleep(ENOUGH_S)
+        cluster.nodes[NodeId("n4")].host.clean_points.receive = lambda *message: None
+        for group, node in (*((each, "n4") for each in stuck), (free, "n5")):
+            message = pb.AssignReplicas(group=group, wanted=("n1", "n2", node))
+            await cluster.order(pb.Command(assign_replicas=message))
+        assert len(stuck) >= MAX_CATCHING_UP
+        await cluster.until(lambda: "n5" in cluster.metadata.group(free).replicas)
+
+    MovingCluster(5).run(scenario)
 
 
 @with_topic

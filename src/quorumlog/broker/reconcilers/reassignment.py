@@ -174,7 +174,9 @@ class ReassignmentReconciler:
             for node in new_voters
         )
         begins = step is not None and step.voters == members.voters and not members.learners
-        if step is not None and (may_begin or not begins) and self._may_join(replica, step):
+        if step is not None and (may_begin or not begins):
+            if not self._may_join(replica, step):
+                return _Progress(is_complete=False)
             try:
                 replica.change_members(step)
             except QuorumlogError as error:
