@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from quorumlog.errors import Closed, StorageError
 from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
 from quorumlog.log.cleaning.compaction_plan import Order
+from quorumlog.log.cleaning.retention import Retention
 from quorumlog.log.log import Log, SegmentInfo
 from quorumlog.ports import Worker
 from quorumlog.replication.core.raft import RaftCore
@@ -128,12 +129,13 @@ class Trimmer:
         return await self._remove(start.free_index)
 
     async def compact(
-        self, compactor: Compactor, order: Order, worker: Worker
+        self, compactor: Compactor, order: Order, retention: Retention, worker: Worker
     ) -> CompactionReport | None:
         """Run one pass on ``worker``, because it may take hours. The other methods can be called in
         the meantime. Returns and raises as :meth:`Compactor.run`."""
         self._check_open()
-        self._pass = asyncio.ensure_future(worker.run(partial(compactor.run, order=order)))
+        run = partial(compactor.run, order=order, retention=retention)
+        self._pass = asyncio.ensure_future(worker.run(run))
         return await asyncio.shield(self._pass)
 
     async def close(self) -> None:

@@ -16,6 +16,7 @@ from quorumlog.log.cleaning.compaction_plan import (
 )
 from quorumlog.log.cleaning.key_map import PRODUCER_BYTES, NewestBatches
 from quorumlog.log.cleaning.record_ages import SteadyClock
+from quorumlog.log.cleaning.retention import Retention
 from quorumlog.log.cleaning.segment_rewrite import SegmentRewriter
 from quorumlog.log.compacted_file import remove_attempts
 from quorumlog.log.disk_errors import is_full, shortage_of
@@ -102,10 +103,13 @@ class Compactor:
         return is_carried_out(segments, order, self._finished_to)
 
     def run(
-        self, before_segment: Callable[[], object] = lambda: None, order: Order | None = None
+        self,
+        before_segment: Callable[[], object] = lambda: None,
+        order: Order | None = None,
+        retention: Retention | None = None,
     ) -> CompactionReport | None:
         """Run a pass if one is due: by ``order``, or without one by the settings. Otherwise return
-        None.
+        None. ``retention`` limits which segments are joined.
 
         The pass calls ``before_segment`` before it reads a segment. That function may delete
         segments, because a pass over a large log takes hours. If it raises, the pass ends.
@@ -122,7 +126,7 @@ class Compactor:
             LogFenced, Closed
         """
         try:
-            return self._run(before_segment, order)
+            return self._run(before_segment, order, retention or Retention())
         except OSError as error:
             message = f"the compaction of {self._directory} failed"
             if is_full(error):
@@ -148,7 +152,7 @@ class Compactor:
         )
 
     def _run(
-        self, before_segment: Callable[[], object], order: Order | None
+        self, before_segment: Callable[[], object], order: Order | None, retention: Retention
     ) -> CompactionReport | None:
         context = self._context
         segments = context.log.segments()
@@ -165,7 +169,7 @@ class Compactor:
             run.clean()
             self._finished_to = run.cleaned_to
             self._full_at = run.cleaned_to if run.cleaned_to < plan.goal else Offset(0)
-            run.join(self._segment_bytes)
+            run.join(self._segment_bytes, retention)
             is_complete = True
         except Stopped:
             pass

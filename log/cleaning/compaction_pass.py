@@ -25,11 +25,13 @@ from quorumlog.log.cleaning.compaction_plan import (
     has_tombstones_before,
     is_delay_over,
     is_horizon_due,
+    is_within_retention,
     joined_state,
     runs_to_join,
 )
 from quorumlog.log.cleaning.key_map import KeyMap, NewestBatches
 from quorumlog.log.cleaning.record_filter import FilteredBatch, FilterRules, filter_batch
+from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT, Retention
 from quorumlog.log.cleaning.segment_rewrite import SegmentRewriter
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.log import Log
@@ -163,10 +165,13 @@ class Pass:
                 with suppress(SegmentChanged):
                     self._clean(info)
 
-    def join(self, segment_bytes: int) -> None:
-        """Join small consecutive segments. Errors as ``clean``."""
+    def join(self, segment_bytes: int, limits: Retention) -> None:
+        """Join small consecutive segments, as far as that does not delay their deletion by
+        ``limits``. Errors as ``clean``."""
+        if limits.bytes is not None:
+            segment_bytes = min(segment_bytes, limits.bytes // ROLLS_PER_LIMIT)
         # Repeated, because gaps that become neighbours are merged and the segments get smaller.
-        while self._join_runs(segment_bytes):
+        while self._join_runs(segment_bytes, limits):
             pass
 
     def _map_keys(self, info: SegmentInfo) -> bool:
@@ -325,14 +330,18 @@ class Pass:
                 info, state.cleaned_to, horizon.offset, horizon.since_ms
             )
 
-    def _join_runs(self, segment_bytes: int) -> bool:
+    def _join_runs(self, segment_bytes: int, limits: Retention) -> bool:
         clean: list[SegmentInfo] = []
         for info in self._context.log.segments():
             if info.is_active or not info.cleaned_to:
                 break
             clean.append(info)
         sizes = [info.size_bytes - DATA_START for info in clean]
-        runs = list(runs_to_join(sizes, segment_bytes))
+
+        def fits(first: int, last: int) -> bool:
+            return is_within_retention(clean[first], clean[last], limits)
+
+        runs = list(runs_to_join(sizes, segment_bytes, fits))
         for begin, end in runs:
             self._before_segment()
             with suppress(SegmentChanged):

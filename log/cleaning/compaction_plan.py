@@ -20,13 +20,13 @@ The replicas of a partition decide none of this themselves. Each follows the sam
 There, the horizon of a segment only says which tombstones were removed from it.
 """
 
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Callable, Iterator, Sequence, Set
 from dataclasses import dataclass
 from math import inf
 from typing import Final, Protocol
 
 from quorumlog.errors import ConfigError
-from quorumlog.log.cleaning.retention import SegmentExtent
+from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT, Retention, SegmentExtent
 from quorumlog.types import Index, Offset
 
 _MIB: Final = 1024 * 1024
@@ -280,13 +280,28 @@ def should_roll_to_compact(active: CleanableSegment, settings: Compaction, now_m
     return _has_waited(active.first_timestamp_ms, settings, now_ms)
 
 
-def runs_to_join(sizes: Sequence[int], limit_bytes: int) -> Iterator[tuple[int, int]]:
+def is_within_retention(first: SegmentExtent, last: SegmentExtent, limits: Retention) -> bool:
+    """Whether one segment may replace those from ``first`` to ``last``. Retention deletes a segment
+    when its newest record is due. So it must cover no more than the active segment may."""
+    began_ms = (
+        first.last_timestamp_ms if first.first_timestamp_ms is None else first.first_timestamp_ms
+    )
+    spans = (
+        (limits.age_s, (last.last_timestamp_ms - began_ms) / 1000),
+        (limits.records, last.next_offset - first.base_offset),
+    )
+    return all(limit is None or span <= limit / ROLLS_PER_LIMIT for limit, span in spans)
+
+
+def runs_to_join(
+    sizes: Sequence[int], limit_bytes: int, fits: Callable[[int, int], bool] = lambda *_: True
+) -> Iterator[tuple[int, int]]:
     """The runs ``[begin, end)`` of segments to join, by their sizes in bytes.
 
     A run has at most ``limit_bytes``, and at least twice the size of its largest segment. So a
     record is copied only once for each doubling of its segment. Of the possible runs that begin
     with the same segment, the longest is chosen. So a large segment does not prevent the joining of
-    the small ones before it.
+    the small ones before it. ``fits`` tells whether a run may have these first and last segments.
     """
     begin = 0
     while begin < len(sizes):
@@ -295,7 +310,7 @@ def runs_to_join(sizes: Sequence[int], limit_bytes: int) -> Iterator[tuple[int, 
         for number in range(begin, len(sizes)):
             total_bytes += sizes[number]
             largest_bytes = max(largest_bytes, sizes[number])
-            if total_bytes > limit_bytes:
+            if total_bytes > limit_bytes or not fits(begin, number):
                 break
             if number > begin and total_bytes >= 2 * largest_bytes:
                 end = number + 1

@@ -146,7 +146,7 @@ class MaintenanceTask:
         if self._pass_error is not None and self._clock.monotonic_s() < self._retry_at_s:
             return None, self._pass_error
         try:
-            report = compactor.run(self._delete_if_due)
+            report = compactor.run(self._delete_if_due, retention=self._retention)
         except (LogFenced, Closed, InvariantViolation):
             raise
         except QuorumlogError as error:

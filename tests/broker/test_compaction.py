@@ -116,6 +116,16 @@ async def test_retention_applies_together_with_compaction(topic: Topic) -> None:
 
 
 @with_topic
+async def test_updates_of_other_keys_do_not_keep_a_record_from_expiring(topic: Topic) -> None:
+    await topic.configure(**AT_ONCE, retention_ms=5000)
+    await topic.write((b"cold", b"old"))
+    for number in range(36):
+        await topic.write((b"hot", b"h%d" % number))
+        await asyncio.sleep(0.25)
+    assert {key for key, _ in topic.stored("n1")} == {b"hot"}
+
+
+@with_topic
 async def test_a_tombstone_waits_for_its_time_and_for_checkpoints_up_to_a_limit(
     topic: Topic,
 ) -> None:

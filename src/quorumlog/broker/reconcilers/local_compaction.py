@@ -94,7 +94,8 @@ class LocalCompactionReconciler:
         if not self._has_index_for(partition, work, order):
             return True
         compactor = self._compactor(work, work.keeps_history)
-        report = await work.replica.trimmer.compact(compactor, order, self._worker)
+        retention = partition.config.retention
+        report = await work.replica.trimmer.compact(compactor, order, retention, self._worker)
         if report is not None:
             _log_pass(partition, report)
         segments, _ = await work.replica.trimmer.segments_before_damage()
