@@ -159,20 +159,24 @@ class CompactedTopic:
 
     async def _read(self, name: str, client: AsyncClient, rng: random.Random) -> None:
         position = 0
+        # A slow reader is needed to show that tombstones wait, and a fast one to let them go.
+        slowness = rng.choice((0.02, 0.02, 1.0))
         while True:
             is_last = self._is_over and all(task.done() for task in self._tasks[:-1])
             try:
                 await client.commit_checkpoint(COMPACTED_TOPIC, name, {0: position})
                 if is_last and position == len(self._history().records):
                     return
-                position = await self._read_some(client, position, rng)
+                position = await self._read_some(client, position, rng, slowness)
             except OffsetOutOfRange:
                 position = max(position, self._history().starts[-1].offset)
             except QuorumlogError as error:
                 self._trace.add(f"{name}: {error}")
-            await asyncio.sleep(0.05 if self._is_over else rng.uniform(0, 1.0))
+            await asyncio.sleep(0.05 if self._is_over else rng.uniform(0.1, 0.1 + slowness))
 
-    async def _read_some(self, client: AsyncClient, position: int, rng: random.Random) -> int:
+    async def _read_some(
+        self, client: AsyncClient, position: int, rng: random.Random, slowness: float
+    ) -> int:
         """Read from ``position`` on, and return the next position."""
         consumer = client.consumer(COMPACTED_TOPIC, start={0: position}, follow=False)
         async with consumer:
@@ -182,7 +186,7 @@ class CompactedTopic:
                 else:
                     self._history().acknowledged(record.offset, record.value)
                     self._table[record.key] = record.offset
-                if not self._is_over and rng.random() < 0.2:
+                if not self._is_over and rng.random() < 0.2 * slowness:
                     break
             return consumer.position(0)
 

@@ -76,8 +76,8 @@ class ForgetCheckpoint:
 class SetCheckpointWithRecords:
     """Sets a checkpoint when the next batch is applied, if that has records or is their gap.
 
-    The leader appends this command and the records together. If the records are lost, the next batch
-    is the no-op of a new leader, or the configuration of a node that was restored from a backup.
+    The leader appends this command and the records together. If the records are lost, the next
+    batch is the no-op of a new leader, or the configuration of a node restored from a backup.
     """
 
     name: str
