@@ -408,6 +408,24 @@ def test_appends_that_a_full_disk_refuses_use_no_version() -> None:
     log.close()
 
 
+def test_a_read_by_key_returns_no_record_before_a_read_by_offset(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    log = keyed_log(SimDisk(Random(1)), MemoryKeyStore())
+    advance_commit_floor = log.source.advance_commit_floor
+    seen = []
+
+    def advance_and_read(index: int) -> None:
+        advance_commit_floor(index)
+        seen.append((len(versions(log, b"a")), len(list(log.read()))))
+
+    monkeypatch.setattr(log.source, "advance_commit_floor", advance_and_read)
+    log.append_keyed([(b"a", b"x")])
+    assert seen == [(0, 0)]
+    assert versions(log, b"a") == [0]
+    log.close()
+
+
 def keyed_log(disk: SimDisk, store: KeyStore) -> EmbeddedLog:
     config = LogConfig(segment_bytes=2048, tail_cache_bytes=1000)
     log = EmbeddedLog(disk, "data", config, FixedClock(), open_key_store=lambda: store)

@@ -60,6 +60,8 @@ class GroupCommit:
 
     Attributes:
         durable_end: the offset after the last record that is as durable as ``fsync`` promises.
+        durable_index: the index of the last such batch. It moves together with ``durable_end``,
+            and after the commit floor of the log.
         keyed: adds the versions of keys to the records. None: the log has no key index.
         followers: number of threads that wait for more records.
         grown: the condition that is notified when ``durable_end`` moves. Its lock is ``mutex``.
@@ -78,6 +80,7 @@ class GroupCommit:
         self.grown = Condition(self.mutex)
         self.flush_mutex = Lock()
         self.durable_end = log.end_offset
+        self.durable_index: int = log.last_index
         self._waiting: deque[Ticket] = deque()
         self._gate = Lock()
         """The gate of the appends that arrive now. The flush that covers them replaces it."""
@@ -222,8 +225,8 @@ class GroupCommit:
             waiting = self._waiting
             while waiting and waiting[0].index <= last_index:
                 ticket = waiting[0]
-                if ticket.end_offset > self.durable_end:
-                    self.durable_end = ticket.end_offset
+                # In one statement, so that reads by key and by offset find the same records.
+                self.durable_end, self.durable_index = ticket.end_offset, ticket.index
                 ticket.is_done = True
                 waiting.popleft()
             if self.followers:

@@ -222,7 +222,7 @@ class KeyedLog:
         raise StorageError("the key index cannot be read")
 
     def _advance(self) -> None:
-        self._index.advance(self._log.commit_floor)
+        self._index.advance(self._commits.durable_index)
 
     def _advance_quietly(self) -> None:
         try:
