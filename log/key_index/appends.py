@@ -127,7 +127,7 @@ class KeyedAppends:
         """Bring ``_newest`` and ``_record_ids`` to the end of the log."""
         last_index, covered_index = self._log.last_index, self._index.covered_index
         if self._known_index > last_index or covered_index < self._released_index:
-            # Batches were rolled back because the disk was full, or the index was lost.
+            # The log was truncated, or the index was lost.
             self.reset()
         self._release(covered_index)
         self._known_index = Index(max(self._known_index, covered_index, self._log.start_index - 1))

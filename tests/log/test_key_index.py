@@ -426,6 +426,20 @@ def test_a_read_by_key_returns_no_record_before_a_read_by_offset(
     log.close()
 
 
+def test_a_truncation_in_the_place_of_a_refused_append_uses_no_version() -> None:
+    disk = SimDisk(Random(1), capacity_bytes=100_000)
+    log = keyed_log(disk, MemoryKeyStore())
+    log.append_keyed([(b"a", b"x")] * 2)
+    for _ in range(2):
+        ticket = log.commits.submit(log.drafter.of_values([(b"b", bytes(100_000))]))
+    with pytest.raises(DiskFull):
+        log.commits.commit(ticket)
+    disk.capacity_bytes = 1_000_000
+    log.truncate_key(b"a", 1)
+    assert log.append_keyed([(b"b", b"x")], expected={b"b": ABSENT}).versions == (0,)
+    log.close()
+
+
 def keyed_log(disk: SimDisk, store: KeyStore) -> EmbeddedLog:
     config = LogConfig(segment_bytes=2048, tail_cache_bytes=1000)
     log = EmbeddedLog(disk, "data", config, FixedClock(), open_key_store=lambda: store)

@@ -240,6 +240,8 @@ class GroupCommit:
             for ticket in self._waiting:
                 ticket.error = DiskFull(f"{error}: this append was rolled back")
             self._log.truncate(self._log.durable_index + 1)
+            if self.keyed is not None:
+                self.keyed.reset()
             # In one statement. After an interruption between two statements, the next appends would
             # be rolled back too.
             self._waiting, self._full = none_waiting, None
