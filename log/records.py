@@ -99,23 +99,24 @@ def encode_record(record: RecordData, limit_bytes: int = MAX_RECORD_BYTES) -> by
     parts: list[bytes] = []
     size_bytes = 0
     try:
-        key, value = record.key, record.value
+        key, value, headers = record.key, record.value, record.headers
         if key is not None:
             if type(key) is not bytes:
                 key = _as_bytes(key)
-            parts.append(_field(b"\x0a", key))
+            parts += b"\x0a", _varint(len(key)), key
             size_bytes += len(key)
         if value is not None:
             if type(value) is not bytes:
                 value = _as_bytes(value)
-            parts.append(_field(b"\x12", value))
+            parts += b"\x12", _varint(len(value)), value
             size_bytes += len(value)
-        if record.headers:
-            for name, content in record.headers.items():
-                raw_name = name.encode()
+        if headers:
+            for name, content in headers.items():
                 raw = content if type(content) is bytes else _as_bytes(content)
-                size_bytes += len(raw_name) + len(raw)
-                parts.append(_field(b"\x1a", _field(b"\x0a", raw_name) + _field(b"\x12", raw)))
+                shape = name, len(raw)
+                prefix, header_bytes = _HEADER_PREFIXES.get(shape) or _header_prefix(*shape)
+                parts += prefix, raw
+                size_bytes += header_bytes
         encoded = b"".join(parts)
     except (TypeError, AttributeError, UnicodeEncodeError) as error:
         raise InvalidArgument(
@@ -124,6 +125,25 @@ def encode_record(record: RecordData, limit_bytes: int = MAX_RECORD_BYTES) -> by
     if size_bytes > limit_bytes:
         raise RecordTooLarge(size_bytes, limit_bytes)
     return b"\x0a" + _varint(len(encoded)) + encoded
+
+
+_MAX_KNOWN_HEADERS: Final = 1024
+_MAX_KNOWN_NAME_BYTES: Final = 128
+
+_HEADER_PREFIXES: Final[dict[tuple[str, int], tuple[bytes, int]]] = {}
+"""Maps the name of a header and the length of its value to the result of ``_header_prefix``."""
+
+
+def _header_prefix(name: str, length: int) -> tuple[bytes, int]:
+    """The bytes before the value of a header, and the size of name and value."""
+    raw_name = name.encode()
+    head = _field(b"\x0a", raw_name) + b"\x12" + _varint(length)
+    found = b"\x1a" + _varint(len(head) + length) + head, len(raw_name) + length
+    if len(raw_name) <= _MAX_KNOWN_NAME_BYTES:
+        if len(_HEADER_PREFIXES) >= _MAX_KNOWN_HEADERS:
+            _HEADER_PREFIXES.clear()
+        _HEADER_PREFIXES[name, length] = found
+    return found
 
 
 _MAX_KNOWN_LENGTH: Final = (1 << 14) - 1
@@ -149,7 +169,7 @@ def encode_like(record: RecordLike, limit_bytes: int = MAX_RECORD_BYTES) -> byte
     if type(record) is bytes:
         length = len(record)
         return (_VALUE_PREFIXES.get(length) or _value_prefix(length, limit_bytes)) + record
-    return encode_record(record_data(record), limit_bytes)
+    return encode_record(record if type(record) is RecordData else record_data(record), limit_bytes)
 
 
 def encode_parts(records: Iterable[RecordLike], limit_bytes: int = MAX_RECORD_BYTES) -> list[bytes]:
@@ -186,6 +206,11 @@ def encode_sparse_body(records: Sequence[tuple[int, bytes]]) -> bytes:
         return b""
     deltas = RecordBatch(offset_deltas=[delta for delta, _ in records]).SerializeToString()
     return deltas + b"".join([encoded for _, encoded in records])
+
+
+def encode_versions(versions: Sequence[int]) -> bytes:
+    """The field ``key_versions`` of a body. Empty if there are no versions."""
+    return _field(b"\x1a", b"".join(map(_varint, versions))) if versions else b""
 
 
 def check_records(

@@ -9,7 +9,7 @@ The checksum of the producer is continued over the added field. So it still cove
 the producer to the consumer. A compressed body has to be compressed again, with a new checksum.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -18,7 +18,7 @@ from quorumlog.errors import InvalidArgument
 from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.batch import CODEC_NONE, MAX_BODY_BYTES, Batch, Draft
 from quorumlog.log.compression import DEFAULT_LEVEL, decompress, shrink
-from quorumlog.log.records import parse_body
+from quorumlog.log.records import encode_versions, parse_body
 from quorumlog.types import Buffer
 
 RECORD_ID: Final = "quorumlog-id"
@@ -38,22 +38,27 @@ class KeyedRecord(NamedTuple):
     record_id: bytes
 
 
-def keyed_records(body: RecordBatch) -> Iterator[KeyedRecord]:
-    deltas = body.offset_deltas or range(len(body.records))
-    for delta, record in zip(deltas, body.records, strict=True):
-        if record.HasField("key"):
+def keyed_records(body: RecordBatch) -> list[KeyedRecord]:
+    found = []
+    deltas = body.offset_deltas
+    # A slice of a repeated field is faster to iterate, because the field ends with an IndexError.
+    for number, record in enumerate(body.records[:]):
+        key = record.key
+        if key or record.HasField("key"):
             record_id = b""
-            for header in record.headers:
+            for header in record.headers[:]:
                 if header.key == RECORD_ID:
                     record_id = header.value
-            yield KeyedRecord(delta, record.key, not record.HasField("value"), record_id)
+            delta = deltas[number] if deltas else number
+            found.append(KeyedRecord(delta, key, not record.HasField("value"), record_id))
+    return found
 
 
 def versions_of(batch: Batch) -> tuple[list[KeyedRecord], tuple[int, ...]]:
     """The keyed records of a batch in the log, and their versions. No versions: the batch was
     appended without."""
     body = parse_body(decompress(batch.body, batch.header.codec))
-    return list(keyed_records(body)), tuple(body.key_versions)
+    return keyed_records(body), tuple(body.key_versions[:])
 
 
 def remaining_versions(batch: Batch, kept: Iterable[tuple[int, bytes]]) -> bytes:
@@ -63,11 +68,7 @@ def remaining_versions(batch: Batch, kept: Iterable[tuple[int, bytes]]) -> bytes
     if not versions:
         return b""
     of_delta = {record.delta: each for record, each in zip(records, versions, strict=True)}
-    return _field_of([of_delta[delta] for delta, _ in kept if delta in of_delta])
-
-
-def _field_of(versions: Sequence[int]) -> bytes:
-    return RecordBatch(key_versions=versions).SerializeToString()
+    return encode_versions([of_delta[delta] for delta, _ in kept if delta in of_delta])
 
 
 def with_versions(
@@ -84,7 +85,7 @@ def with_versions(
     """
     if not versions and level is None:
         return draft
-    field = _field_of(versions)
+    field = encode_versions(versions)
     body, codec = b"".join((plain, field)), CODEC_NONE
     if len(body) > MAX_BODY_BYTES:
         # Also if it becomes smaller, because readers limit the decompressed size.

@@ -121,6 +121,19 @@ def test_a_pydantic_model_is_read_as_it_was_written(codec: str) -> None:
     assert stored(types, address) == address
 
 
+@pytest.mark.parametrize(
+    "data", [b'{"a":1}', b' {"a": 1}', b'{"a":1}\n', '{"a":1}'.encode("utf-16")]
+)
+def test_json_of_other_writers_is_decoded(data: bytes) -> None:
+    assert EventTypes().decoder("placed", "json", 1)(data) == {"a": 1}
+
+
+@pytest.mark.parametrize("data", [b"", b'{"a":1}{}', b'{"a":', b'"\xff"'])
+def test_invalid_json_is_undecodable(data: bytes) -> None:
+    with pytest.raises(UndecodableEvent):
+        EventTypes().decoder("placed", "json", 1)(data)
+
+
 def test_pydantic_is_not_imported_for_other_programs() -> None:
     program = (
         "import sys, quorumlog; from quorumlog.eventstore import NewEvent;"

@@ -17,11 +17,13 @@ from quorumlog.log._pb.record_pb2 import Record as RecordMessage
 from quorumlog.log.batch import CODEC_NONE, CODEC_ZSTD, SPARSE, BatchHeader, Draft
 from quorumlog.log.compression import compress
 from quorumlog.log.records import (
+    _HEADER_PREFIXES,
     check_records,
     decode_records,
     encode_body,
     encode_record,
     encode_sparse_body,
+    encode_versions,
     iterate_keyed,
     parse_records,
 )
@@ -94,6 +96,19 @@ def test_any_body_is_decoded_as_by_protobuf_or_refused(body: bytes) -> None:
         )
         for each in message.records
     ]
+
+
+@given(st.lists(st.integers(0, 2**63 - 1), max_size=200))
+def test_versions_are_encoded_as_by_protobuf(versions: list[int]) -> None:
+    assert encode_versions(versions) == RecordBatch(key_versions=versions).SerializeToString()
+
+
+def test_the_table_of_header_prefixes_has_a_limit() -> None:
+    headers = {f"name-{number}": b"x" for number in range(3000)} | {"long" * 100: b"x"}
+    (record,) = RecordBatch.FromString(encode_body([RecordData(b"", None, headers)])).records
+    assert {each.key: each.value for each in record.headers} == headers
+    assert len(_HEADER_PREFIXES) <= 1024
+    assert ("long" * 100, 1) not in _HEADER_PREFIXES
 
 
 def test_a_wrong_count_is_an_error() -> None:

@@ -57,11 +57,11 @@ class Drafter:
         count = size_bytes = 0
         while size_bytes <= MAX_BATCH_BYTES and count <= MAX_RECORDS_PER_BATCH:
             chunk = list(islice(rest, _CHUNK))
-            if not chunk:
-                break
             count += len(chunk)
             bodies.append(b"".join(encode_parts(chunk)))
             size_bytes += len(bodies[-1])
+            if len(chunk) < _CHUNK:
+                break
         if not 0 < count <= MAX_RECORDS_PER_BATCH:
             raise InvalidArgument(
                 f"a batch must have 1 to {MAX_RECORDS_PER_BATCH} records, not {count}: split it"

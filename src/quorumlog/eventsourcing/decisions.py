@@ -32,7 +32,7 @@ from quorumlog.errors import Closed, ConditionFailed
 from quorumlog.eventsourcing.library_errors import LIBRARY_ERRORS
 from quorumlog.eventsourcing.ports import EventLog
 from quorumlog.eventsourcing.subscription import Follower
-from quorumlog.eventstore.event_ids import new_event_id
+from quorumlog.eventstore.event_ids import new_record_id
 from quorumlog.eventstore.models import METADATA_PREFIX, TYPE
 from quorumlog.eventstore.ports import RecordReader
 from quorumlog.log.key_index.versions import RECORD_ID
@@ -105,7 +105,7 @@ class QuorumlogDCBRecorder(DCBRecorder):
 
     def _records_of(self, event: DCBEvent) -> Iterator[RecordData]:
         headers = {
-            RECORD_ID: new_event_id().bytes,
+            RECORD_ID: new_record_id(),
             TYPE: event.type.encode(),
             "codec": self._codec,
             _TAGS: json.dumps(event.tags).encode(),

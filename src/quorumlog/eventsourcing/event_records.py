@@ -20,7 +20,7 @@ from uuid import UUID
 
 from eventsourcing.persistence import Notification, StoredEvent, Tracking
 
-from quorumlog.eventstore.event_ids import new_event_id
+from quorumlog.eventstore.event_ids import new_record_id
 from quorumlog.eventstore.models import METADATA_PREFIX, TYPE
 from quorumlog.eventstore.translation import is_event
 from quorumlog.log.key_index.versions import RECORD_ID
@@ -52,7 +52,7 @@ def key_of(originator_id: UUID | str) -> bytes:
 def event_record(event: StoredEvent, key: bytes, codec: bytes) -> NewRecord:
     """The record of ``event``. ``codec`` names how its state is encoded."""
     headers = {
-        RECORD_ID: new_event_id().bytes,
+        RECORD_ID: new_record_id(),
         TYPE: event.topic.encode(),
         "codec": codec,
         _VERSION: b"%d" % event.originator_version,

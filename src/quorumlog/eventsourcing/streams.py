@@ -47,14 +47,16 @@ class Streams:
         """
         first: dict[bytes, int] = {}
         last: dict[bytes, int] = {}
-        for key, version, _ in records:
+        batch = []
+        for key, version, data in records:
             if key not in last:
                 first[key] = version
             elif version <= last[key]:
                 raise _conflict(key, version)
             last[key] = version
+            batch.append(data)
+        batch += others
         newest = {key: self._find(key, version) for key, version in first.items()}
-        batch = [*(record.data for record in records), *others]
         while True:
             try:
                 appended = self._log.append_keyed(batch, expected=_expected(first, newest))

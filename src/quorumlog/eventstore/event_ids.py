@@ -17,6 +17,11 @@ def new_event_id() -> UUID:
     Ids of one time are close to each other in the index, which makes it smaller and faster than
     random ones would.
     """
+    return UUID(bytes=new_record_id())
+
+
+def new_record_id() -> bytes:
+    """The bytes of a :func:`new_event_id`, in a third of the time."""
     bits = (time.time_ns() // 1_000_000) << 80 | _random.getrandbits(76)
     # The version is in bits 76 to 79, and the variant in bits 62 and 63.
-    return UUID(int=bits & ~(0x3 << 62) | 0x7 << 76 | 0x2 << 62)
+    return (bits & ~(0x3 << 62) | 0x7 << 76 | 0x2 << 62).to_bytes(16)

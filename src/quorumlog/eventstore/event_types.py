@@ -2,11 +2,12 @@
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
 
-from quorumlog.codec import JSON, Codec
+from quorumlog.codec import Codec
 from quorumlog.errors import (
     CodecUnavailable,
     ConfigError,
@@ -14,7 +15,7 @@ from quorumlog.errors import (
     UndecodableEvent,
     UnknownEventType,
 )
-from quorumlog.eventstore.class_codecs import PROTOBUF, ClassCodec, class_codec
+from quorumlog.eventstore.class_codecs import EVENT_JSON, PROTOBUF, ClassCodec, class_codec
 from quorumlog.eventstore.dataclass_codec import cause_of
 from quorumlog.eventstore.limits import MAX_TYPE_BYTES, encoded_name
 from quorumlog.eventstore.models import STREAM_DELETED
@@ -81,7 +82,11 @@ class EventTypes:
         Raises:
             CodecUnavailable: there is no codec of this name.
         """
-        self._codecs: dict[str, Codec[Any]] = {"json": JSON, "msgpack": _MSGPACK, **(codecs or {})}
+        self._codecs: dict[str, Codec[Any]] = {
+            "json": EVENT_JSON,
+            "msgpack": _MSGPACK,
+            **(codecs or {}),
+        }
         self._default_codec = codec
         self._codec_of(codec)
         self._by_name: dict[str, _EventType] = {}
@@ -212,7 +217,11 @@ class EventTypes:
         Raises:
             UnknownEventType, CodecUnavailable, UndecodableEvent: see :attr:`Event.data`.
         """
-        name, codec, schema, value, _ = stored
+        return self.decoder(stored.type, stored.codec, stored.schema)(stored.value)
+
+    def decoder(self, name: str, codec: str, schema: int) -> Callable[[bytes], Any]:
+        """The function that decodes the data of all stored events with this type, codec and
+        version. Both raise the errors of :meth:`decode`."""
         known = self._by_name.get(name)
         if known is None and self._by_name:
             raise self._unknown(name)
@@ -223,10 +232,15 @@ class EventTypes:
                 f"{known.version}: use the newer program",
             )
         if known is not None and codec == known.codec.name and schema == known.version:
-            return _decoded(name, known.codec.decode, value)
-        plain = _decoded(name, self._codec_of(codec).decode, value)
+            return partial(_decoded, name, known.codec.decode)
+        decode_plain = partial(_decoded, name, self._codec_of(codec).decode)
         if known is None:
-            return plain
+            return decode_plain
+        return lambda value: self._upgraded(known, schema, decode_plain(value))
+
+    def _upgraded(self, known: _EventType, schema: int, plain: Any) -> Any:
+        """An instance of the class for the plain data of version ``schema``."""
+        name = known.name
         for version in range(schema, known.version):
             upgrade = self._upgrades.get((name, version))
             if upgrade is None:

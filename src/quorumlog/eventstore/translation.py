@@ -16,15 +16,15 @@ header meta-NAME        one for each entry of the metadata
 ======================  ========================================================================
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
 from quorumlog.embedded.options import time_in_ms
 from quorumlog.errors import ConditionFailed, FailedVersion, InvalidArgument, WrongExpectedVersion
-from quorumlog.eventstore.event_ids import new_event_id
-from quorumlog.eventstore.event_types import EncodedData, EventTypes
+from quorumlog.eventstore.event_ids import new_record_id
+from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.limits import (
     MAX_ID_BYTES,
     MAX_METADATA_BYTES,
@@ -93,7 +93,7 @@ def new_records(
             _add_options(headers, event)
         else:
             data = types.encode(None, event)
-            headers[RECORD_ID] = new_event_id().bytes
+            headers[RECORD_ID] = new_record_id()
         headers[TYPE] = data.type.encode()
         headers[_CODEC] = data.codec.encode()
         if data.schema != 1:
@@ -142,7 +142,7 @@ def _wrong_type(name: str, wanted: str, value: object) -> InvalidArgument:
 
 def deletion_record(stream: str) -> RecordData:
     """The record that deletes a stream."""
-    headers = {RECORD_ID: new_event_id().bytes, TYPE: STREAM_DELETED.encode()}
+    headers = {RECORD_ID: new_record_id(), TYPE: STREAM_DELETED.encode()}
     return RecordData(None, stream_key(stream), headers)
 
 
@@ -169,17 +169,16 @@ def conflict_of(error: ConditionFailed) -> WrongExpectedVersion:
 
 def events_of(types: EventTypes, records: Iterable[VersionedRecord]) -> list[Event]:
     """The events that ``records`` store. They are decrypted already."""
+    decoders: dict[tuple[bytes, bytes, bytes], Callable[[bytes], Any]] = {}
 
     def decode(record: VersionedRecord) -> Any:
         headers = record.headers
-        return types.decode(
-            EncodedData(
-                headers[TYPE].decode(),
-                headers[_CODEC].decode(),
-                int(headers.get(_SCHEMA, b"1")),
-                record.value or b"",
-            )
-        )
+        kind = headers[TYPE], headers[_CODEC], headers.get(_SCHEMA, b"1")
+        decoder = decoders.get(kind)
+        if decoder is None:
+            name, codec, schema = kind
+            decoder = decoders[kind] = types.decoder(name.decode(), codec.decode(), int(schema))
+        return decoder(record.value or b"")
 
     return [Event(record, decode) for record in records]
 
