@@ -120,6 +120,8 @@ class Worker:
         """Errors of the database since the last transaction that was committed."""
         self._limit = _FIRST_EVENTS
         """The number of events in the next transaction."""
+        self._paused_until_s = 0.0
+        """The next transaction does not begin earlier. Reading its events is part of the pause."""
         self._begin = clock.monotonic_s(), 0
         """When this runner began to apply events, and at which position."""
         self._end_position = 0
@@ -265,6 +267,10 @@ class Worker:
         self._is_caught_up |= len(events) < len(items)
         begin, count, attempts = 0, self._limit, 0
         while begin < len(events) and not self.wakeup.is_stopped:
+            if (pause_s := self._paused_until_s - self._clock.monotonic_s()) > 0:
+                self._paused_until_s = 0.0
+                self.wakeup.sleep(pause_s)
+                continue
             chunk = events[begin : begin + count]
             begin_s = self._clock.monotonic_s()
             with self._reopening():
@@ -275,7 +281,7 @@ class Worker:
                 self._succeeded(session)
                 begin, count, attempts = begin + len(chunk), self._limit, 0
                 if session.blocks_writers and elapsed_s > _TRANSACTION_S / 4:
-                    self.wakeup.sleep(elapsed_s * _PAUSE_SHARE)
+                    self._paused_until_s = begin_s + elapsed_s * (1 + _PAUSE_SHARE)
             elif failure.preceding > 0:
                 # These were rolled back because of the next one.
                 count = failure.preceding
