@@ -17,7 +17,7 @@ from quorumlog.log.batch import (
 )
 from quorumlog.log.cipher import SegmentCipher
 from quorumlog.log.fast_dataclass import fast_dataclass
-from quorumlog.log.scan import Span, check_headers, header_at, walk_headers
+from quorumlog.log.scan import Span, check_headers, fields_at, header_at, walk_headers
 from quorumlog.log.segment_files import OpenSegment
 from quorumlog.log.sparse_index import Entry
 from quorumlog.types import Buffer, Index, Offset
@@ -78,15 +78,18 @@ def find_offset(opened: OpenSegment, where: Range, offset: int) -> Entry:
         Corrupt: a header before it is damaged.
     """
     position, index = where.entry.position, where.entry.index
+    data = b""
     while index <= where.last_index:
-        data = opened.file.read_at(position, _WALK_BYTES)
-        header = header_at(data, 0, opened.path, position, index)
-        if offset < header.next_offset:
-            return Entry(index, position, header.base_offset, 0, 0)
+        if len(data) < HEADER_SIZE:
+            data = opened.file.read_at(position, _WALK_BYTES)
+        _, _, _, record_count, _, _, base_offset, *_ = fields_at(
+            data, 0, opened.path, position, index
+        )
+        if offset < base_offset + record_count:
+            return Entry(index, position, base_offset, 0, 0)
         # Skip all batches that end before it.
-        records = offset - header.base_offset
-        span = _pass_headers(opened, data, position, index, where.last_index, records)
-        position, index = position + span.end, span.next_index
+        span = _pass_headers(opened, data, position, index, where.last_index, offset - base_offset)
+        position, index, data = position + span.end, span.next_index, data[span.end :]
     raise InvariantViolation(f"{opened.path}: no batch of it contains offset {offset}")
 
 

@@ -5,10 +5,10 @@ from collections.abc import Iterator, Sequence
 from types import MappingProxyType
 from typing import Final
 
-from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange
+from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange, ProtocolError
 from quorumlog.log._pb.record_pb2 import Record as RecordMessage
 from quorumlog.log._pb.record_pb2 import RecordBatch
-from quorumlog.log.batch import Batch, BatchHeader, Draft
+from quorumlog.log.batch import Batch, BatchHeader, Draft, iterate_batches
 from quorumlog.log.compression import decompress
 from quorumlog.log.key_index.store import Entry
 from quorumlog.log.readable import ReadableLog
@@ -18,38 +18,48 @@ from quorumlog.types import NO_HEADERS, Buffer, Offset, Record, RecordData, Vers
 _NO_RECORDS: Final = RecordBatch()
 
 
-def decode_versioned(
-    header: BatchHeader, body: Buffer, start: int = 0
-) -> Iterator[VersionedRecord]:
+def decode_versioned(header: BatchHeader, body: Buffer, start: int = 0) -> list[VersionedRecord]:
     """The records of a batch from offset ``start``. Raises InvalidBatch and CodecUnavailable."""
     message = parse_body(decompress(body, header.codec))
-    versions = iter(message.key_versions)
-    deltas = message.offset_deltas or range(len(message.records))
-    for delta, record in zip(deltas, message.records, strict=True):
+    # A slice of a repeated field is faster to iterate, because the field ends with an IndexError.
+    records, versions = message.records[:], iter(message.key_versions[:])
+    deltas = message.offset_deltas[:] or range(len(records))
+    base_offset, timestamp_ms = header.base_offset, header.timestamp_ms
+    found = []
+    for delta, record in zip(deltas, records, strict=True):
         version = next(versions, -1) if record.HasField("key") else -1
-        offset = header.base_offset + delta
+        offset = base_offset + delta
         if offset >= start:
-            yield versioned_record(record, offset, header.timestamp_ms, version)
+            found.append(versioned_record(record, offset, timestamp_ms, version))
+    return found
 
 
 def versioned_record(
     record: RecordMessage, offset: int, timestamp_ms: int, version: int
 ) -> VersionedRecord:
-    headers = NO_HEADERS
-    if record.headers:
-        headers = MappingProxyType({each.key: each.value for each in record.headers})
-    return VersionedRecord(
-        Offset(offset),
-        record.value if record.HasField("value") else None,
-        record.key if record.HasField("key") else None,
-        headers,
+    headers = {}
+    for each in record.headers[:]:
+        headers[each.key] = each.value
+    fields = (
+        offset,
+        record.value or (b"" if record.HasField("value") else None),
+        record.key or (b"" if record.HasField("key") else None),
+        MappingProxyType(headers) if headers else NO_HEADERS,
         timestamp_ms,
         version,
     )
+    # Takes half the time of the constructor.
+    return tuple.__new__(VersionedRecord, fields)
 
 
 def batch_at(log: ReadableLog, offset: int) -> Batch:
     """The batch with the record at ``offset``. Raises OffsetOutOfRange if the record is deleted."""
+    # A fetch needs only one search. But it returns no gap, and does not tell where damage is.
+    try:
+        for batch in iterate_batches(log.fetch(offset, 1, offset + 1).data):
+            return batch
+    except ProtocolError:
+        pass
     index = log.index_of_offset(offset)
     try:
         return log.slice(index, 1)[0]

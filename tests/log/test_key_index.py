@@ -14,7 +14,7 @@ import pytest
 import quorumlog
 from quorumlog import ABSENT, PRESENT, Appended, Compaction, RecordData, VersionedRecord
 from quorumlog.embedded import EmbeddedLog
-from quorumlog.errors import ConditionFailed, DiskFull, InvalidArgument, RecordIdReused
+from quorumlog.errors import ConditionFailed, Corrupt, DiskFull, InvalidArgument, RecordIdReused
 from quorumlog.log.config import LogConfig
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
@@ -27,6 +27,7 @@ from quorumlog.log.key_index.store import (
     Removals,
 )
 from quorumlog.log.paths import KEY_INDEX_NAME
+from quorumlog.log.reader import Fetched
 from quorumlog.log.records import encode_record
 from quorumlog.types import MAX_RECORD_BYTES, Index, Offset
 from sim.disk import SimDisk, SimulatedCrash
@@ -322,6 +323,18 @@ def test_a_damaged_index_is_built_again(damage: Callable[[Path], None], tmp_path
         assert len(list(log.list_keys())) == 100
 
 
+def test_a_read_by_key_reports_a_damaged_record(tmp_path: Path) -> None:
+    with quorumlog.open(tmp_path, key_index=True) as log:
+        log.append_keyed([(b"a", b"intact")])
+        log.append_keyed([(b"b", b"x")])
+        assert versions(log, b"a") == [0]
+    with quorumlog.open(tmp_path, key_index=True) as log:
+        (segment,) = (Path(each.path) for each in log.source._layout.segments)
+        segment.write_bytes(segment.read_bytes().replace(b"intact", b"broken"))
+        with pytest.raises(Corrupt, match=segment.name):
+            versions(log, b"a")
+
+
 def test_the_index_of_another_log_is_not_used(tmp_path: Path) -> None:
     for name, count in (("one", 5), ("two", 3)):
         with quorumlog.open(tmp_path / name, key_index=True) as log:
@@ -363,20 +376,24 @@ def test_versions_survive_the_deletion_of_older_records(tmp_path: Path) -> None:
         assert log.append_keyed([(b"a", b"")], expected={b"a": ABSENT}).versions == (0,)
 
 
+@pytest.mark.parametrize("method", ["fetch", "slice"])
 def test_a_read_by_key_skips_records_that_are_deleted_meanwhile(
+    method: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     log = keyed_log(SimDisk(Random(1)), MemoryKeyStore())
     for _ in range(40):
         log.append_keyed([(b"a", b"x" * 500)])
-    find = log.source.index_of_offset
+    if method == "slice":
+        # As for a gap.
+        monkeypatch.setattr(log.source, "fetch", lambda offset, *_: Fetched(b"", offset))
+    read = getattr(log.source, method)
 
-    def find_and_delete(offset: int) -> Index:
-        index = find(offset)
+    def delete_and_read(*arguments: int) -> object:
         log.delete_before(30)
-        return index
+        return read(*arguments)
 
-    monkeypatch.setattr(log.source, "index_of_offset", find_and_delete)
+    monkeypatch.setattr(log.source, method, delete_and_read)
     assert versions(log, b"a") == list(range(30, 40))
     log.close()
 
