@@ -11,6 +11,7 @@ from itertools import groupby, islice
 from threading import Lock
 from typing import Final
 
+from quorumlog.log.key_index.key_filter import KeyFilter
 from quorumlog.log.key_index.store import (
     NOTHING_COVERED,
     Changes,
@@ -44,6 +45,7 @@ class BufferedKeyStore:
     def __init__(self, store: KeyStore) -> None:
         self._store = store
         self._recent = _Recent()
+        self._filter = KeyFilter(store)
         self._writing = Lock()
 
     def flush(self) -> None:
@@ -51,10 +53,17 @@ class BufferedKeyStore:
         with self._writing:
             self._flush()
 
+    def fill_filter(self) -> None:
+        """Do a step of the work that saves the queries for new keys, see :class:`KeyFilter`."""
+        with self._writing:
+            self._filter.fill()
+
     def _flush(self) -> None:
         covered = self._recent.store.covered()
         if covered != NOTHING_COVERED:
-            self._store.write(self._recent.changes, covered)
+            changes = self._recent.changes
+            self._filter.add({key for key, _ in changes.entries})
+            self._store.write(changes, covered)
             self._recent = _Recent()
 
     def covered(self) -> Covered:
@@ -62,7 +71,12 @@ class BufferedKeyStore:
         return self._store.covered() if covered == NOTHING_COVERED else covered
 
     def newest(self, key: bytes, start_offset: int) -> Entry | None:
-        return self._recent.store.newest(key, start_offset) or self._store.newest(key, start_offset)
+        entry = self._recent.store.newest(key, start_offset)
+        if entry is None and self._filter.may_have(key):
+            entry = self._store.newest(key, start_offset)
+            if entry is None:
+                self._filter.missed()
+        return entry
 
     def entries(
         self, key: bytes, start_offset: int, version: int, limit: int, *, reverse: bool
@@ -120,7 +134,7 @@ class BufferedKeyStore:
 
     def clear(self) -> None:
         with self._writing:
-            self._recent = _Recent()
+            self._recent, self._filter = _Recent(), KeyFilter(self._store)
             self._store.clear()
 
     def close(self) -> None:
