@@ -4,8 +4,8 @@ Both refer to the end of the log, including batches that are not committed or no
 Only the writer of the log, or the leader of the partition, uses this.
 """
 
-from collections import deque
 from collections.abc import Sequence
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from quorumlog.errors import ConditionFailed, FailedCondition
@@ -48,7 +48,8 @@ class PreparedBatch(NamedTuple):
 
 
 class KeyedAppends:
-    """The owner calls it from one thread at a time, in the order of the log."""
+    """The owner calls it from one thread at a time, in the order of the log. Any thread may call
+    ``versions_of`` and ``held_records``."""
 
     def __init__(
         self,
@@ -70,7 +71,10 @@ class KeyedAppends:
         self._compression_level = compression_level
         self._known_index = self._released_index = Index(0)
         """The batches after those in the index, through here, are in ``_batches``."""
-        self._batches: deque[tuple[BatchHeader, Sequence[KeyedRecord]]] = deque()
+        self._batches: dict[Index, tuple[BatchHeader, Sequence[KeyedRecord], Sequence[int]]] = {}
+        """By index, in the order of the log: what :func:`versions_of` returns for each batch."""
+        self._first_offset = 0
+        """The offset at which ``_batches`` begins."""
         self._newest: dict[bytes, Entry] = {}
         """The newest record of each key in ``_batches``."""
         self._record_ids: dict[bytes, Offset] = {}
@@ -78,6 +82,11 @@ class KeyedAppends:
         self._prepared: PreparedBatch | None = None
         self._found: dict[bytes, Entry | None] = {}
         """What the index said during the present call of ``prepare``."""
+
+    @property
+    def held_records(self) -> int:
+        """About how many records are in memory here, until the index has them."""
+        return self._log.end_offset - self._first_offset if self._batches else 0
 
     def prepare(self, draft: Draft, conditions: ExpectedVersions | None = None) -> PreparedBatch:
         """Check the conditions, and add the versions. Append the result before the next call, or
@@ -104,7 +113,7 @@ class KeyedAppends:
             if conditions is not None:
                 raise
             return PreparedBatch(with_versions(draft, plain, (), level), (), ())
-        records = list(keyed_records(parse_body(plain)))
+        records = keyed_records(parse_body(plain))
         if conditions is not None:
             self._check_record_ids(records)
             self._check(conditions)
@@ -114,12 +123,25 @@ class KeyedAppends:
         )
         return self._prepared
 
+    def appended(self, batch: Batch) -> None:
+        """Note that ``batch`` was appended. Without this call, the next ``prepare`` reads it from
+        the log."""
+        if self._known_index == batch.header.index - 1:
+            self._add(batch)
+
+    def versions_of(self, batch: Batch) -> tuple[Sequence[KeyedRecord], Sequence[int]]:
+        """As :func:`versions_of`, but a batch that is known here is not parsed again."""
+        known = self._batches.get(batch.header.index)
+        if known is None or known[0] is not batch.header:
+            return versions_of(batch)
+        return known[1:]
+
     def reset(self) -> None:
         """Forget the batches that are not in the index: the log may have others now."""
-        self._batches.clear()
-        self._newest.clear()
-        self._record_ids.clear()
-        self._known_index = self._released_index = Index(0)
+        none = Index(0)
+        # Without a call in between, so that a signal handler cannot leave this half done.
+        self._batches, self._newest, self._record_ids = {}, {}, {}
+        self._known_index = self._released_index = none
 
     # -- the end of the log ---------------------------------------------------------------------
 
@@ -129,7 +151,10 @@ class KeyedAppends:
         if self._known_index > last_index or covered_index < self._released_index:
             # The log was truncated, or the index was lost.
             self.reset()
-        self._release(covered_index)
+        if covered_index != self._released_index:
+            self._release(covered_index)
+        if self._known_index == last_index:
+            return
         self._known_index = Index(max(self._known_index, covered_index, self._log.start_index - 1))
         while self._known_index < last_index:
             if last_index - self._known_index > self._max_gap:
@@ -137,39 +162,44 @@ class KeyedAppends:
                 raise IndexBehind
             for batch in self._log.slice(self._known_index + 1, _READ_BYTES):
                 self._add(batch)
-                self._known_index = Index(batch.header.next_index - 1)
 
     def _add(self, batch: Batch) -> None:
+        """Add the batch after ``_known_index``. Can be repeated after an interruption."""
         header = batch.header
-        if header.kind is not Kind.RECORDS:
-            return
-        prepared, self._prepared = self._prepared, None
-        if prepared is not None and prepared.draft.body is batch.body:
-            records, versions = prepared.records, prepared.versions
-        else:
-            records, versions = versions_of(batch)
-            versions = versions or self._next_versions(records)
-        self._batches.append((header, records))
-        for record, version in zip(records, versions, strict=True):
-            offset = Offset(header.base_offset + record.delta)
-            self._newest[record.key] = Entry(version, offset, record.is_tombstone)
-            if record.record_id:
-                self._record_ids[record.record_id] = offset
+        if header.kind is Kind.RECORDS:
+            prepared, self._prepared = self._prepared, None
+            if prepared is not None and prepared.draft.body is batch.body:
+                _, records, versions = prepared
+            else:
+                records, versions = versions_of(batch)
+            if not self._batches:
+                self._first_offset = header.base_offset
+            self._batches[header.index] = header, records, versions
+            self._add_records(header.base_offset, records, versions or self._next_versions(records))
+        self._known_index = Index(header.index + header.index_count - 1)
+
+    def _add_records(
+        self, base_offset: int, records: Sequence[KeyedRecord], versions: Sequence[int]
+    ) -> None:
+        for (delta, key, is_tombstone, record_id), version in zip(records, versions, strict=True):
+            offset = Offset(base_offset + delta)
+            self._newest[key] = Entry(version, offset, is_tombstone)
+            if record_id:
+                self._record_ids[record_id] = offset
 
     def _release(self, covered_index: Index) -> None:
         """Forget the batches that are in the index now."""
         self._released_index = covered_index
-        batches = self._batches
-        while batches and batches[0][0].index <= covered_index:
-            header, records = batches.popleft()
-            end_offset = header.next_offset
-            for record in records:
+        for index in list(takewhile(covered_index.__ge__, self._batches)):
+            header, records, _ = self._batches.pop(index)
+            self._first_offset = end_offset = header.next_offset
+            for _, key, _, record_id in records:
                 # Later batches may have the same key or id.
-                newest = self._newest.get(record.key)
+                newest = self._newest.get(key)
                 if newest is not None and newest.offset < end_offset:
-                    del self._newest[record.key]
-                if self._record_ids.get(record.record_id, end_offset) < end_offset:
-                    del self._record_ids[record.record_id]
+                    del self._newest[key]
+                if self._record_ids.get(record_id, end_offset) < end_offset:
+                    del self._record_ids[record_id]
 
     def _find(self, key: bytes) -> Entry | None:
         """The newest record of ``key`` that is not deleted."""

@@ -5,7 +5,7 @@ import linecache
 import signal
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from itertools import count, pairwise
 from random import Random
@@ -18,6 +18,9 @@ import pytest
 from quorumlog.embedded import EmbeddedLog
 from quorumlog.errors import LogFenced
 from quorumlog.log.config import LogConfig
+from quorumlog.log.key_index.store import MemoryKeyStore
+from quorumlog.log.key_index.versions import RECORD_ID
+from quorumlog.types import RecordData
 from sim.disk import SimDisk
 from sim.storage.batches import FixedClock
 
@@ -78,7 +81,7 @@ class Interruption:
             if self._left == 0:
                 self.has_come = True
                 sys.settrace(None)
-                line = linecache.getline(code.co_filename, frame.f_lineno)
+                line = linecache.getline(code.co_filename, frame.f_lineno or 0)
                 raise Interrupted(f"{code.co_filename}:{frame.f_lineno}: {line.strip()}")
         return self._trace
 
@@ -187,6 +190,30 @@ def test_an_interrupted_append_is_in_the_log_at_most_once(filling: int, fsync: s
 
     places = list(at_every_place(interrupt))
     assert len(places) > 50
+
+
+@pytest.mark.parametrize("is_indexed", [False, True])
+def test_an_interrupted_append_keeps_versions_and_record_ids_right(is_indexed: bool) -> None:
+    first, second = (RecordData(b"x", b"a", {RECORD_ID: name}) for name in (b"1", b"2"))
+
+    def action(at: int) -> Interruption:
+        disk = SimDisk(Random(1))
+        with EmbeddedLog(
+            disk, DIRECTORY, CONFIG, FixedClock(), open_key_store=MemoryKeyStore
+        ) as log:
+            log.append_keyed([first])
+            if is_indexed:
+                log.newest(b"a")
+            interruption = Interruption(at)
+            with suppress(Interrupted), interruption:
+                log.append_keyed([second], expected={b"a": 0})
+            assert log.append_keyed([second], expected={b"a": 0})[:2] == (1, (1,))
+            assert log.append_keyed([first]).is_duplicate
+            assert log.append_keyed([(b"a", b"y")], expected={b"a": 1}).versions == (2,)
+            assert [record.version for record in log.read_key(b"a")] == [0, 1, 2]
+        return interruption
+
+    assert len(list(at_every_place(action))) > 100
 
 
 def test_an_interruption_during_close_releases_the_lock() -> None:

@@ -457,6 +457,17 @@ def test_a_truncation_in_the_place_of_a_refused_append_uses_no_version() -> None
     log.close()
 
 
+def test_appends_advance_an_index_whose_thread_is_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorumlog.embedded.keyed._MAX_HELD_RECORDS", 10)
+    log = keyed_log(SimDisk(Random(1)), MemoryKeyStore())
+    held = []
+    for number in range(50):
+        assert log.append_keyed([(b"a", b"x")]).versions == (number,)
+        held.append(log.commits.keyed.held_records)
+    assert max(held) == 11
+    log.close()
+
+
 def keyed_log(disk: SimDisk, store: KeyStore) -> EmbeddedLog:
     config = LogConfig(segment_bytes=2048, tail_cache_bytes=1000)
     log = EmbeddedLog(disk, "data", config, FixedClock(), open_key_store=lambda: store)

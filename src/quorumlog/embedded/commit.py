@@ -151,6 +151,8 @@ class GroupCommit:
                 if log.next_index == ticket.index and ticket in self._waiting:
                     self._waiting.remove(ticket)
                 raise
+            if self.keyed is not None:
+                self.keyed.appended(batch)
         return ticket
 
     def commit(self, ticket: Ticket) -> Offset:

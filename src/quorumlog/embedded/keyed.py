@@ -27,6 +27,10 @@ _log = get_logger(__name__)
 _ADVANCE_S: Final = 0.2
 """The delay between an append and its entry in the store."""
 
+_MAX_HELD_RECORDS: Final = 20_000
+"""If more records wait in memory for the index, the next append advances it. The thread of the
+index may be slower than the threads that append."""
+
 _FIRST_PAGE: Final = 32
 _MAX_PAGE: Final = 512
 """Each page of entries is twice as large as the one before."""
@@ -69,7 +73,8 @@ class KeyedLog:
         self._store = BufferedKeyStore(store)
         self._index = KeyIndex(log, self._store)
         self._index.open()
-        commits.keyed = KeyedAppends(log, self._index, compression_level=compression_level)
+        self._appends = KeyedAppends(log, self._index, compression_level=compression_level)
+        commits.keyed = self._appends
         self._queue: deque[KeyedAppend] = deque()
         self._thread = Syncer(self._advance_quietly, _ADVANCE_S)
         self._thread.written()
@@ -90,6 +95,8 @@ class KeyedLog:
         self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions | None
     ) -> Ticket:
         """As :meth:`GroupCommit.submit`, also while the index has to be rebuilt."""
+        if self._appends.held_records > _MAX_HELD_RECORDS:
+            self._advance()
         for _ in range(_ATTEMPTS):
             try:
                 return self._commits.submit(draft, expected_end, conditions)
@@ -228,6 +235,7 @@ class KeyedLog:
         try:
             self._advance()
             self._store.flush()
+            self._store.fill_filter()
         except DamagedIndex as error:
             self._index.discard(error)
             self._thread.written()
