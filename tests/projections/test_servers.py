@@ -1,9 +1,6 @@
 """Read models in PostgreSQL and MariaDB."""
 
-import shutil
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,21 +8,15 @@ import pytest
 from projections.read_models import place_orders
 from quorumlog.eventstore import Event, EventStore
 from quorumlog.projections import Projection, ProjectionRunner, ReadModel
-from support.database_servers import Connect, mariadb, postgresql
+from support.database_servers import Connect, mariadb, postgresql, server_directory
 
 pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture(scope="module", params=[postgresql, mariadb], ids=lambda server: server.__name__)
 def server(request: pytest.FixtureRequest) -> Iterator[Connect]:
-    # The path of a socket has at most 107 bytes, and the server runs as another user.
-    directory = Path(tempfile.mkdtemp(prefix="quorumlog-"))
-    directory.chmod(0o777)
-    try:
-        with request.param(directory) as connect:
-            yield connect
-    finally:
-        shutil.rmtree(directory)
+    with server_directory() as directory, request.param(directory) as connect:
+        yield connect
 
 
 @pytest.fixture

@@ -1,8 +1,7 @@
 """Database servers of a test: PostgreSQL and MariaDB, if they are installed."""
 
-import os
 import shutil
-import subprocess
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -10,28 +9,35 @@ from typing import Any
 
 import pytest
 
-from support.waiting import wait_for
+from bench.database_servers import (
+    POSTGRESQL_USER,
+    find_postgresql,
+    install,
+    running,
+    running_postgresql,
+)
 
 Connect = Callable[[], Any]
 
-_USER = "nobody" if os.getuid() == 0 else None
-"""Neither server runs as root."""
+
+@contextmanager
+def server_directory() -> Iterator[Path]:
+    """Not ``tmp_path``: the path of a socket has at most 107 bytes, and a server may run as another
+    user."""
+    with tempfile.TemporaryDirectory(prefix="quorumlog-") as name:
+        Path(name).chmod(0o777)
+        yield Path(name)
 
 
 @contextmanager
 def postgresql(directory: Path) -> Iterator[Connect]:
     """A server that only listens on a socket in ``directory``."""
     psycopg = pytest.importorskip("psycopg")
-    found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
-    initdb = shutil.which("initdb") or (found and str(found[-1]))
-    if not initdb:
+    programs = find_postgresql()
+    if programs is None:
         pytest.skip("PostgreSQL is not installed")
-    data = directory / "data"
-    _run([initdb, "-D", str(data), "-U", "test", "-A", "trust", "--no-sync"])
-    options = ["-c", "listen_addresses=", "-c", "fsync=off", "-k", str(directory)]
-    server = [str(Path(initdb).with_name("postgres")), "-D", str(data), *options]
-    with _running(server, directory, "ready to accept connections"):
-        address = f"host={directory} user=test dbname=postgres"
+    with running_postgresql(programs, directory, "fsync=off"):
+        address = f"host={directory} user={POSTGRESQL_USER} dbname=postgres"
         yield lambda: psycopg.connect(address)
 
 
@@ -39,32 +45,12 @@ def postgresql(directory: Path) -> Iterator[Connect]:
 def mariadb(directory: Path) -> Iterator[Connect]:
     """As :func:`postgresql`."""
     pymysql = pytest.importorskip("pymysql")
-    server, install = shutil.which("mariadbd"), shutil.which("mariadb-install-db")
-    if server is None or install is None:
+    server, installer = shutil.which("mariadbd"), shutil.which("mariadb-install-db")
+    if server is None or installer is None:
         pytest.skip("MariaDB is not installed")
     data, socket = directory / "data", directory / "socket"
-    _run(
-        [install, "--no-defaults", f"--datadir={data}", "--auth-root-authentication-method=normal"]
-    )
-    options = ["--no-defaults", f"--datadir={data}", f"--socket={socket}", "--skip-networking"]
-    with _running([server, *options], directory, "ready for connections"):
+    options = ["--no-defaults", f"--datadir={data}"]
+    install([installer, *options, "--auth-root-authentication-method=normal"])
+    options += [f"--socket={socket}", "--skip-networking"]
+    with running([server, *options], directory, "ready for connections"):
         yield lambda: pymysql.connect(unix_socket=str(socket), user="root", database="test")
-
-
-def _run(command: list[str]) -> None:
-    subprocess.run(command, check=True, stdout=subprocess.DEVNULL, user=_USER)
-
-
-@contextmanager
-def _running(command: list[str], directory: Path, when_ready: str) -> Iterator[None]:
-    """Run a server. ``when_ready`` is what it logs when it accepts connections."""
-    log = directory / "output"
-    with (
-        log.open("w") as output,
-        subprocess.Popen(command, stdout=output, stderr=output, user=_USER) as process,
-    ):
-        try:
-            wait_for(f"{command[0]} in {log}", lambda: when_ready in log.read_text("utf-8"))
-            yield
-        finally:
-            process.terminate()
