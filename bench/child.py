@@ -9,6 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+STREAMS_PER_APPEND: Final = 100
+
 _SMALL_SEGMENT_BYTES: Final = 1024 * 1024
 _RETAINED_BYTES: Final = 8 * _SMALL_SEGMENT_BYTES
 _BATCHES_PER_TURN: Final = 100
@@ -49,8 +51,8 @@ def memory(directory: Path, reads: int) -> None:
 
 
 def keys(directory: Path, streams: int) -> None:
-    """Print by how many bytes this process grows when it opens the event store in ``directory`` and
-    lists its ``streams``."""
+    """Append to ``streams`` new streams, twice. Print each time by how many bytes the peak memory
+    of this process has grown since the start."""
     import quorumlog
     from quorumlog.eventstore import NewEvent
 
@@ -58,10 +60,14 @@ def keys(directory: Path, streams: int) -> None:
     with quorumlog.open_event_store(None) as store:
         store.append("first", NewEvent({}, "placed"))
     gc.collect()
-    before = resident_bytes()
-    with quorumlog.open_event_store(directory) as store:
-        assert sum(1 for _ in store.list_streams()) == streams
-        print(resident_bytes() - before)
+    before = peak = resident_bytes()
+    with quorumlog.open_event_store(directory, fsync="never") as store:
+        for first in range(0, 2 * streams, STREAMS_PER_APPEND):
+            end = first + STREAMS_PER_APPEND
+            store.append_batch([(f"order-{n}", NewEvent({}, "placed")) for n in range(first, end)])
+            peak = max(peak, resident_bytes())
+            if end % streams == 0:
+                print(peak - before)
 
 
 def grow(directory: Path, batches: int) -> None:

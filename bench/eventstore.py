@@ -1,4 +1,4 @@
-"""Event stores on disk and in a cluster: loading a stream, and appends that compete."""
+"""Event stores on disk and in a cluster: loading a stream, appends that compete, projections."""
 
 import statistics
 import time
@@ -9,16 +9,19 @@ from random import Random
 from typing import Final
 
 import quorumlog
-from bench.child import run_child
+from bench.child import STREAMS_PER_APPEND, run_child
 from bench.figures import Figure, Scale, latency_percentiles, percentile
+from bench.projections import measure_projections
+from examples.local_cluster import LocalCluster
 from quorumlog.eventstore import EventStore, NewEvent
-from quorumlog.testing import Cluster
+from quorumlog.log.paths import KEY_INDEX_NAME
 
 _EVENTS: Final = 1_000_000
 _PER_STREAM: Final = 10
 _PER_APPEND: Final = 50
 _LOADS: Final = 2_000
 _WRITERS: Final = 200
+_KEYS: Final = 1_000_000
 _DATA: Final = {"customer": 123456, "amount": "99.90", "note": "x" * 100}
 
 
@@ -28,9 +31,10 @@ def measure_eventstore(directory: Path, scale: Scale) -> list[Figure]:
         _fill(store, events)
         configured = f"{events:,} events of 170 B in streams of {_PER_STREAM}, random streams, warm"
         embedded = _load(store, events, scale, f"one process; {configured}", "p50 < 1 ms")
-    index_bytes = (directory / "events" / "keys.sqlite").stat().st_size
-    (memory_bytes,) = run_child("keys", directory / "events", events // _PER_STREAM)
-    with Cluster(nodes=3) as cluster, cluster.client(request_timeout_s=60) as client:
+    with (
+        LocalCluster(directory / "cluster") as cluster,
+        quorumlog.Client(*cluster.servers, request_timeout_s=60) as client,
+    ):
         store = client.event_store("events")
         _fill(store, events)
         replicated = _load(store, events, scale, f"3 nodes; {configured}", "p50 < 3 ms")
@@ -38,13 +42,25 @@ def measure_eventstore(directory: Path, scale: Scale) -> list[Figure]:
     return [
         embedded,
         replicated,
-        Figure(
-            "Key index",
-            f"{events // _PER_STREAM:,} streams, {events:,} events",
-            f"{memory_bytes / 1e6:.0f} MB of memory, {index_bytes / 1e6:.0f} MB on disk",
-        ),
+        _key_index(directory / "keys", scale),
         competing,
+        measure_projections(directory, scale),
     ]
+
+
+def _key_index(directory: Path, scale: Scale) -> Figure:
+    """The caches have a fixed size. So the second half of the keys shows what more keys cost."""
+    half = scale.count(_KEYS, STREAMS_PER_APPEND)
+    first_bytes, all_bytes = run_child("keys", directory, half)
+    disk_bytes = (directory / KEY_INDEX_NAME).stat().st_size
+    return Figure(
+        "Key index",
+        f"a fresh process appends one event to each of {2 * half:,} new streams; its peak memory",
+        f"per million keys: {(all_bytes - first_bytes) / half:.1f} MB of memory, "
+        f"{disk_bytes / (2 * half):.0f} MB on disk",
+        f"{first_bytes / 1e6:.0f} MB of memory for the first {half:,}, with the caches of log and "
+        "index",
+    )
 
 
 def _fill(store: EventStore, events: int) -> None:

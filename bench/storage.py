@@ -3,7 +3,6 @@
 from pathlib import Path
 
 from bench.figures import Figure, Scale
-from bench.projections import measure_projections
 from bench.storage_append import measure_appends
 from bench.storage_fetch import measure_fetches
 from bench.storage_lookup import measure_lookups
@@ -23,5 +22,4 @@ def measure_storage(directory: Path, scale: Scale) -> list[Figure]:
         memory_over_time(directory, scale),
         *measure_open(directory, scale),
         *measure_against_sqlite(directory, scale),
-        measure_projections(directory, scale),
     ]

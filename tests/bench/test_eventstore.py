@@ -1,0 +1,24 @@
+"""The benchmarks of event stores, at a thousandth of their size."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from bench.eventstore import measure_eventstore
+from bench.figures import Scale
+
+
+@pytest.mark.cluster
+def test_every_figure_is_measured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    root = Path(__file__).parents[2]
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(root), str(root / "src")]))
+    figures = measure_eventstore(tmp_path, Scale(repeats=1, factor=0.001))
+    assert [figure.what for figure in figures] == [
+        "Load a stream of 10 events",
+        "Load a stream of 10 events",
+        "Key index",
+        "200 writers, each to its own stream",
+        "Projection into SQLite",
+    ]
+    assert all(figure.measured and figure.configured for figure in figures)
