@@ -1,6 +1,6 @@
 """Finds the records of a key in one log."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import zip_longest
 from struct import Struct
 from threading import Lock
@@ -18,7 +18,7 @@ from quorumlog.log.key_index.store import (
     Removals,
 )
 from quorumlog.log.key_index.truncation import Truncation, truncation_of
-from quorumlog.log.key_index.versions import versions_of
+from quorumlog.log.key_index.versions import KeyedRecord, versions_of
 from quorumlog.log.readable import ReadableLog
 from quorumlog.logger import get_logger
 from quorumlog.types import Index, Offset
@@ -30,6 +30,8 @@ _ATTEMPTS: Final = 3
 _MANY_RECORDS: Final = 100_000
 
 _IDENTITY: Final = Struct("<QQQ")
+
+Parse = Callable[[Batch], tuple[Sequence[KeyedRecord], Sequence[int]]]
 
 
 class KeyIndex:
@@ -92,8 +94,10 @@ class KeyIndex:
         """All batches through this index are in the index."""
         return self._covered.last_index
 
-    def advance(self, through_index: int) -> None:
+    def advance(self, through_index: int, parse: Parse = versions_of) -> None:
         """Add the batches through ``through_index``, which can never be truncated. Blocks.
+
+        The writer of the log has parsed the newest batches already, and passes its own ``parse``.
 
         Raises:
             Corrupt, StorageError, LogFenced, Closed
@@ -103,7 +107,7 @@ class KeyIndex:
         with self._advancing:
             for _ in range(_ATTEMPTS):
                 try:
-                    self._advance(through_index)
+                    self._advance(through_index, parse)
                     return
                 except DamagedIndex as error:
                     self._discard(str(error))
@@ -112,7 +116,7 @@ class KeyIndex:
                     continue
         raise StorageError("the key index cannot be written")
 
-    def _advance(self, through_index: int) -> None:
+    def _advance(self, through_index: int, parse: Parse) -> None:
         first = Index(max(self._covered.last_index + 1, self._log.start_index))
         if first > through_index:
             return
@@ -121,14 +125,15 @@ class KeyIndex:
                 return
             changes = Changes()
             numbered: dict[bytes, int] = {}
-            covered = self._covered
+            last = None
             for batch in batches:
                 if batch.header.index > through_index:
                     break
-                self._add(batch, changes, numbered)
-                covered = Covered(Index(batch.header.next_index - 1), _identity(batch))
-            if covered is self._covered:
+                self._add(batch, parse, changes, numbered)
+                last = batch
+            if last is None:
                 return
+            covered = Covered(Index(last.header.next_index - 1), _identity(last))
             self._store.write(changes, covered)
             self._covered = covered
         self._forget_deleted()
@@ -142,7 +147,7 @@ class KeyIndex:
             self._store.forget_before(start_offset)
             self._forgotten_to = start_offset
 
-    def _add(self, batch: Batch, changes: Changes, newest: dict[bytes, int]) -> None:
+    def _add(self, batch: Batch, parse: Parse, changes: Changes, newest: dict[bytes, int]) -> None:
         """Add the records of ``batch`` to ``changes``. ``newest`` has the versions in them."""
         header = batch.header
         if header.index <= self._missed_through and (
@@ -154,7 +159,7 @@ class KeyIndex:
             self._truncate(truncation_of(batch.body), changes, newest)
         if header.kind is not Kind.RECORDS:
             return
-        records, versions = versions_of(batch)
+        records, versions = parse(batch)
         for record, known in zip_longest(records, versions):
             key = record.key
             # Records that were appended before the log had an index have no version.

@@ -10,11 +10,12 @@ rest of ``place``.
 """
 
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from itertools import chain
 from pathlib import Path
 from threading import Lock
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -35,6 +36,9 @@ _CACHE_KIB: Final = 8192
 
 _NO_VERSION: Final = (1 << 63) - 1
 
+_ROWS_PER_STATEMENT: Final = (256, 16, 1)
+"""Few sizes, so that the statements stay compiled. Older releases of SQLite allow 999 values."""
+
 _SCHEMA: Final = f"""
 CREATE TABLE entries (
     key BLOB NOT NULL, version INTEGER NOT NULL, place INTEGER NOT NULL, PRIMARY KEY (key, version)
@@ -43,6 +47,15 @@ CREATE TABLE record_ids (id BLOB PRIMARY KEY, offset INTEGER NOT NULL) WITHOUT R
 CREATE TABLE covered (last_index INTEGER NOT NULL, identity BLOB NOT NULL);
 PRAGMA user_version = {FORMAT};
 """
+
+
+class _UnusedIds(NamedTuple):
+    """The store had no record id in ``[begin, end)`` after this number of ``writes``. Without an
+    ``end``, it had none from ``begin`` on."""
+
+    writes: int
+    begin: bytes
+    end: bytes | None
 
 
 class SqliteKeyStore:
@@ -61,6 +74,9 @@ class SqliteKeyStore:
         self._path = path
         self._read_lock, self._write_lock = Lock(), Lock()
         self._connections: list[sqlite3.Connection] = []
+        self._writes = 0
+        self._unused_ids = _UnusedIds(0, b"", b"")
+        """Most ids begin with the time. So the next ones need no query until the next write."""
         try:
             self._open()
         except DamagedIndex:
@@ -96,8 +112,12 @@ class SqliteKeyStore:
             raise DamagedIndex(f"{self._path}: {error}") from error
 
     def _rows(self, query: str, *parameters: Any) -> list[Any]:
-        with self._damage(), self._read_lock:
-            return self._reader.execute(query, parameters).fetchall()
+        # Not ``_damage``, which takes a quarter of the time of a query.
+        try:
+            with self._read_lock:
+                return self._reader.execute(query, parameters).fetchall()
+        except sqlite3.Error as error:
+            raise DamagedIndex(f"{self._path}: {error}") from error
 
     def covered(self) -> Covered:
         rows = self._rows("SELECT last_index, identity FROM covered")
@@ -142,8 +162,18 @@ class SqliteKeyStore:
         return [key for (key,) in rows if key is not None and key.startswith(prefix)]
 
     def offset_of(self, record_id: bytes) -> Offset | None:
-        rows = self._rows("SELECT offset FROM record_ids WHERE id = ?", record_id)
-        return Offset(rows[0][0]) if rows else None
+        writes = self._writes
+        known_writes, begin, end = self._unused_ids
+        if known_writes == writes and begin <= record_id and (end is None or record_id < end):
+            return None
+        rows = self._rows(
+            "SELECT CAST(id AS BLOB), offset FROM record_ids WHERE id >= ? ORDER BY id LIMIT 1",
+            record_id,
+        )
+        if rows and rows[0][0] == record_id:
+            return Offset(rows[0][1])
+        self._unused_ids = _UnusedIds(writes, record_id, rows[0][0] if rows else None)
+        return None
 
     def write(self, changes: Changes, covered: Covered) -> None:
         rows = [
@@ -152,18 +182,23 @@ class SqliteKeyStore:
         ]
         newest = {key: entry.version for key, entry in changes.entries}
         with self._transaction() as writer:
-            writer.executemany("INSERT OR REPLACE INTO entries VALUES (?, ?, ?)", rows)
-            writer.executemany("DELETE FROM entries WHERE key = ? AND version > ?", newest.items())
+            _for_rows(writer, "INSERT OR REPLACE INTO entries {}", rows)
+            _for_rows(
+                writer,
+                "DELETE FROM entries WHERE (key, version) IN (SELECT key, version FROM ({}) "
+                "CROSS JOIN entries ON key = column1 AND version > column2)",
+                list(newest.items()),
+            )
             if changes.first_versions:
                 writer.executemany(
                     "DELETE FROM entries WHERE key = ? AND version < ?",
                     changes.first_versions.items(),
                 )
-            writer.executemany(
-                "INSERT OR REPLACE INTO record_ids VALUES (?, ?)", changes.record_ids
-            )
+            _for_rows(writer, "INSERT OR REPLACE INTO record_ids {}", changes.record_ids)
             writer.execute("DELETE FROM covered")
             writer.execute("INSERT INTO covered VALUES (?, ?)", covered)
+        # After the commit, because a query during the transaction does not see its ids.
+        self._writes += 1
 
     def forget_compacted(self, removals: Removals) -> None:
         ends = [(key, offset + 1 << 17) for key, offset in removals.last_offsets.items()]
@@ -215,6 +250,22 @@ class SqliteKeyStore:
         if _place_of(key, version, offset, is_tombstone) != place:
             raise DamagedIndex(f"{self._path}: the entry of a key has a wrong check value")
         return Entry(version, Offset(offset), is_tombstone)
+
+
+def _for_rows(
+    writer: sqlite3.Connection, statement: str, rows: Sequence[tuple[object, ...]]
+) -> None:
+    """Execute ``statement`` with a VALUES clause in place of ``{}``, for all ``rows`` in their
+    order. ``executemany`` would compete with other threads for the GIL after each row."""
+    begin = 0
+    for count in _ROWS_PER_STATEMENT:
+        while len(rows) - begin >= count:
+            row = f"({', '.join('?' * len(rows[0]))})"
+            writer.execute(
+                statement.format(f"VALUES {', '.join([row] * count)}"),
+                tuple(chain.from_iterable(rows[begin : begin + count])),
+            )
+            begin += count
 
 
 def _place_of(key: bytes, version: int, offset: int, is_tombstone: bool) -> int:

@@ -96,6 +96,23 @@ def test_a_store_lists_keys_by_prefix_in_pages(store: KeyStore) -> None:
     assert store.keys(b"c", None, 9) == []
 
 
+def test_a_store_finds_a_record_id_between_ids_that_it_did_not_find(store: KeyStore) -> None:
+    known: dict[bytes, Offset] = {}
+    for new in (b"c", b"e", b"a", b"d", b"b"):
+        known[new] = Offset(len(known))
+        store.write(Changes(record_ids=[(new, known[new])]), Covered(Index(len(known)), b"id"))
+        for record_id in (b"a", b"b", b"c", b"d", b"e", b"f", b"e", b"d", b"c", b"b", b"a"):
+            assert store.offset_of(record_id) == known.get(record_id)
+
+
+def test_a_store_keeps_all_changes_of_a_large_write(store: KeyStore) -> None:
+    entries = [entry(number, number) for number in range(2 * 256 + 2 * 16 + 3)]
+    ids = [(b"%d" % (each.offset // 2), each.offset) for each in entries]
+    store.write(Changes([(b"a", each) for each in entries], ids), Covered(Index(1), b"id"))
+    assert store.entries(b"a", 0, 0, 1000, reverse=False) == entries
+    assert {record_id: store.offset_of(record_id) for record_id, _ in ids} == dict(ids)
+
+
 def test_a_store_forgets_what_is_deleted(store: KeyStore) -> None:
     write(store, b"a", entry(0, 0), entry(1, 9))
     write(store, b"b", entry(0, 1))

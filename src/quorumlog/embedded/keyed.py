@@ -200,8 +200,7 @@ class KeyedLog:
 
     def first_offset(self, key: bytes) -> int:
         """The offset of the first record of ``key`` that is not deleted, or 0."""
-        entries = self._query(partial(self._index.entries, key, 0, 1))
-        return entries[0].offset if entries else 0
+        return self._query(partial(self._index.first_offset, key))
 
     def version_at(self, key: bytes, offset: int) -> int:
         """See :meth:`EmbeddedLog.version_at`."""
@@ -229,7 +228,7 @@ class KeyedLog:
         raise StorageError("the key index cannot be read")
 
     def _advance(self) -> None:
-        self._index.advance(self._commits.durable_index)
+        self._index.advance(self._commits.durable_index, self._appends.versions_of)
 
     def _advance_quietly(self) -> None:
         try:
