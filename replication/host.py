@@ -256,7 +256,6 @@ class GroupHost:
         self,
         replica: Replica,
         settings: Compaction,
-        first_offset: Callable[[bytes], int],
         on_removed: OnRemoved,
     ) -> Compactor:
         """A compactor for the log of ``replica``, for :meth:`Trimmer.compact`."""
@@ -270,7 +269,6 @@ class GroupHost:
             self.clock,
             replica.trimmer.stop,
             config.keys,
-            first_offset,
             on_removed,
         )
 

@@ -63,7 +63,6 @@ class Compactor:
         clock: Clock,
         stop: StopSignal,
         keys: "KeyRing | None" = None,
-        first_offset: Callable[[bytes], int] = lambda _: 0,
         on_removed: OnRemoved | None = None,
     ) -> None:
         """
@@ -74,8 +73,6 @@ class Compactor:
             clock: the clock that also stamps the batches of the log.
             stop: a signal that ends a pass within one batch.
             keys: the key ring of the log. Rewritten segments are encrypted with the active key.
-            first_offset: returns the offset of the first record of a key that is not deleted. For
-                ``keeps_history``.
             on_removed: lets a key index forget the records that are removed.
         """
         self._disk = disk
@@ -89,7 +86,7 @@ class Compactor:
         key_id = "" if keys is None else keys.active
         # A clock that is set forward must not shorten the delay of tombstones.
         self._context = CompactionContext(
-            log, SteadyClock(clock), settings, producers, key_id, first_offset, on_removed
+            log, SteadyClock(clock), settings, producers, key_id, on_removed
         )
         self._finished_to = Offset(0)
         self._full_at = Offset(0)

@@ -59,9 +59,6 @@ class CompactionContext:
     """Kept between passes, because no pass reads the whole log before it decides."""
     key_id: str
     """Name of the key that segments have to be encrypted with, or empty."""
-    first_offset: Callable[[bytes], int]
-    """Returns the offset of the first record of a key that is not deleted. For
-    ``keeps_history``."""
     on_removed: OnRemoved | None = None
 
 
@@ -181,6 +178,9 @@ class Pass:
         for batch in self._rewriter.batches(info):
             header = batch.header
             if header.kind is Kind.COMMAND and self._keeps_history:
+                if plan.order is not None and header.base_offset >= plan.goal:
+                    # Other replicas may have this command in a later segment.
+                    return False
                 if header.base_offset >= plan.map_from and not self._map_truncation(batch):
                     return False
                 continue
@@ -209,7 +209,8 @@ class Pass:
         truncation = truncation_of(batch.body)
         if truncation is None:
             return True
-        if self._keys.put(truncation.key, self._context.first_offset(truncation.key)):
+        key, offset = truncation
+        if self._keys.put(key, max(offset, self._keys.newest(key))):
             return True
         self.cleaned_to = batch.header.base_offset
         return False

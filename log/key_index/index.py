@@ -1,7 +1,7 @@
 """Finds the records of a key in one log."""
 
 from collections.abc import Callable, Sequence
-from itertools import zip_longest
+from itertools import chain, zip_longest
 from struct import Struct
 from threading import Lock
 from typing import Final
@@ -21,7 +21,7 @@ from quorumlog.log.key_index.truncation import Truncation, truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, versions_of
 from quorumlog.log.readable import ReadableLog
 from quorumlog.logger import get_logger
-from quorumlog.types import Index, Offset
+from quorumlog.types import MAX_VERSION, Index, Offset
 
 _log = get_logger(__name__)
 
@@ -156,7 +156,7 @@ class KeyIndex:
             # A removed tombstone may have deleted a key that the store has.
             raise DamagedIndex(f"batch {header.index} was compacted before the index had it")
         if header.kind is Kind.COMMAND:
-            self._truncate(truncation_of(batch.body), changes, newest)
+            self._truncate(truncation_of(batch.body), changes)
         if header.kind is not Kind.RECORDS:
             return
         records, versions = parse(batch)
@@ -170,14 +170,15 @@ class KeyIndex:
             if record.record_id:
                 changes.record_ids.append((record.record_id, offset))
 
-    def _truncate(
-        self, command: Truncation | None, changes: Changes, newest: dict[bytes, int]
-    ) -> None:
-        if command is not None:
-            key, before_version = command
-            first_version = min(before_version, self._newest_version(key, newest))
-            if first_version > changes.first_versions.get(key, 0):
-                changes.first_versions[key] = first_version
+    def _truncate(self, command: Truncation | None, changes: Changes) -> None:
+        if command is None:
+            return
+        key, offset = command.key, max(command.before_offset, self._log.start_offset)
+        stored = self._store.entries(key, offset, 0, 1, reverse=False)
+        added = (entry for each, entry in changes.entries if each == key and entry.offset >= offset)
+        first = next(chain(stored, added), None)
+        if first is not None and first.version > changes.first_versions.get(key, 0):
+            changes.first_versions[key] = first.version
 
     def _newest_version(self, key: bytes, newest: dict[bytes, int]) -> int:
         """The version of the newest record of ``key`` so far, or -1."""
@@ -222,10 +223,14 @@ class KeyIndex:
         start_offset = max(min_offset, self._log.start_offset)
         return self._store.entries(key, start_offset, version, limit, reverse=reverse)
 
-    def first_offset(self, key: bytes) -> int:
-        """The offset of the first record of ``key`` that is not deleted, or 0."""
-        entries = self.entries(key, 0, 1)
-        return entries[0].offset if entries else 0
+    def truncation(self, key: bytes, before_version: int) -> Truncation | None:
+        """The command that deletes the records of ``key`` before ``before_version``, except its
+        newest one. None: there are no such records."""
+        oldest = self.entries(key, 0, 1)
+        kept = self.entries(key, before_version, 1) or self.entries(
+            key, MAX_VERSION, 1, reverse=True
+        )
+        return Truncation(key, kept[0].offset) if kept and kept != oldest else None
 
     def version_at(self, key: bytes, offset: int) -> int:
         """The version of the first record of ``key`` that is not before ``offset``. If there is

@@ -252,6 +252,23 @@ async def test_scavenging_removes_only_deleted_and_truncated_records(topic: Topi
             await topic.configure(**change)
 
 
+@with_topic
+async def test_a_new_replica_truncates_records_from_before_the_index_as_the_others(
+    topic: Topic,
+) -> None:
+    """It counts the remaining records from 0, so it must not truncate them by version."""
+    records = [(b"a", b"a%d" % number) for number in range(10)]
+    await topic.write(*records)
+    await topic.configure(key_index=True)
+    await topic.client.truncate_key(TOPIC, b"a", 5)
+    await topic.write((b"b", b"b0"))
+    await topic.configure(**AT_ONCE | {"cleanup": "scavenge"})
+    await topic.until_stored(*records[5:], (b"b", b"b0"))
+    await topic.cluster.move("n1", "n2", "n4")
+    await asyncio.sleep(ENOUGH_S)
+    assert topic.stored("n4") == topic.stored("n1")
+
+
 # -- checkpoints that move with an append ---------------------------------------------------------
 
 

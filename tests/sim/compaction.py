@@ -240,9 +240,9 @@ class CompactedTopic:
         log = replica.log
         found = _records_in(log.batches(log.start_index), log.start_offset)
         offsets, wanted = ({each.offset for each in records} for records in (found, expected))
-        # A replica that scavenges also follows the truncations after the last record.
+        # The index also follows the truncations after the last record.
         needed = {each.offset for each in self._expected(with_last_truncations=True)}
-        if not needed <= offsets <= wanted:
+        if offsets != wanted:
             raise Violation(
                 f"{node.node_id} has the offsets {sorted(offsets)}, not {sorted(wanted)}"
             )
@@ -275,9 +275,7 @@ class CompactedTopic:
                 with_last_truncations or batch.header.base_offset < state.scavenged_to
             ):
                 kept = of_key.get(truncation.key, [])
-                kept[:-1] = [
-                    each for each in kept[:-1] if each.version >= truncation.before_version
-                ]
+                kept[:] = [each for each in kept if each.offset >= truncation.before_offset]
         return sorted((each for kept in of_key.values() for each in kept), key=lambda r: r.offset)
 
 

@@ -103,10 +103,8 @@ def create_maintenance(
     options: Options,
     clock: Clock,
     stop: Stop,
-    first_offset: Callable[[bytes], int],
 ) -> MaintenanceTask:
-    """The task that applies the retention and compaction of ``options``. ``stop`` interrupts it.
-    ``first_offset``: see :class:`Compactor`."""
+    """The task that applies the retention and compaction of ``options``. ``stop`` interrupts it."""
     compactor = None
     if options.compaction is not None:
         compactor = Compactor(
@@ -118,7 +116,6 @@ def create_maintenance(
             clock,
             stop,
             config.keys,
-            first_offset,
         )
     return MaintenanceTask(log, options.retention or Retention(), compactor, clock, commits.flush)
 

@@ -15,7 +15,6 @@ from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.reading import batch_at, earlier_versions, read_entries
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
-from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.log import Log
 from quorumlog.logger import get_logger
 from quorumlog.types import MAX_VERSION, Appended, ExpectedVersions, Offset, VersionedRecord
@@ -169,10 +168,9 @@ class KeyedLog:
 
     def truncate(self, key: bytes, before_version: int) -> None:
         """Implement :meth:`EmbeddedLog.truncate_key`."""
-        oldest = next(self.read(key, 0, reverse=False, page=1), None)
-        if oldest is not None and oldest.version < before_version:
-            draft = Truncation(key, before_version).draft()
-            self._commits.commit(self.submit(draft, None, None))
+        command = self._query(partial(self._index.truncation, key, before_version))
+        if command is not None:
+            self._commits.commit(self.submit(command.draft(), None, None))
 
     # -- queries -------------------------------------------------------------------------------
 
@@ -197,10 +195,6 @@ class KeyedLog:
                 return
             version = entries[-1].version + (-1 if reverse else 1)
             page = min(2 * page, _MAX_PAGE)
-
-    def first_offset(self, key: bytes) -> int:
-        """The offset of the first record of ``key`` that is not deleted, or 0."""
-        return self._query(partial(self._index.first_offset, key))
 
     def version_at(self, key: bytes, offset: int) -> int:
         """See :meth:`EmbeddedLog.version_at`."""

@@ -133,7 +133,6 @@ class EmbeddedLog:
                 options,
                 clock,
                 self._stop,
-                lambda key: self.require_keyed().first_offset(key),
             )
             self._start_threads(disk, config, clock, options)
         except BaseException:

@@ -1,8 +1,7 @@
 """The key index of one partition on this node."""
 
 import asyncio
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -12,6 +11,7 @@ from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedB
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.reading import read_entries
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
+from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.pacer import Stopped
 from quorumlog.logger import get_logger
 from quorumlog.ports import Worker
@@ -143,31 +143,23 @@ class PartitionKeyIndex:
             raise self._damaged(error) from error
         return kept, found[-1] if len(found) == limit else None
 
-    # -- for compaction, on its thread ---------------------------------------------------------
+    def truncation(self, key: bytes, before_version: int) -> Truncation | None:
+        """See :meth:`KeyIndex.truncation`."""
+        try:
+            return self._index.truncation(key, before_version)
+        except DamagedIndex as error:
+            raise self._damaged(error) from error
 
     @property
     def covered_index(self) -> int:
+        """See :attr:`KeyIndex.covered_index`."""
         return self._index.covered_index
 
-    def first_offset(self, key: bytes, through_index: int) -> int:
-        """See :meth:`KeyIndex.first_offset`. Raises Stopped unless the index has the batches
-        through ``through_index``."""
-        with self._stopping_at_damage():
-            offset = self._index.first_offset(key)
-        if self._index.covered_index < through_index:
-            raise Stopped
-        return offset
-
     def forget_compacted(self, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
-        """See :meth:`KeyIndex.forget_compacted`. Raises Stopped if the index is damaged or
-        closed."""
-        with self._stopping_at_damage():
-            self._index.forget_compacted(changed)
-
-    @contextmanager
-    def _stopping_at_damage(self) -> Iterator[None]:
+        """See :meth:`KeyIndex.forget_compacted`. Called on the thread of compaction. Raises Stopped
+        if the index is damaged or closed."""
         try:
-            yield
+            self._index.forget_compacted(changed)
         except DamagedIndex as error:
             self._damage = error
             raise Stopped from error

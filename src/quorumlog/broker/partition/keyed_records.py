@@ -23,7 +23,6 @@ from quorumlog.log.batch import Draft
 from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId
 from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.key_index.reading import batch_at, earlier_versions
-from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.types import CheckpointMove, ExpectedVersions, GroupId
 
 _MAX_RECORDS: Final = 1000
@@ -131,13 +130,13 @@ class KeyedRecordHandler:
     ) -> None:
         """Implement :meth:`BrokerPort.truncate_key`."""
         index = await self._current_index(topic, partition, topic_id)
-        found, _ = index.read(key, 0, 1, reverse=False, min_offset=0)
-        if not found or found[0].version >= before_version:
+        command = index.truncation(key, before_version)
+        if command is None:
             return
         led = self.lead(topic, partition, topic_id)
         try:
             async with asyncio.timeout(_COMMIT_TIMEOUT_S):
-                await led.append(Truncation(key, before_version).draft())
+                await led.append(command.draft())
         except OutcomeUnknown as error:
             # The next leader can do the same again.
             raise NotLeader("the leader changed before the truncation was committed") from error

@@ -126,7 +126,7 @@ class LocalCompactionReconciler:
         index = self._indexes.get(work.replica.group)
         work.index = index if index is not None and index.replica is work.replica else None
         if work.index is None:
-            return not (partition.config.key_index or work.keeps_history)
+            return not partition.config.key_index
         work.index.advance()
         return work.index.covered_index >= order.applied_index
 
@@ -135,16 +135,9 @@ class LocalCompactionReconciler:
             work.compactors[keeps_history] = self._host.create_compactor(
                 work.replica,
                 Compaction(bytes_s=self._config.compaction_bytes_s, keeps_history=keeps_history),
-                partial(_first_offset, work),
                 partial(_forget_compacted, work),
             )
         return work.compactors[keeps_history]
-
-
-def _first_offset(work: _Work, key: bytes) -> int:
-    if work.index is None or work.order is None:
-        return 0
-    return work.index.first_offset(key, work.order.applied_index)
 
 
 def _forget_compacted(work: _Work, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
