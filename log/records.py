@@ -224,14 +224,17 @@ def check_records(
 
     Raises:
         InvalidBatch: the body is not a ``RecordBatch``, has another number of records, or contains
-            offsets. Or the codec is unknown, the frame is damaged, or it contains more than
-            ``body_limit_bytes``.
+            offsets or versions. Or the codec is unknown, the frame is damaged, or it contains more
+            than ``body_limit_bytes``.
         RecordTooLarge: a record is larger than ``limit_bytes``. This does not find records that
             exceed the limit by less than the framing.
         CodecUnavailable: the library of the codec is not installed.
     """
     data = bytes(decompress(body, codec, body_limit_bytes))
-    records = _parse_dense(data)
+    batch = _parse_dense(data)
+    if batch.key_versions:
+        raise InvalidBatch("the body has key_versions, which only the leader may add")
+    records = batch.records
     if len(records) != record_count:
         raise _wrong_count(record_count, len(records))
     if len(data) > limit_bytes:
@@ -456,17 +459,17 @@ def _key_of(record: RecordMessage) -> tuple[bytes | None, bool]:
 
 def _parse_rest(data: bytes, deltas: Sequence[int], number: int) -> Sequence[RecordMessage]:
     """The records in ``data``. There must be as many as ``deltas`` from ``number`` on."""
-    records = _parse_dense(data)
+    records = _parse_dense(data).records
     if number + len(records) != len(deltas):
         raise _wrong_count(len(deltas), number + len(records))
     return records
 
 
-def _parse_dense(data: bytes) -> Sequence[RecordMessage]:
+def _parse_dense(data: bytes) -> RecordBatch:
     batch = parse_body(data)
     if batch.offset_deltas:
         raise InvalidBatch("the body has offset deltas, but the batch is not sparse")
-    return batch.records
+    return batch
 
 
 def parse_body(data: Buffer) -> RecordBatch:

@@ -58,7 +58,9 @@ def versions_of(batch: Batch) -> tuple[list[KeyedRecord], tuple[int, ...]]:
     """The keyed records of a batch in the log, and their versions. No versions: the batch was
     appended without."""
     body = parse_body(decompress(batch.body, batch.header.codec))
-    return keyed_records(body), tuple(body.key_versions[:])
+    records, versions = keyed_records(body), tuple(body.key_versions[:])
+    # Release 0.1 did not know the field, so it stored whatever a client put there.
+    return records, versions if len(versions) == len(records) else ()
 
 
 def remaining_versions(batch: Batch, kept: Iterable[tuple[int, bytes]]) -> bytes:
