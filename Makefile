@@ -127,7 +127,7 @@ mutants: setup ## Put known bugs back: the simulators, the tests of the log and 
 .PHONY: bench
 bench: setup ## Measure, and write docs/benchmarks.md: ONLY=storage, eventstore, eventsourcing, replicated, partitions, discovery or peers
 	@# What cannot be installed is skipped, with a message.
-	-$(if $(filter peers,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
+	-$(if $(filter peers eventsourcing,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
 	$(BIN)/python -m bench $(ONLY)
 
 .PHONY: proto
