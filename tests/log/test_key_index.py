@@ -4,7 +4,7 @@ import asyncio
 import sqlite3
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -14,7 +14,15 @@ import pytest
 import quorumlog
 from quorumlog import ABSENT, PRESENT, Appended, Compaction, RecordData, VersionedRecord
 from quorumlog.embedded import EmbeddedLog
-from quorumlog.errors import ConditionFailed, Corrupt, DiskFull, InvalidArgument, RecordIdReused
+from quorumlog.errors import (
+    ConditionFailed,
+    Corrupt,
+    DiskFull,
+    InvalidArgument,
+    InvalidBatch,
+    RecordIdReused,
+)
+from quorumlog.log.batch import Draft
 from quorumlog.log.config import LogConfig
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
@@ -28,7 +36,7 @@ from quorumlog.log.key_index.store import (
 )
 from quorumlog.log.paths import KEY_INDEX_NAME
 from quorumlog.log.reader import Fetched
-from quorumlog.log.records import encode_record
+from quorumlog.log.records import check_records, encode_body, encode_record, encode_versions
 from quorumlog.types import MAX_RECORD_BYTES, Index, Offset
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import FixedClock
@@ -654,14 +662,16 @@ def test_a_log_can_be_closed_while_its_index_is_built(tmp_path: Path) -> None:
         assert versions(log, b"7") == [0, 1, 2, 3, 4]
 
 
-def test_the_id_of_a_record_that_compaction_removed_is_known(tmp_path: Path) -> None:
+def test_an_append_is_recognized_as_long_as_a_record_with_an_id_is_left(tmp_path: Path) -> None:
     compaction = Compaction(min_dirty_ratio=0, max_lag_s=0)
-    record = RecordData(b"1", b"a", {ID: b"x"})
+    records = [RecordData(b"1", b"a", {ID: b"x"}), RecordData(b"kept", b"b", {ID: b"y"})]
     with quorumlog.open(tmp_path, compaction=compaction, key_index=True) as log:
-        log.append_keyed([record, (b"b", b"kept")])
+        log.append_keyed(records)
         log.append_keyed([(b"a", b"2")])
         log.housekeep()
-        assert log.append_keyed([record]) == (0, (-1,), True)
+        assert log.append_keyed(records) == (0, (-1, 0), True)
+        # As a rebuilt index, it does not know the id of the removed record.
+        assert log.append_keyed(records[:1]) == (3, (2,), False)
 
 
 def test_the_index_frees_the_space_of_deleted_records(
@@ -676,3 +686,37 @@ def test_the_index_frees_the_space_of_deleted_records(
     with sqlite3.connect(tmp_path / KEY_INDEX_NAME) as connection:
         assert connection.execute("SELECT count(*) FROM entries").fetchone() == (11,)
     connection.close()
+
+
+def test_versions_of_a_client_are_refused_and_ignored_if_they_do_not_fit(tmp_path: Path) -> None:
+    body = encode_body([RecordData(b"1", b"a"), RecordData(b"2", b"a")]) + encode_versions([7])
+    with pytest.raises(InvalidBatch, match="key_versions"):
+        check_records(body, 2)
+    at_once = Compaction(min_dirty_ratio=0, max_lag_s=0)
+    with quorumlog.open(tmp_path, key_index=True, compaction=at_once) as log:
+        # As release 0.1 stored it.
+        log.commits.keyed, keyed = None, log.commits.keyed
+        log.commits.commit(log.commits.submit(Draft.of(body, 2)))
+        log.commits.keyed = keyed
+        assert not log.housekeep().errors
+        assert [(record.version, record.value) for record in log.read_key(b"a")] == [(1, b"2")]
+
+
+def test_the_index_of_an_embedded_log_forgets_what_compaction_removes(tmp_path: Path) -> None:
+    at_once = Compaction(min_dirty_ratio=0, max_lag_s=0, tombstone_delay_s=0)
+    with quorumlog.open(tmp_path, key_index=True, compaction=at_once) as log:
+        for number in range(20):
+            log.append_keyed([RecordData(b"v", b"a", {ID: b"%d" % number})])
+        log.append_keyed([(b"b", b"v"), (b"b", None)])
+        log.housekeep()
+        log.housekeep()
+        assert log.append_keyed([(b"a", b"w"), (b"b", b"w")]).versions == (20, 0)
+    with closing(sqlite3.connect(tmp_path / KEY_INDEX_NAME)) as index:
+        assert index.execute("SELECT count(*) FROM entries WHERE version < 19").fetchone()[0] <= 1
+        assert index.execute("SELECT id FROM record_ids").fetchall() == [(b"19",)]
+
+
+def test_a_conflict_names_a_wrong_end_together_with_the_keys() -> None:
+    with quorumlog.open(None, key_index=True) as log, pytest.raises(ConditionFailed) as refused:
+        log.append_keyed([(b"a", b"v")], expected={b"a": 3}, expected_end=5)
+    assert (refused.value.failed, refused.value.end) == (((b"a", 3, None),), (5, 0))

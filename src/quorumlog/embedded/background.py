@@ -9,6 +9,7 @@ from quorumlog.embedded.commit import GroupCommit
 from quorumlog.embedded.options import Options
 from quorumlog.errors import Closed, DiskFull, InvariantViolation, LogFenced, QuorumlogError
 from quorumlog.log.cleaning.compaction import Compactor
+from quorumlog.log.cleaning.compaction_pass import OnRemoved
 from quorumlog.log.cleaning.maintenance import MaintenanceReport, MaintenanceTask
 from quorumlog.log.cleaning.retention import Retention
 from quorumlog.log.config import LogConfig
@@ -103,8 +104,10 @@ def create_maintenance(
     options: Options,
     clock: Clock,
     stop: Stop,
+    on_removed: OnRemoved | None,
 ) -> MaintenanceTask:
-    """The task that applies the retention and compaction of ``options``. ``stop`` interrupts it."""
+    """The task that applies the retention and compaction of ``options``. ``stop`` interrupts it.
+    ``on_removed``: see :class:`Compactor`."""
     compactor = None
     if options.compaction is not None:
         compactor = Compactor(
@@ -116,6 +119,7 @@ def create_maintenance(
             clock,
             stop,
             config.keys,
+            on_removed,
         )
     return MaintenanceTask(log, options.retention or Retention(), compactor, clock, commits.flush)
 

@@ -11,17 +11,19 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from threading import Condition, Lock
 from typing import TYPE_CHECKING
 
 from quorumlog.errors import DiskFull, WrongExpectedOffset
 from quorumlog.log.batch import Draft
+from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.log import Log
 from quorumlog.ports import Clock
 from quorumlog.types import Appended, ExpectedVersions, Offset
 
 if TYPE_CHECKING:
-    from quorumlog.log.key_index.appends import KeyedAppends
+    from quorumlog.log.key_index.appends import KeyedAppends, PreparedBatch
 
 _FIRST_TERM = 1
 
@@ -132,8 +134,8 @@ class GroupCommit:
         versions: tuple[int, ...] = ()
         with self.mutex:
             if self.keyed is not None:
-                draft, _, versions = self.keyed.prepare(draft, conditions)
-            if expected_end is not None and log.end_offset != expected_end:
+                draft, _, versions = self._prepare(self.keyed, draft, expected_end, conditions)
+            elif expected_end is not None and log.end_offset != expected_end:
                 raise WrongExpectedOffset(expected_end, log.end_offset)
             batch = draft.stamp(
                 log.next_index,
@@ -154,6 +156,18 @@ class GroupCommit:
             if self.keyed is not None:
                 self.keyed.appended(batch)
         return ticket
+
+    def _prepare(
+        self,
+        keyed: "KeyedAppends",
+        draft: Draft,
+        expected_end: int | None,
+        conditions: ExpectedVersions | None,
+    ) -> "PreparedBatch":
+        if expected_end is None:
+            return keyed.prepare(draft, conditions)
+        prepare = partial(keyed.prepare, draft, conditions)
+        return prepare_if_met(prepare, expected_end, self._log.end_offset)
 
     def commit(self, ticket: Ticket) -> Offset:
         """Return the offset of the append when it is durable. This thread or another one flushes.

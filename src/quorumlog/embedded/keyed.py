@@ -1,7 +1,7 @@
 """The key index of an embedded log: appends with versions, and reads by key."""
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, TypeVar
@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 from quorumlog.embedded.background import Syncer
 from quorumlog.embedded.commit import GroupCommit, Ticket
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError, RecordIdReused, StorageError
-from quorumlog.log.batch import Draft
+from quorumlog.log.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, KnownRecordId
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
@@ -171,6 +171,10 @@ class KeyedLog:
         command = self._query(partial(self._index.truncation, key, before_version))
         if command is not None:
             self._commits.commit(self.submit(command.draft(), None, None))
+
+    def forget_compacted(self, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
+        """See :meth:`KeyIndex.forget_compacted`."""
+        self._query(partial(self._index.forget_compacted, changed))
 
     # -- queries -------------------------------------------------------------------------------
 

@@ -133,6 +133,7 @@ class EmbeddedLog:
                 options,
                 clock,
                 self._stop,
+                None if self._keyed is None else self._keyed.forget_compacted,
             )
             self._start_threads(disk, config, clock, options)
         except BaseException:
@@ -278,7 +279,7 @@ class EmbeddedLog:
             expected_end: as for ``append``.
 
         Raises:
-            ConditionFailed: lists the keys that are not as expected. Nothing was appended.
+            ConditionFailed: lists all conditions that are not met. Nothing was appended.
             RecordIdReused: the log has another record with the id of a new one.
             WrongExpectedOffset, InvalidArgument, DiskFull, LogFenced, Closed: see ``append``.
         """

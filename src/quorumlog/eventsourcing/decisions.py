@@ -170,8 +170,7 @@ class QuorumlogDCBRecorder(DCBRecorder):
 
 
 def _read_some(reader: RecordReader) -> Sequence[VersionedRecord]:
-    """The next records, of which at least one is known to exist. A record can be found by its key a
-    moment before a reader returns it."""
+    """The next records, of which at least one is known to exist."""
     records = reader.read(wait=True)
     if not records:
         raise Closed("the log was closed during the read")
