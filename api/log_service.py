@@ -25,8 +25,26 @@ from quorumlog.api.produce_stream import ProduceStream
 from quorumlog.api.status import CallContext, abort, aborting
 from quorumlog.broker.port import At, BrokerPort
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
-from quorumlog.errors import ConditionFailed, InvalidArgument, QuorumlogError, UnknownTopic
-from quorumlog.types import MAX_VERSION
+from quorumlog.errors import (
+    ConditionFailed,
+    InvalidArgument,
+    InvalidBatch,
+    QuorumlogError,
+    RecordIdReused,
+    StaleFencingToken,
+    UnknownTopic,
+    WrongExpectedOffset,
+)
+from quorumlog.types import MAX_GROUPED_APPENDS, MAX_VERSION
+
+_REFUSALS: Final = (
+    InvalidArgument,
+    InvalidBatch,
+    RecordIdReused,
+    StaleFencingToken,
+    WrongExpectedOffset,
+)
+"""Errors that concern one append of a group, and not the others."""
 
 _RECREATION_CHECKS: Final = 20
 _RECREATION_CHECK_S: Final = 0.1
@@ -197,18 +215,45 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
     async def AppendKeyed(
         self, request: quorumlog_pb2.AppendKeyedRequest, context: CallContext
     ) -> quorumlog_pb2.AppendKeyedResponse:
+        return await self._append_keyed(request, request)
+
+    @aborting
+    async def AppendKeyedGroup(
+        self, request: quorumlog_pb2.AppendKeyedGroupRequest, context: CallContext
+    ) -> quorumlog_pb2.AppendKeyedGroupResponse:
+        if len(request.appends) > MAX_GROUPED_APPENDS:
+            raise InvalidArgument(
+                f"a group may have {MAX_GROUPED_APPENDS} appends, not {len(request.appends)}"
+            )
+        outcomes = await asyncio.gather(
+            *(self._append_keyed(request, each) for each in request.appends), return_exceptions=True
+        )
+        responses = {}
+        for number, outcome in enumerate(outcomes):
+            if not isinstance(outcome, BaseException):
+                responses[number] = outcome
+            elif not isinstance(outcome, _REFUSALS):
+                raise outcome
+        return quorumlog_pb2.AppendKeyedGroupResponse(responses=responses)
+
+    async def _append_keyed(
+        self,
+        target: quorumlog_pb2.AppendKeyedRequest | quorumlog_pb2.AppendKeyedGroupRequest,
+        request: quorumlog_pb2.AppendKeyedRequest,
+    ) -> quorumlog_pb2.AppendKeyedResponse:
+        """Append to the partition that ``target`` names."""
         batch = request.batch
         if batch.producer_id:
             raise InvalidArgument("AppendKeyed takes ids of records, not of a producer")
         try:
             ack = await self._broker.append_keyed(
-                request.topic,
-                request.partition,
+                target.topic,
+                target.partition,
                 draft_of(batch, self._limits),
                 conditions_of(request.conditions),
                 request.expected_end if request.HasField("expected_end") else None,
                 batch.fencing_token,
-                TopicId(request.topic_id),
+                TopicId(target.topic_id),
                 checkpoint_move_of(request),
             )
         except ConditionFailed as error:

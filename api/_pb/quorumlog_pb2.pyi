@@ -140,6 +140,31 @@ class AppendKeyedResponse(_message.Message):
     actual_end: int
     def __init__(self, base_offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., is_duplicate: bool = ..., failed: _Optional[_Iterable[_Union[FailedCondition, _Mapping]]] = ..., actual_checkpoint: _Optional[int] = ..., actual_end: _Optional[int] = ...) -> None: ...
 
+class AppendKeyedGroupRequest(_message.Message):
+    __slots__ = ("topic", "partition", "appends", "topic_id")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    APPENDS_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    partition: int
+    appends: _containers.RepeatedCompositeFieldContainer[AppendKeyedRequest]
+    topic_id: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., appends: _Optional[_Iterable[_Union[AppendKeyedRequest, _Mapping]]] = ..., topic_id: _Optional[int] = ...) -> None: ...
+
+class AppendKeyedGroupResponse(_message.Message):
+    __slots__ = ("responses",)
+    class ResponsesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: AppendKeyedResponse
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[_Union[AppendKeyedResponse, _Mapping]] = ...) -> None: ...
+    RESPONSES_FIELD_NUMBER: _ClassVar[int]
+    responses: _containers.MessageMap[int, AppendKeyedResponse]
+    def __init__(self, responses: _Optional[_Mapping[int, AppendKeyedResponse]] = ...) -> None: ...
+
 class ReadKeyRequest(_message.Message):
     __slots__ = ("topic", "partition", "key", "version", "reverse", "max_records", "topic_id", "min_offset")
     TOPIC_FIELD_NUMBER: _ClassVar[int]

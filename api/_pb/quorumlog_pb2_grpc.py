@@ -94,6 +94,11 @@ class LogStub(object):
                 request_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AppendKeyedRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AppendKeyedResponse.FromString,
                 _registered_method=True)
+        self.AppendKeyedGroup = channel.unary_unary(
+                '/quorumlog.v1.Log/AppendKeyedGroup',
+                request_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AppendKeyedGroupRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AppendKeyedGroupResponse.FromString,
+                _registered_method=True)
         self.ReadKey = channel.unary_unary(
                 '/quorumlog.v1.Log/ReadKey',
                 request_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.ReadKeyRequest.SerializeToString,
@@ -188,6 +193,12 @@ class LogServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AppendKeyedGroup(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ReadKey(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -268,6 +279,11 @@ def add_LogServicer_to_server(servicer, server):
                     servicer.AppendKeyed,
                     request_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AppendKeyedRequest.FromString,
                     response_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AppendKeyedResponse.SerializeToString,
+            ),
+            'AppendKeyedGroup': grpc.unary_unary_rpc_method_handler(
+                    servicer.AppendKeyedGroup,
+                    request_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AppendKeyedGroupRequest.FromString,
+                    response_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AppendKeyedGroupResponse.SerializeToString,
             ),
             'ReadKey': grpc.unary_unary_rpc_method_handler(
                     servicer.ReadKey,
@@ -609,6 +625,33 @@ class Log(object):
             '/quorumlog.v1.Log/AppendKeyed',
             quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AppendKeyedRequest.SerializeToString,
             quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AppendKeyedResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AppendKeyedGroup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorumlog.v1.Log/AppendKeyedGroup',
+            quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AppendKeyedGroupRequest.SerializeToString,
+            quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AppendKeyedGroupResponse.FromString,
             options,
             channel_credentials,
             insecure,

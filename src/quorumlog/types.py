@@ -122,6 +122,9 @@ class KeyState(Enum):
     """The newest record of the key has a value."""
 
 
+MAX_GROUPED_APPENDS: Final = 1000
+"""The most keyed appends in one call."""
+
 MAX_VERSION: Final = (1 << 63) - 1
 """No record has a greater version."""
 

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from google.protobuf.message import Message
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
+from quorumlog.client.append_groups import AppendGroups
 from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.client_state import checked_token
 from quorumlog.client.encoding import encode_within_limit
@@ -55,6 +56,7 @@ class KeyedCalls:
         self._leader_calls = leader_calls
         self._routes = routes
         self._request_timeout_s = request_timeout_s
+        self._groups = AppendGroups(leader_calls, request_timeout_s)
 
     async def append(
         self,
@@ -91,10 +93,11 @@ class KeyedCalls:
             expected_end=expected_end,
             checkpoint=None if checkpoint is None else _move_message(checkpoint),
         )
+        expected_id = self._leader_calls.expected_topic_id(topic, topic_id, names_offset=False)
+        has_id = any(record.key is not None for record in data)
         try:
-            response = await self._call(
-                topic, partition, "AppendKeyed", request, pb.AppendKeyedResponse, topic_id
-            )
+            send = self._groups.send if has_id else self._groups.send_alone
+            response = await send(request, expected_id)
         except Unavailable as error:
             # This is the error of the last attempt. An earlier one may have succeeded.
             raise OutcomeUnknown(
