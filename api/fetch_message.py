@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.broker.port import Fetch
-from quorumlog.log.batch import HEADER_SIZE, MAX_GAP, BatchHeader, Kind
+from quorumlog.log.batch import HEADER_SIZE, MAX_GAP, gap_batch
 from quorumlog.types import Buffer, Index, Offset, Term
 
 _EXTENT: Final = struct.Struct("<8xII16xQ")
@@ -77,11 +77,11 @@ def _without_holes(data: Buffer, offset: int, next_offset: int) -> Buffer:
     return b"".join((*parts, data[copied:], *_gaps(offset, next_offset)))
 
 
-def _gaps(start: int, end: int) -> Iterator[bytes]:
+def _gaps(start: int, end: int) -> Iterator[Buffer]:
     """Iterate over encoded GAP batches for ``[start, end)``. Clients use only their offsets."""
     for offset in range(start, end, MAX_GAP):
         count = min(end - offset, MAX_GAP)
-        yield BatchHeader(0, 0, count, Index(0), Term(0), Offset(offset), 0, kind=Kind.GAP).encode()
+        yield gap_batch(Index(0), 1, Offset(offset), count, Term(0), 0).head
 
 
 def _varint(number: int) -> bytes:
