@@ -24,7 +24,15 @@ from support.requests import batch, produce
 from support.virtual_time import simulated
 
 START = pb.Start(offset=0)
-FIELDS = {"topic": "t", "name": "t", "batch": batch(b"a"), "start": START, "token": 1, "key": b"k"}
+FIELDS = {
+    "topic": "t",
+    "name": "t",
+    "batch": batch(b"a"),
+    "appends": [pb.AppendKeyedRequest(batch=batch(b"a"))],
+    "start": START,
+    "token": 1,
+    "key": b"k",
+}
 """Valid values for the fields that have to be set in a request."""
 
 REQUESTS: dict[str, Any] = {
