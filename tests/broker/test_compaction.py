@@ -183,6 +183,25 @@ async def test_a_former_replica_is_added_again_only_with_an_empty_log(topic: Top
     await topic.until_stored((b"b", b"b1"))
 
 
+@with_topic
+async def test_a_replica_is_emptied_if_its_removal_is_undone_before_it_is_reported(
+    topic: Topic,
+) -> None:
+    """The metadata lists the node all the time, but the group has gone on without it."""
+    cluster = topic.cluster
+    await topic.write((b"a", b"a1"), (b"a", b"a2"))
+    await topic.configure(**AT_ONCE)
+    await topic.until_stored((b"a", b"a2"))
+    core, former = topic.replica("n1").core, topic.replica("n3")
+    cluster.nodes[NodeId("n1")].controller._reassignment._report = lambda moved: None
+    await cluster.move("n1", "n2")
+    await cluster.until(lambda: "n3" not in core.members.all_nodes)
+    await cluster.move("n1", "n2", "n3")
+    await cluster.until(lambda: "n3" in core.members.voters)
+    assert topic.replica("n3") is not former
+    await topic.until_stored((b"a", b"a2"))
+
+
 def test_nodes_that_do_not_empty_their_logs_block_no_other_reassignment() -> None:
     async def scenario(cluster: MovingCluster) -> None:
         await cluster.start("n1", "n2", "n3", partitions=3 * (MAX_CATCHING_UP + 1))

@@ -79,10 +79,19 @@ class MetadataChecker:
     def left(self, node: NodeId, group: int) -> bool:
         """Record that ``node`` has deleted its replica of ``group``. Returns whether it was
         allowed."""
-        allowed = (node, group) in self._unassigned
+        allowed = (node, group) in self._unassigned or self._has_to_empty(node, group)
         self._unassigned.discard((node, group))
         self._deleted.add((node, group))
         return allowed
+
+    def _has_to_empty(self, node: NodeId, group: int) -> bool:
+        """Whether ``group`` is compacted and has gone on without ``node``. The node then joins
+        with an empty log, even if the metadata has listed it all the time."""
+        history = self._histories.get(group)
+        if history is None or not any(history.compaction):
+            return False
+        members = members_at(history, self._first[GroupId(group)], len(history.committed))
+        return node not in members.all_nodes
 
     def may_recover(self, node: NodeId, group: int) -> bool:
         """Whether the replica may be recovering because the node had deleted an earlier one."""
