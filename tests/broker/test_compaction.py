@@ -9,13 +9,14 @@ from typing import Any
 
 import pytest
 
-from quorumlog import AsyncClient, CheckpointMove
+from quorumlog import AsyncClient, CheckpointMove, RecordData
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.reconcilers.reassignment import MAX_CATCHING_UP
 from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.errors import ConditionFailed, InvalidArgument, WrongExpectedOffset
 from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.log.records import decode_records
 from quorumlog.replication.replica import Replica
 from quorumlog.types import ABSENT, NodeId
@@ -163,6 +164,18 @@ async def test_a_tombstone_waits_for_a_replica_that_is_down(topic: Topic) -> Non
     assert topic.stored("n1") == topic.stored("n2") == [(b"a", None), (b"b", b"b19")]
     cluster.restart(down)
     await topic.until_stored((b"b", b"b19"))
+
+
+@with_topic
+async def test_an_append_can_be_repeated_after_some_of_its_records_were_removed(
+    topic: Topic,
+) -> None:
+    await topic.configure(key_index=True, **AT_ONCE)
+    records = [RecordData(b"a1", b"a"), RecordData(b"b1", b"b", {RECORD_ID: b"1"})]
+    first = await topic.client.append_keyed(TOPIC, records)
+    await topic.write((b"a", b"a2"))
+    await topic.until_stored((b"b", b"b1"), (b"a", b"a2"))
+    assert await topic.client.append_keyed(TOPIC, records) == (first.offset, (-1, 0), True)
 
 
 @with_topic
