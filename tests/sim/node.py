@@ -219,6 +219,7 @@ class SimNode:
         self.process = Process(node_id)
         self.process.kill()
         self.host: GroupHost | None = None
+        self.broker: Broker | None = None
         self._serving: Process | None = None
         self._leaving: Process | None = None
         self._worker: SimWorker | None = None
@@ -354,7 +355,7 @@ class SimNode:
         metadata.on_change(lambda change: self._metadata_changed(process, metadata))
         transport.refuses = metadata.is_removed
         transport.on_refused = partial(self._was_removed, process)
-        broker = Broker(
+        self.broker = broker = Broker(
             node_id=self.node_id, host=host, controller=controller, membership=membership
         )
         await controller.start(CLUSTER_ID, world.voters)

@@ -41,6 +41,7 @@ from quorumlog.errors import (
     NotLeader,
     OffsetOutOfRange,
     OutcomeUnknown,
+    OutOfOrderSequence,
     Unavailable,
     WrongExpectedOffset,
 )
@@ -115,9 +116,9 @@ class Broker:
 
         Raises (nothing was appended):
             UnknownTopic, TopicRecreated, PartitionOutOfRange, NotLeader, Overloaded, DiskFull,
-            LogFenced, OutOfOrderSequence, DuplicateSequence, ProducerFenced, StaleFencingToken.
+            LogFenced, DuplicateSequence, ProducerFenced, StaleFencingToken.
         The future raises:
-            OutcomeUnknown, NotLeader.
+            OutcomeUnknown, NotLeader, OutOfOrderSequence.
         """
         led = self._led(topic, partition, topic_id)
         return self._sent_before(led, draft) or self._append_records(
@@ -154,17 +155,30 @@ class Broker:
             await led.replica.high_watermark.wait_above(expected_end, _COMMIT_TIMEOUT_S)
 
     def _sent_before(self, led: LedPartition, draft: Draft) -> "asyncio.Future[ProduceAck] | None":
-        """The outcome of the batch if its producer has sent it before. Raises SequenceError."""
+        """The outcome of the batch if its producer has sent it before, or if earlier batches are
+        missing. Raises SequenceError."""
         if not draft.producer_id:
             return None
-        found = led.machine.pending.check(
-            draft.producer_id, draft.producer_epoch, draft.sequence, draft.record_count
-        )
+        try:
+            found = led.machine.pending.check(
+                draft.producer_id, draft.producer_epoch, draft.sequence, draft.record_count
+            )
+        except OutOfOrderSequence as error:
+            refusal = asyncio.ensure_future(self._refuse_if_leading(led, error))
+            # The caller may be gone by then, and asyncio would log an error that nobody has read.
+            refusal.add_done_callback(lambda done: done.cancelled() or done.exception())
+            return refusal
         if isinstance(found, Duplicate):
             return self._acknowledged(found)
         if isinstance(found, InFlight):
             return self._in_flight[led.group, found.index]
         return None
+
+    async def _refuse_if_leading(self, led: LedPartition, error: OutOfOrderSequence) -> ProduceAck:
+        # A deposed leader lacks the batches that its successor has acknowledged. The producer would
+        # conclude that the partition has forgotten it, and give up a batch that it could repeat.
+        await led.read_barrier()
+        raise error
 
     def _acknowledged(self, duplicate: Duplicate) -> "asyncio.Future[ProduceAck]":
         done: asyncio.Future[ProduceAck] = asyncio.get_running_loop().create_future()

@@ -180,8 +180,9 @@ class BrokerPort(Protocol):
         Batches enter the log in the order of the calls. The call raises an error at once if the
         batch cannot be appended (UnknownTopic, PartitionOutOfRange, NotLeader, Overloaded,
         SequenceError and others). The future fails with OutcomeUnknown if the leadership is lost
-        first. A duplicate is acknowledged with its first offset, perhaps by the same future, so
-        callers must not cancel it.
+        first, and with OutOfOrderSequence once the leadership is confirmed. A duplicate is
+        acknowledged with its first offset, perhaps by the same future, so callers must not cancel
+        it.
 
         With a ``fencing_token`` (1 to 2^63 - 1; 0: none), the batch is appended only if the
         partition has no newer token (otherwise StaleFencingToken). Later appends with older tokens
