@@ -106,13 +106,25 @@ async def test_a_running_node_can_be_backed_up_and_restored_as_a_new_cluster(
             assert member.address == node.address
 
 
+async def create_on_all_nodes(client: quorumlog.AsyncClient, topic: str) -> None:
+    """Create three partitions with two replicas. Just after the start of a cluster, the placement
+    can still leave out its last node."""
+    while True:
+        await client.create_topic(topic, partitions=3, replicas=2)
+        partitions = (await client.describe_topic(topic)).partitions
+        if len({node for each in partitions for node in each.replicas}) == 3:
+            return
+        await client.delete_topic(topic)
+        await asyncio.sleep(0.2)
+
+
 async def test_a_cluster_restored_from_all_nodes_can_be_extended(tmp_path: Path) -> None:
     """Two replicas on three nodes, so no node has all partitions."""
     async with (
         cluster_of(3, tmp_path / "old") as nodes,
         quorumlog.AsyncClient(nodes[0].address) as client,
     ):
-        await client.create_topic("events", partitions=3, replicas=2)
+        await create_on_all_nodes(client, "events")
         await produce(client, "events", 0, 200)
         await client.commit_checkpoint("events", "billing", {0: 5})
         expected = await read_all(client, "events")
