@@ -7,6 +7,7 @@ serve it, and none forwards it again, so a request cannot go in circles.
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import cycle
 from typing import Any, Final, Protocol, TypeVar
 
@@ -69,25 +70,27 @@ class LeaderRelay:
         self._producers = 0
 
     async def append(
-        self, topic: str, partition: int, draft: Draft, topic_id: TopicId
+        self, topic: str, partition: int, draft: Draft, topic_id: TopicId, fencing_token: int = 0
     ) -> ProduceAck:
         """Append a batch exactly once, with retries.
 
         A draft without a producer id gets one of this node, so that retries do not duplicate it.
+        ``fencing_token`` is that of :meth:`BrokerPort.produce`.
 
         Raises:
             OutcomeUnknown: it may have been appended.
             QuorumlogError: it was not appended.
         """
+        append = partial(self._append, topic, partition, topic_id, fencing_token)
         if draft.producer_id:
-            return await self._append(topic, partition, draft, topic_id)
+            return await append(draft)
         producer = await self._take_producer()
         try:
-            return await self._append(topic, partition, _with_producer(draft, producer), topic_id)
+            return await append(_with_producer(draft, producer))
         except ProducerForgotten:
             # The partition has deleted records of newer producers, so it refuses older ids.
             producer.id, _ = await self._broker.allocate_producer()
-            return await self._append(topic, partition, _with_producer(draft, producer), topic_id)
+            return await append(_with_producer(draft, producer))
         finally:
             self._free.append(producer)
 
@@ -143,16 +146,19 @@ class LeaderRelay:
         return await self._at_leader(topic, partition, locally, remotely, topic_id)
 
     async def _append(
-        self, topic: str, partition: int, draft: Draft, topic_id: TopicId
+        self, topic: str, partition: int, topic_id: TopicId, fencing_token: int, draft: Draft
     ) -> ProduceAck:
         async def locally() -> ProduceAck:
-            outcome = self._broker.produce(topic, partition, draft, topic_id=topic_id)
+            outcome = self._broker.produce(topic, partition, draft, fencing_token, topic_id)
             # A later attempt may wait for the same future.
             return await asyncio.shield(outcome)
 
         async def remotely(address: str, limit_s: float) -> ProduceAck:
             request = pb.ProduceRequest(
-                topic=topic, partition=partition, batch=_batch_message(draft), topic_id=topic_id
+                topic=topic,
+                partition=partition,
+                batch=_batch_message(draft, fencing_token),
+                topic_id=topic_id,
             )
             answer = await self._calls.call_log(address, "Produce", request, limit_s)
             return ProduceAck(answer.base_offset, answer.timestamp_ms)
@@ -257,7 +263,7 @@ def _unknown(topic: str, partition: int, error: QuorumlogError) -> OutcomeUnknow
     )
 
 
-def _batch_message(draft: Draft) -> pb.Batch:
+def _batch_message(draft: Draft, fencing_token: int) -> pb.Batch:
     return pb.Batch(
         body=bytes(draft.body),
         record_count=draft.record_count,
@@ -266,6 +272,7 @@ def _batch_message(draft: Draft) -> pb.Batch:
         producer_id=draft.producer_id,
         producer_epoch=draft.producer_epoch,
         sequence=draft.sequence,
+        fencing_token=fencing_token,
     )
 
 

@@ -181,6 +181,17 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
     async def SetCheckpoint(
         self, request: quorumlog_pb2.SetCheckpointRequest, context: CallContext
     ) -> quorumlog_pb2.SetCheckpointResponse:
+        return await self._set_checkpoint(request)
+
+    @aborting
+    async def SetFencedCheckpoint(
+        self, request: quorumlog_pb2.SetCheckpointRequest, context: CallContext
+    ) -> quorumlog_pb2.SetCheckpointResponse:
+        return await self._set_checkpoint(request)
+
+    async def _set_checkpoint(
+        self, request: quorumlog_pb2.SetCheckpointRequest
+    ) -> quorumlog_pb2.SetCheckpointResponse:
         offset = await self._broker.set_checkpoint(
             request.topic,
             request.partition,
@@ -188,6 +199,7 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             request.offset,
             request.rewind,
             TopicId(request.topic_id),
+            request.fencing_token,
         )
         return quorumlog_pb2.SetCheckpointResponse(offset=offset)
 
@@ -309,6 +321,7 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             request.key,
             request.before_version,
             TopicId(request.topic_id),
+            request.fencing_token,
         )
         return quorumlog_pb2.TruncateKeyResponse()
 

@@ -62,7 +62,7 @@ class RecordsService(plain_pb2_grpc.RecordsServicer):
         drafts = await self._drafts(request, chosen)
         acks = await asyncio.gather(
             *(
-                self._relay.append(request.topic, partition, draft, topic_id)
+                self._relay.append(request.topic, partition, draft, topic_id, request.fencing_token)
                 for partition, draft in drafts.items()
             ),
             return_exceptions=True,

@@ -186,18 +186,20 @@ class ReadKeyRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., key: _Optional[bytes] = ..., version: _Optional[int] = ..., reverse: bool = ..., max_records: _Optional[int] = ..., topic_id: _Optional[int] = ..., min_offset: _Optional[int] = ...) -> None: ...
 
 class TruncateKeyRequest(_message.Message):
-    __slots__ = ("topic", "partition", "key", "before_version", "topic_id")
+    __slots__ = ("topic", "partition", "key", "before_version", "topic_id", "fencing_token")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     BEFORE_VERSION_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    FENCING_TOKEN_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     key: bytes
     before_version: int
     topic_id: int
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., key: _Optional[bytes] = ..., before_version: _Optional[int] = ..., topic_id: _Optional[int] = ...) -> None: ...
+    fencing_token: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., key: _Optional[bytes] = ..., before_version: _Optional[int] = ..., topic_id: _Optional[int] = ..., fencing_token: _Optional[int] = ...) -> None: ...
 
 class TruncateKeyResponse(_message.Message):
     __slots__ = ()
@@ -379,20 +381,22 @@ class FenceResponse(_message.Message):
     def __init__(self, token: _Optional[int] = ...) -> None: ...
 
 class SetCheckpointRequest(_message.Message):
-    __slots__ = ("topic", "partition", "name", "offset", "rewind", "topic_id")
+    __slots__ = ("topic", "partition", "name", "offset", "rewind", "topic_id", "fencing_token")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     REWIND_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    FENCING_TOKEN_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     name: str
     offset: int
     rewind: bool
     topic_id: int
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., name: _Optional[str] = ..., offset: _Optional[int] = ..., rewind: bool = ..., topic_id: _Optional[int] = ...) -> None: ...
+    fencing_token: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., name: _Optional[str] = ..., offset: _Optional[int] = ..., rewind: bool = ..., topic_id: _Optional[int] = ..., fencing_token: _Optional[int] = ...) -> None: ...
 
 class SetCheckpointResponse(_message.Message):
     __slots__ = ("offset",)

@@ -79,6 +79,11 @@ class LogStub(object):
                 request_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.SetCheckpointRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.SetCheckpointResponse.FromString,
                 _registered_method=True)
+        self.SetFencedCheckpoint = channel.unary_unary(
+                '/quorumlog.v1.Log/SetFencedCheckpoint',
+                request_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.SetCheckpointRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.SetCheckpointResponse.FromString,
+                _registered_method=True)
         self.ForgetCheckpoint = channel.unary_unary(
                 '/quorumlog.v1.Log/ForgetCheckpoint',
                 request_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.ForgetCheckpointRequest.SerializeToString,
@@ -175,6 +180,13 @@ class LogServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetFencedCheckpoint(self, request, context):
+        """The same as SetCheckpoint. A node of release 0.1 refuses this call, whereas its SetCheckpoint ignores fencing_token.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ForgetCheckpoint(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -262,6 +274,11 @@ def add_LogServicer_to_server(servicer, server):
             ),
             'SetCheckpoint': grpc.unary_unary_rpc_method_handler(
                     servicer.SetCheckpoint,
+                    request_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.SetCheckpointRequest.FromString,
+                    response_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.SetCheckpointResponse.SerializeToString,
+            ),
+            'SetFencedCheckpoint': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetFencedCheckpoint,
                     request_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.SetCheckpointRequest.FromString,
                     response_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.SetCheckpointResponse.SerializeToString,
             ),
@@ -542,6 +559,33 @@ class Log(object):
             request,
             target,
             '/quorumlog.v1.Log/SetCheckpoint',
+            quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.SetCheckpointRequest.SerializeToString,
+            quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.SetCheckpointResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetFencedCheckpoint(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorumlog.v1.Log/SetFencedCheckpoint',
             quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.SetCheckpointRequest.SerializeToString,
             quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.SetCheckpointResponse.FromString,
             options,

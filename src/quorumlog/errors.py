@@ -555,7 +555,7 @@ class ForeignReadModel(ProjectionError):
 
 
 class StaleFencingToken(QuorumlogError):
-    """Another writer has fenced the partition with a newer token. Nothing was appended."""
+    """Another writer has fenced the partition with a newer token. Nothing was written."""
 
     reason = "STALE_FENCING_TOKEN"
 

@@ -19,15 +19,17 @@ from quorumlog.errors import (
     PartitionOutOfRange,
     ProducerFenced,
     QuorumlogError,
+    StaleFencingToken,
     Unavailable,
     UnknownTopic,
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_body
 from quorumlog.partitioning import partition_of_key
+from quorumlog.rpc_status import error_from_rpc
 from quorumlog.types import RecordData
 from support.fake_broker import FakeBroker
-from support.fake_context import FakeContext
+from support.fake_context import Aborted, FakeContext
 from support.fake_peers import FakeLogCalls
 from support.handler_calls import aborted, failure, settle
 
@@ -307,3 +309,18 @@ async def test_the_trailing_metadata_has_the_reason_as_text(
     error = await aborted(service.Read(missing, FakeContext()))
     assert error.code() is grpc.StatusCode.NOT_FOUND
     assert ("quorumlog-reason", UnknownTopic.reason) in error.trailing_metadata()
+
+
+@pytest.mark.parametrize("is_forwarded", [False, True])
+async def test_an_append_with_a_stale_fencing_token_is_refused(
+    broker: FakeBroker, service: RecordsService, is_forwarded: bool
+) -> None:
+    if is_forwarded:
+        broker.lead_elsewhere("t", "c")
+    await append(service, b"by 2", fencing_token=2)
+    for producer in ({}, {"producer_id": 77, "request_number": 1}):
+        with pytest.raises(Aborted) as caught:
+            await append(service, b"late", fencing_token=1, **producer)
+        assert isinstance(error_from_rpc(caught.value), StaleFencingToken)
+    await append(service, b"unchecked")
+    assert await values(read(service)) == [b"by 2", b"unchecked"]

@@ -11,6 +11,7 @@ import pytest
 
 from cli.runner import Outcome, invoke
 from quorumlog.api._pb import quorumlog_pb2 as pb
+from quorumlog.cli import consume as consume_module
 from quorumlog.cli import produce as produce_module
 from quorumlog.errors import InvalidBatch
 from quorumlog.log.batch import CODEC_ZSTD
@@ -323,3 +324,45 @@ def test_consume_counts_only_the_records_that_compaction_has_left(cluster: FakeC
     assert invoke(cluster, "consume", "t").out == "3\n41\n42\n77\n"
     assert invoke(cluster, "consume", "t", "--from", "4", "--count", "2").out == "41\n42\n"
     assert invoke(cluster, "consume", "t", "--until", "35", "--count", "2").out == "3\n"
+
+
+def test_produce_with_a_stale_fencing_token_appends_nothing(cluster: FakeCluster) -> None:
+    partition = cluster.add_topic("t")[0]
+    assert produce(cluster, b"a\n", "--fencing-token", "2").code == 0
+    outcome = produce(cluster, b"b\n", "--fencing-token", "1")
+    assert outcome.code == 1
+    assert "fencing token 1 is stale" in outcome.err
+    assert partition.values() == [b"a"]
+
+
+def test_consume_commits_the_printed_records_unless_its_token_is_stale(
+    cluster: FakeCluster,
+) -> None:
+    partition = cluster.add_topic("t")[0]
+    filled(partition, batches=2)
+    consume = ("consume", "t", "--checkpoint", "c", "--fencing-token")
+    assert invoke(cluster, *consume, "2", "--count", "13").out == lines(0, 13).decode()
+    stale = invoke(cluster, *consume, "1")
+    assert stale.code == 1
+    assert "fencing token 1 is stale" in stale.err
+    assert invoke(cluster, *consume, "2").out == lines(13, 20).decode()
+    assert partition.client_state.checkpoints == {"c": 20}
+    assert invoke(cluster, "consume", "t", "--fencing-token", "2").code == 2
+
+
+def test_consume_commits_while_it_waits_for_records(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(consume_module, "_COMMIT_INTERVAL_S", 0.01)
+    partition = cluster.add_topic("t")[0]
+    fill(partition, [b"a"])
+    commit = cluster._SetCheckpoint
+
+    def append_after_commit(address: str, request: pb.SetCheckpointRequest) -> Any:
+        if request.offset == 1:
+            fill(partition, [b"b"])
+        return commit(address, request)
+
+    cluster._SetCheckpoint = append_after_commit
+    assert invoke(cluster, "consume", "t", "--checkpoint", "c", "--count", "2").out == "a\nb\n"
+    assert partition.client_state.checkpoints == {"c": 2}

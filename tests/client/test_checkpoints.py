@@ -4,15 +4,18 @@ import asyncio
 
 import pytest
 
+from quorumlog import Client
 from quorumlog.errors import (
     InvalidArgument,
     NotLeader,
     OffsetOutOfRange,
     OutcomeUnknown,
+    ProtocolError,
     StaleFencingToken,
     Unavailable,
     UnknownTopic,
 )
+from quorumlog.eventstore import NewEvent
 from support.fake_cluster import FakeCluster, client_of
 from support.virtual_time import simulated
 
@@ -180,3 +183,47 @@ async def test_invalid_tokens_and_checkpoints_are_refused_before_anything_is_sen
         with pytest.raises(UnknownTopic):
             await client.checkpoints("nothing")
         assert not [call for call in cluster.calls if "Checkpoint" in call[1]]
+
+
+@simulated
+async def test_invalid_tokens_of_commits_and_event_stores_are_refused() -> None:
+    cluster = FakeCluster()
+    cluster.add_topic("t")
+    async with client_of(cluster) as client:
+        for token in (0, 1 << 63):
+            with pytest.raises(InvalidArgument, match="fencing token must be"):
+                await client.commit_checkpoint("t", "a", {0: 0}, fencing_token=token)
+            with pytest.raises(InvalidArgument, match="fencing token must be"):
+                await client.truncate_key("t", b"k", 1, fencing_token=token)
+            with pytest.raises(InvalidArgument, match="fencing token must be"):
+                client.consumer("t", checkpoint="a", fencing_token=token)
+            with pytest.raises(InvalidArgument, match="fencing token must be"):
+                client.event_store("t", fencing_token=token)
+        with pytest.raises(InvalidArgument, match="has no checkpoint"):
+            client.consumer("t", fencing_token=1)
+
+
+@simulated
+async def test_a_node_of_release_0_1_does_not_store_a_commit_with_a_token() -> None:
+    cluster = FakeCluster()
+    cluster.add_topic("t")
+    cluster.unary_script.append(("SetFencedCheckpoint", ProtocolError("Method not found!"), False))
+    async with client_of(cluster) as client:
+        with pytest.raises(ProtocolError, match="Upgrade the nodes"):
+            await client.commit_checkpoint("t", "a", {0: 0}, fencing_token=1)
+        assert await client.checkpoints("t") == {}
+
+
+def test_the_synchronous_client_passes_fencing_tokens() -> None:
+    cluster = FakeCluster()
+    cluster.delay_s = 0.0
+    with Client(*cluster.addresses, connector=cluster) as client:
+        client.event_store("t", fencing_token=2).append("a", NewEvent(1, "noted"))
+        with pytest.raises(StaleFencingToken):
+            client.commit_checkpoint("t", "a", {0: 1}, fencing_token=1)
+        for consumer in (
+            client.consumer("t", checkpoint="a", fencing_token=1),
+            client.multi_topic_consumer(["t"], checkpoint="a", fencing_token=1),
+        ):
+            with consumer, pytest.raises(StaleFencingToken):
+                consumer.commit()

@@ -356,9 +356,12 @@ class FakeBroker:
         key: bytes,
         before_version: int,
         topic_id: TopicId = ANY_TOPIC,
+        fencing_token: int = 0,
     ) -> None:
         """Check the request only. No record is deleted."""
-        self._led(topic, partition, topic_id)
+        log = self._led(topic, partition, topic_id)
+        if fencing_token:
+            self._fence(log, fencing_token)
 
     @staticmethod
     def _versioned(log: FakePartition) -> list[VersionedRecord]:
@@ -417,8 +420,11 @@ class FakeBroker:
         offset: int,
         rewind: bool = False,
         topic_id: TopicId = ANY_TOPIC,
+        fencing_token: int = 0,
     ) -> int:
         log = self._led(topic, partition, topic_id)
+        if fencing_token:
+            self._fence(log, fencing_token)
         log.client_state = SetCheckpoint(name, Offset(offset), rewind).applied_to(log.client_state)
         return log.client_state.checkpoints[name]
 

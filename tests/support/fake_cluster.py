@@ -387,6 +387,12 @@ class FakeCluster:
         partition.client_state = command.applied_to(partition.client_state)
         return pb.SetCheckpointResponse(offset=partition.client_state.checkpoints[request.name])
 
+    def _SetFencedCheckpoint(
+        self, address: str, request: pb.SetCheckpointRequest
+    ) -> pb.SetCheckpointResponse:
+        self.leading(address, request).fence(request.fencing_token)
+        return self._SetCheckpoint(address, request)
+
     def _ForgetCheckpoint(
         self, address: str, request: pb.ForgetCheckpointRequest
     ) -> pb.ForgetCheckpointResponse:

@@ -73,6 +73,7 @@ class Broker:
             lead=self._led,
             indexes=self._key_indexes,
             append_records=self._append_records,
+            client_state=self._client_state,
             has_index=lambda topic: self._metadata.topic(topic).config.key_index,
             in_flight=self._in_flight,
         )
@@ -269,9 +270,12 @@ class Broker:
         key: bytes,
         before_version: int,
         topic_id: TopicId = ANY_TOPIC,
+        fencing_token: int = 0,
     ) -> None:
         """Delete the older records of ``key``; see :class:`BrokerPort`."""
-        await self._keyed_records.truncate(topic, partition, key, before_version, topic_id)
+        await self._keyed_records.truncate(
+            topic, partition, key, before_version, topic_id, fencing_token
+        )
 
     async def fetch(
         self,
@@ -378,10 +382,11 @@ class Broker:
         offset: int,
         rewind: bool = False,
         topic_id: TopicId = ANY_TOPIC,
+        fencing_token: int = 0,
     ) -> int:
         """Store how far ``name`` has read; see :class:`BrokerPort`."""
         return await self._client_state.set_checkpoint(
-            topic, partition, name, offset, rewind, topic_id
+            topic, partition, name, offset, rewind, topic_id, fencing_token
         )
 
     async def forget_checkpoint(

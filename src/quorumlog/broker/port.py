@@ -277,10 +277,14 @@ class BrokerPort(Protocol):
         key: bytes,
         before_version: int,
         topic_id: TopicId = ANY_TOPIC,
+        fencing_token: int = 0,
     ) -> None:
         """Delete the records of ``key`` before ``before_version``, except its newest record.
 
+        ``fencing_token`` is checked and stored as in :meth:`produce`, even if no record is deleted.
+
         Raises as :meth:`read_key`, and:
+            StaleFencingToken: the partition has a newer token.
             OutcomeUnknown: the records may still be deleted. The call can be repeated.
         """
         ...
@@ -348,16 +352,18 @@ class BrokerPort(Protocol):
         offset: int,
         rewind: bool = False,
         topic_id: TopicId = ANY_TOPIC,
+        fencing_token: int = 0,
     ) -> int:
         """Store ``offset`` as the next record that ``name`` reads; return the stored offset.
 
         The checkpoint moves back only with ``rewind``, so a delayed request cannot undo a later
-        one.
+        one. ``fencing_token`` is checked and stored as in :meth:`produce`.
 
         Raises:
             UnknownTopic, PartitionOutOfRange, NotLeader.
             InvalidArgument: the name is invalid, or the partition has too many checkpoints.
             OffsetOutOfRange: ``offset`` is beyond the high watermark.
+            StaleFencingToken: the partition has a newer token.
             OutcomeUnknown: the checkpoint may still be stored. The call can be repeated.
         """
         ...

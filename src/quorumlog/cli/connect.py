@@ -44,6 +44,13 @@ topic_id_option = click.option(
     ),
 )
 
+fencing_token_option = click.option(
+    "--fencing-token",
+    type=click.IntRange(1, (1 << 63) - 1),
+    metavar="N",
+    help="Write with the fencing token N, and fail if a partition has a newer one.",
+)
+
 
 def client_options(command: Command) -> Command:
     """Add ``--server``, ``--timeout`` and ``--json``, which set the fields of the CliContext."""

@@ -1,5 +1,6 @@
 """``quorumlog consume``: prints records."""
 
+import asyncio
 import json
 import sys
 from datetime import datetime
@@ -9,6 +10,7 @@ import click
 
 from quorumlog.cli.connect import (
     CliContext,
+    fencing_token_option,
     pass_context,
     record_options,
     topic_id_option,
@@ -19,11 +21,13 @@ from quorumlog.cli.output import text_or_base64
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.consumed import ConsumedBatch
+    from quorumlog.client.consumer import Consumer
     from quorumlog.client.models import ConsumedRecord
     from quorumlog.types import Start
 
 
 _MAX_OFFSET_DIGITS: Final = 19
+_COMMIT_INTERVAL_S: Final = 1.0
 
 
 def parse_start(
@@ -90,6 +94,12 @@ def parse_start(
         "values without separators."
     ),
 )
+@click.option(
+    "--checkpoint",
+    metavar="NAME",
+    help="Continue at the checkpoint NAME, and commit it every second and at the end.",
+)
+@fencing_token_option
 @topic_id_option
 @record_options
 @pass_context
@@ -102,6 +112,8 @@ def consume(
     count: int | None,
     follow: bool,
     output: str,
+    checkpoint: str | None,
+    fencing_token: int | None,
     topic_id: str | None,
 ) -> None:
     """Print the records of TOPIC.
@@ -109,6 +121,8 @@ def consume(
     The records of one partition are printed in order. Without --follow and --count, the command
     exits at the end of the log.
     """
+    if fencing_token is not None and checkpoint is None:
+        raise click.UsageError("--fencing-token applies to commits: pass --checkpoint too")
 
     async def work(client: "AsyncClient") -> None:
         consumer = client.consumer(
@@ -118,20 +132,44 @@ def consume(
             end=end,
             follow=follow or count is not None,
             retry_timeout_s=context.timeout_s,
+            checkpoint=checkpoint,
+            fencing_token=fencing_token,
             topic_id=topic_id,
         )
-        out = sys.stdout.buffer
-        left = count
         async with consumer:
-            async for batch in consumer.batches():
-                written = _write(out, batch, "json" if context.json else output, left)
-                out.flush()
-                if left is not None:
-                    left -= written
-                    if left == 0:
-                        return
+            await _print(
+                consumer, "json" if context.json else output, count, checkpoint is not None
+            )
 
     with_client(context, work)
+
+
+async def _print(consumer: "Consumer", output: str, count: int | None, commits: bool) -> None:
+    """Print ``count`` records, or all. A commit covers only records that were flushed."""
+    out = sys.stdout.buffer
+    now = asyncio.get_running_loop().time
+    commit_at_s = now() + _COMMIT_INTERVAL_S
+    unprinted: dict[int, int] = {}
+    while count != 0:
+        if commits and now() >= commit_at_s:
+            await consumer.commit()
+            commit_at_s = now() + _COMMIT_INTERVAL_S
+        try:
+            batch = await consumer.next_batch(max(commit_at_s - now(), 0) if commits else None)
+        except TimeoutError:
+            continue
+        if batch is None:
+            break
+        written = _write(out, batch, output, count)
+        out.flush()
+        if count is not None:
+            count -= written
+            if count == 0 and (rest := batch.records()[written:]):
+                # The position of the consumer is after the whole batch.
+                unprinted[batch.partition] = rest[0].offset
+    if commits:
+        positions = {partition: consumer.position(partition) for partition in consumer.partitions}
+        await consumer.commit_positions(positions | unprinted)
 
 
 def _write(out: BinaryIO, batch: "ConsumedBatch", output: str, limit: int | None) -> int:

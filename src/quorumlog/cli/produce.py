@@ -8,6 +8,7 @@ import click
 from quorumlog.cli.connect import (
     CliContext,
     Interrupted,
+    fencing_token_option,
     pass_context,
     record_options,
     with_client,
@@ -43,6 +44,7 @@ cluster with this throughput can append before the timeout."""
     type=click.Choice(["zstd"]),
     help="Compress batches, if that makes them smaller.",
 )
+@fencing_token_option
 @record_options
 @pass_context
 def produce(
@@ -52,6 +54,7 @@ def produce(
     key_sep: str | None,
     partition: int | None,
     compression: str | None,
+    fencing_token: int | None,
 ) -> int:
     """Append each line of FILE (or stdin) to TOPIC as a record.
 
@@ -69,6 +72,7 @@ def produce(
         producer = client.producer(
             topic,
             compression=compression,
+            fencing_token=fencing_token,
             delivery_timeout_s=context.timeout_s,
             buffer_bytes=min(
                 max(round(context.timeout_s * SLOWEST_BYTES_PER_S), DEFAULT_BATCH_BYTES),

@@ -331,7 +331,13 @@ class AsyncClient(AdminClient):
         return self.keyed_calls.keys(topic, prefix, topic_id)
 
     async def truncate_key(
-        self, topic: str, key: bytes, before_version: int, *, topic_id: str | None = None
+        self,
+        topic: str,
+        key: bytes,
+        before_version: int,
+        *,
+        fencing_token: int | None = None,
+        topic_id: str | None = None,
     ) -> None:
         """Delete the records of ``key`` before ``before_version``. Needs the topic setting
         ``key_index``.
@@ -339,11 +345,15 @@ class AsyncClient(AdminClient):
         They cannot be read by key any more. Consumers still get them. The newest record of the key
         always remains.
 
+        Args:
+            fencing_token: token of the lock under which this program writes.
+
         Raises:
+            StaleFencingToken: the partition has a newer token. Nothing was deleted.
             UnknownTopic, TopicRecreated, InvalidArgument.
             OutcomeUnknown: no answer within the time limit. The records may still be deleted.
         """
-        await self.keyed_calls.truncate(topic, key, before_version, topic_id)
+        await self.keyed_calls.truncate(topic, key, before_version, fencing_token, topic_id)
 
     def event_store(
         self,
@@ -351,6 +361,7 @@ class AsyncClient(AdminClient):
         *,
         types: "EventTypes | None" = None,
         subject_keys: "SubjectKeys | PathArgument | None" = None,
+        fencing_token: int | None = None,
     ) -> "AsyncEventStore":
         """Return the event store in a topic. The topic is created with its first use, unless it
         exists.
@@ -360,12 +371,14 @@ class AsyncClient(AdminClient):
             subject_keys: the keys of subjects, see :meth:`EventStore.forget`: the path of a SQLite
                 file, or another store for keys. Needs ``quorumlog[encryption]``. None: events
                 cannot have a subject.
+            fencing_token: token of the lock under which this store appends, deletes and truncates.
+                Once the topic has a newer token, these calls raise ``StaleFencingToken``.
         """
         from quorumlog.client.topic_log import AsyncTopicLog
         from quorumlog.eventstore.aio import AsyncEventStore
         from quorumlog.eventstore.opening import opened_keys
 
-        log = AsyncTopicLog(self, topic)
+        log = AsyncTopicLog(self, topic, fencing_token)
         open_at_follower = partial(log.open_reader, allow_follower=True)
         return AsyncEventStore(log, types, opened_keys(subject_keys), open_at_follower)
 
@@ -381,6 +394,7 @@ class AsyncClient(AdminClient):
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         checkpoint: str | None = None,
+        fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
     ) -> Consumer[V]:
@@ -399,6 +413,8 @@ class AsyncClient(AdminClient):
             retry_timeout_s: time after which a partition that cannot be read raises an error.
             checkpoint: name under which ``Consumer.commit`` stores positions. Where it has one,
                 reading begins there and not at ``start``.
+            fencing_token: token of the lock under which ``Consumer.commit`` stores positions. Needs
+                ``checkpoint``.
             topic_id: id of the topic that the offsets belong to; see the class.
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
         """
@@ -412,6 +428,7 @@ class AsyncClient(AdminClient):
             topic_id,
             end,
             codec,
+            fencing_token,
         )
         return self._consume(topic, partitions, start, options, Wakeup())
 
@@ -426,6 +443,7 @@ class AsyncClient(AdminClient):
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         checkpoint: str | None = None,
+        fencing_token: int | None = None,
         codec: Codec[V] | None = None,
     ) -> MultiTopicConsumer[V]:
         """Return one consumer of all partitions of several topics, which take turns.
@@ -448,6 +466,7 @@ class AsyncClient(AdminClient):
             checkpoint,
             end=end,
             codec=codec,
+            fencing_token=fencing_token,
         )
         wakeup = Wakeup()
         consumers = {topic: self._consume(topic, None, start, options, wakeup) for topic in topics}
@@ -512,7 +531,7 @@ class AsyncClient(AdminClient):
     async def fence(
         self, topic: str, partition: int, token: int, *, topic_id: str | None = None
     ) -> int:
-        """Refuse all appends to a partition that have an older fencing token than ``token``.
+        """Refuse all writes to a partition that have an older fencing token than ``token``.
 
         Call this after acquiring a lock and before reading the last records of its previous holder:
         that holder can append nothing more. Returns the newest token.
@@ -534,6 +553,7 @@ class AsyncClient(AdminClient):
         positions: Mapping[int, int],
         *,
         rewind: bool = False,
+        fencing_token: int | None = None,
         topic_id: str | None = None,
     ) -> dict[int, int]:
         """Store the offsets to continue from, by partition, under ``name``. Returns the stored
@@ -543,13 +563,21 @@ class AsyncClient(AdminClient):
         ``rewind``. Each partition is committed separately, so some may be stored when an error is
         raised.
 
+        Args:
+            fencing_token: token of the lock under which this program commits. A partition has one
+                token for commits and appends.
+
         Raises:
+            StaleFencingToken: a partition has a newer token. Its checkpoint is unchanged.
+            ProtocolError: a node runs release 0.1, which cannot check the token of a commit.
             InvalidArgument: ``name`` must have 1 to 200 bytes; a partition has at most 1,000
                 checkpoints.
             OffsetOutOfRange: an offset is beyond the last committed record.
             UnknownTopic, TopicRecreated, PartitionOutOfRange, OutcomeUnknown.
         """
-        return await self._client_state.commit(topic, name, positions, rewind, topic_id)
+        return await self._client_state.commit(
+            topic, name, positions, rewind, topic_id, fencing_token
+        )
 
     async def checkpoints(self, topic: str) -> dict[str, dict[int, int]]:
         """Return all checkpoints of a topic: by name, the offset of each partition.

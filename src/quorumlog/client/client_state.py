@@ -10,7 +10,7 @@ from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
-from quorumlog.errors import InvalidArgument
+from quorumlog.errors import InvalidArgument, ProtocolError
 
 
 class ClientStateCalls:
@@ -42,10 +42,11 @@ class ClientStateCalls:
         positions: Mapping[int, int],
         rewind: bool,
         topic_id: str | None,
+        fencing_token: int | None,
     ) -> dict[int, int]:
         """Implement ``AsyncClient.commit_checkpoint``."""
         expected_id = self._leader_calls.expected_topic_id(topic, topic_id, any(positions.values()))
-        return await self.commit_in(expected_id, topic, name, positions, rewind)
+        return await self.commit_in(expected_id, topic, name, positions, rewind, fencing_token)
 
     async def commit_in(
         self,
@@ -54,11 +55,13 @@ class ClientStateCalls:
         name: str,
         positions: Mapping[int, int],
         rewind: bool,
+        fencing_token: int | None,
     ) -> dict[int, int]:
         """Like :meth:`commit`, for positions in the topic with ``topic_id``."""
+        token = token_field(fencing_token)
         committed = await asyncio.gather(
             *(
-                self._set(topic_id, topic, partition, name, offset, rewind)
+                self._set(topic_id, topic, partition, name, offset, rewind, token)
                 for partition, offset in positions.items()
             )
         )
@@ -72,6 +75,7 @@ class ClientStateCalls:
         name: str,
         offset: int,
         rewind: bool,
+        fencing_token: int,
     ) -> int:
         request = pb.SetCheckpointRequest(
             topic=topic,
@@ -79,16 +83,27 @@ class ClientStateCalls:
             name=name,
             offset=checked_offset(offset),
             rewind=rewind,
+            fencing_token=fencing_token,
         )
-        response = await self._leader_calls.call(
-            topic,
-            partition,
-            LOG_SERVICE + "SetCheckpoint",
-            request,
-            pb.SetCheckpointResponse,
-            self._request_timeout_s,
-            topic_id=topic_id,
-        )
+        # SetCheckpoint of release 0.1 would ignore the token and store a stale commit.
+        method = "SetFencedCheckpoint" if fencing_token else "SetCheckpoint"
+        try:
+            response = await self._leader_calls.call(
+                topic,
+                partition,
+                LOG_SERVICE + method,
+                request,
+                pb.SetCheckpointResponse,
+                self._request_timeout_s,
+                topic_id=topic_id,
+            )
+        except ProtocolError as error:
+            if not fencing_token:
+                raise
+            raise ProtocolError(
+                f"a node of {topic}/{partition} did not accept a commit with a fencing token: "
+                f"{error}. Upgrade the nodes that run release 0.1"
+            ) from error
         return response.offset
 
     async def forget(self, topic: str, name: str) -> None:
@@ -155,6 +170,11 @@ class ClientStateCalls:
             self._request_timeout_s,
             topic_id=topic_id,
         )
+
+
+def token_field(token: int | None) -> int:
+    """Return an optional fencing token as requests carry it; raises InvalidArgument."""
+    return 0 if token is None else checked_token(token)
 
 
 def checked_token(token: int) -> int:

@@ -11,7 +11,7 @@ from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.accumulator import ProducerIdentity
 from quorumlog.client.arguments import checked_offset, count_of
-from quorumlog.client.client_state import checked_token
+from quorumlog.client.client_state import token_field
 from quorumlog.client.encoding import encode_within_limit
 from quorumlog.client.fetch_calls import FetchCalls
 from quorumlog.client.leader_calls import LeaderCalls
@@ -90,7 +90,7 @@ class ConditionalAppends:
             raise InvalidArgument("records must have at least one record")
         parts = await encode_within_limit(self._routes, topic, partial(encode_parts, records))
         body = b"".join(parts)
-        token = 0 if fencing_token is None else checked_token(fencing_token)
+        token = token_field(fencing_token)
         number = count_of(partition, "partition")
         expected_id = self._leader_calls.expected_topic_id(topic, topic_id, offset > 0)
         state = self._partitions.setdefault((topic, number), _PartitionState())

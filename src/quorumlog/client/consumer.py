@@ -10,7 +10,7 @@ from typing import Final, Generic
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.topic_id import ANY_TOPIC, text_of
 from quorumlog.client.arguments import checks_arguments, names_offset, start_message
-from quorumlog.client.client_state import ClientStateCalls
+from quorumlog.client.client_state import ClientStateCalls, checked_token
 from quorumlog.client.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.reader import PartitionReader, ReaderOptions, ReaderServices
 from quorumlog.client.record_source import RecordSource, Wakeup
@@ -55,6 +55,7 @@ class ConsumerOptions(Generic[V]):
             consumer waits for it. ``latest`` and a time mean the records that exist when the
             consumer is opened.
         codec: decodes values. None: values are bytes.
+        fencing_token: token of the lock under which the consumer commits.
     """
 
     follow: bool = True
@@ -66,6 +67,7 @@ class ConsumerOptions(Generic[V]):
     topic_id: str | None = None
     end: Start | Mapping[int, Start] | None = None
     codec: Codec[V] | None = None
+    fencing_token: int | None = None
 
     def __post_init__(self) -> None:
         if not 1 <= self.max_bytes <= MAX_MESSAGE_BYTES:
@@ -79,6 +81,13 @@ class ConsumerOptions(Generic[V]):
                 "retry_timeout_s and request_timeout_s must be greater than 0, not "
                 f"{self.retry_timeout_s} and {self.request_timeout_s}"
             )
+        if self.fencing_token is not None:
+            checked_token(self.fencing_token)
+            if self.checkpoint is None:
+                raise InvalidArgument(
+                    "a fencing token applies to commits, and this consumer has no checkpoint: pass "
+                    "`checkpoint` too"
+                )
 
 
 @checks_arguments
@@ -402,6 +411,8 @@ class Consumer(RecordSource[V]):
             InvalidArgument: the consumer has no checkpoint.
             TopicRecreated: the topic was deleted and created again. The checkpoint of the new topic
                 is unchanged.
+            StaleFencingToken: a partition whose position has moved has a newer token than the
+                consumer. Its checkpoint is unchanged.
             Unavailable, OutcomeUnknown: as ``AsyncClient.commit_checkpoint``.
         """
         await self.open()
@@ -424,7 +435,7 @@ class Consumer(RecordSource[V]):
             if position != self._committed.get(partition)
         }
         committed = await self._client_state.commit_in(
-            self._topic_id, self.topic, name, moved, rewind
+            self._topic_id, self.topic, name, moved, rewind, self._options.fencing_token
         )
         self._committed.update(committed)
         return committed

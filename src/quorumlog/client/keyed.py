@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.client.append_groups import AppendGroups
 from quorumlog.client.arguments import checked_offset, count_of
-from quorumlog.client.client_state import checked_token
+from quorumlog.client.client_state import token_field
 from quorumlog.client.encoding import encode_within_limit
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.routes import Routes, TopicLayout
@@ -87,7 +87,7 @@ class KeyedCalls:
                 body=body,
                 record_count=len(data),
                 body_crc=Draft.of(body, len(data)).body_crc,
-                fencing_token=0 if fencing_token is None else checked_token(fencing_token),
+                fencing_token=token_field(fencing_token),
             ),
             conditions=starmap(_condition, conditions.items()),
             expected_end=expected_end,
@@ -158,13 +158,22 @@ class KeyedCalls:
                 return
 
     async def truncate(
-        self, topic: str, key: bytes, before_version: int, topic_id: str | None
+        self,
+        topic: str,
+        key: bytes,
+        before_version: int,
+        fencing_token: int | None,
+        topic_id: str | None,
     ) -> None:
         """Implement ``AsyncClient.truncate_key``."""
         checked_offset(before_version, "before_version")
         partition = await self._partition_of(topic, {key})
         request = pb.TruncateKeyRequest(
-            topic=topic, partition=partition, key=key, before_version=before_version
+            topic=topic,
+            partition=partition,
+            key=key,
+            before_version=before_version,
+            fencing_token=token_field(fencing_token),
         )
         await self._call(topic, partition, "TruncateKey", request, pb.TruncateKeyResponse, topic_id)
 

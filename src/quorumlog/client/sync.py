@@ -446,7 +446,13 @@ class Client:
         return self._background.iterate(self._client.list_keys(topic, prefix, topic_id=topic_id))
 
     def truncate_key(
-        self, topic: str, key: bytes, before_version: int, *, topic_id: str | None = None
+        self,
+        topic: str,
+        key: bytes,
+        before_version: int,
+        *,
+        fencing_token: int | None = None,
+        topic_id: str | None = None,
     ) -> None:
         """Delete the records of ``key`` before ``before_version``. Needs the topic setting
         ``key_index``.
@@ -454,12 +460,18 @@ class Client:
         They cannot be read by key any more. Consumers still get them. The newest record of the key
         always remains.
 
+        Args:
+            fencing_token: token of the lock under which this program writes.
+
         Raises:
+            StaleFencingToken: the partition has a newer token. Nothing was deleted.
             UnknownTopic, TopicRecreated, InvalidArgument.
             OutcomeUnknown: no answer within the time limit. The records may still be deleted.
         """
         self._background.run(
-            self._client.truncate_key(topic, key, before_version, topic_id=topic_id)
+            self._client.truncate_key(
+                topic, key, before_version, fencing_token=fencing_token, topic_id=topic_id
+            )
         )
 
     def event_store(
@@ -468,6 +480,7 @@ class Client:
         *,
         types: "EventTypes | None" = None,
         subject_keys: "SubjectKeys | PathArgument | None" = None,
+        fencing_token: int | None = None,
     ) -> "EventStore":
         """Return the event store in a topic. The topic is created with its first use, unless it
         exists.
@@ -477,13 +490,15 @@ class Client:
             subject_keys: the keys of subjects, see :meth:`EventStore.forget`: the path of a SQLite
                 file, or another store for keys. Needs ``quorumlog[encryption]``. None: events
                 cannot have a subject.
+            fencing_token: token of the lock under which this store appends, deletes and truncates.
+                Once the topic has a newer token, these calls raise ``StaleFencingToken``.
         """
         from quorumlog.client.sync_topic_log import TopicLog
         from quorumlog.client.topic_log import AsyncTopicLog
         from quorumlog.eventstore.opening import opened_keys
         from quorumlog.eventstore.store import EventStore
 
-        log = TopicLog(AsyncTopicLog(self._client, topic), self._background)
+        log = TopicLog(AsyncTopicLog(self._client, topic, fencing_token), self._background)
         open_at_follower = partial(log.open_reader, allow_follower=True)
         return EventStore(log, types, opened_keys(subject_keys), open_at_follower)
 
@@ -499,6 +514,7 @@ class Client:
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         checkpoint: str | None = None,
+        fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
     ) -> SyncConsumer[V]:
@@ -517,6 +533,8 @@ class Client:
             retry_timeout_s: time after which a partition that cannot be read raises an error.
             checkpoint: name under which ``Consumer.commit`` stores positions. Where it has one,
                 reading begins there and not at ``start``.
+            fencing_token: token of the lock under which ``Consumer.commit`` stores positions. Needs
+                ``checkpoint``.
             topic_id: id of the topic that the offsets belong to; see the class.
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
         """
@@ -531,6 +549,7 @@ class Client:
                 prefetch_bytes=prefetch_bytes,
                 retry_timeout_s=retry_timeout_s,
                 checkpoint=checkpoint,
+                fencing_token=fencing_token,
                 topic_id=topic_id,
                 codec=codec,
             ),
@@ -548,6 +567,7 @@ class Client:
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         checkpoint: str | None = None,
+        fencing_token: int | None = None,
         codec: Codec[V] | None = None,
     ) -> SyncMultiTopicConsumer[V]:
         """Return one consumer of all partitions of several topics, which take turns.
@@ -564,6 +584,7 @@ class Client:
                 prefetch_bytes=prefetch_bytes,
                 retry_timeout_s=retry_timeout_s,
                 checkpoint=checkpoint,
+                fencing_token=fencing_token,
                 codec=codec,
             ),
             self._background,
@@ -633,7 +654,7 @@ class Client:
         )
 
     def fence(self, topic: str, partition: int, token: int, *, topic_id: str | None = None) -> int:
-        """Refuse all appends to a partition that have an older fencing token than ``token``.
+        """Refuse all writes to a partition that have an older fencing token than ``token``.
 
         Call this after acquiring a lock and before reading the last records of its previous holder:
         that holder can append nothing more. Returns the newest token.
@@ -655,6 +676,7 @@ class Client:
         positions: Mapping[int, int],
         *,
         rewind: bool = False,
+        fencing_token: int | None = None,
         topic_id: str | None = None,
     ) -> dict[int, int]:
         """Store the offsets to continue from, by partition, under ``name``. Returns the stored
@@ -664,14 +686,27 @@ class Client:
         ``rewind``. Each partition is committed separately, so some may be stored when an error is
         raised.
 
+        Args:
+            fencing_token: token of the lock under which this program commits. A partition has one
+                token for commits and appends.
+
         Raises:
+            StaleFencingToken: a partition has a newer token. Its checkpoint is unchanged.
+            ProtocolError: a node runs release 0.1, which cannot check the token of a commit.
             InvalidArgument: ``name`` must have 1 to 200 bytes; a partition has at most 1,000
                 checkpoints.
             OffsetOutOfRange: an offset is beyond the last committed record.
             UnknownTopic, TopicRecreated, PartitionOutOfRange, OutcomeUnknown.
         """
         return self._background.run(
-            self._client.commit_checkpoint(topic, name, positions, rewind=rewind, topic_id=topic_id)
+            self._client.commit_checkpoint(
+                topic,
+                name,
+                positions,
+                rewind=rewind,
+                fencing_token=fencing_token,
+                topic_id=topic_id,
+            )
         )
 
     def checkpoints(self, topic: str) -> dict[str, dict[int, int]]:

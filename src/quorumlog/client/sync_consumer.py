@@ -164,6 +164,8 @@ class SyncConsumer(SyncRecordSource[V]):
             InvalidArgument: the consumer has no checkpoint.
             TopicRecreated: the topic was deleted and created again. The checkpoint of the new topic
                 is unchanged.
+            StaleFencingToken: a partition whose position has moved has a newer token than the
+                consumer. Its checkpoint is unchanged.
             Unavailable, OutcomeUnknown: as ``Client.commit_checkpoint``.
         """
         self.open()

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.metadata.model import COMPACT
 from quorumlog.broker.topic_id import parse_topic_id
+from quorumlog.client.client_state import checked_token
 from quorumlog.client.consumer import DEFAULT_FETCH_BYTES
 from quorumlog.client.fetch_calls import Page, fetch_request
 from quorumlog.client.follower_reads import FollowerReads
@@ -38,12 +39,13 @@ _FetchPage = Callable[[pb.FetchRequest], Awaitable[Page]]
 class AsyncTopicLog:
     """Implements ``AsyncEventLog`` (:mod:`quorumlog.eventstore.ports`).
 
-    The topic is created with its first use, unless it exists.
+    The topic is created with its first use, unless it exists. All writes carry ``fencing_token``.
     """
 
-    def __init__(self, client: "AsyncClient", topic: str) -> None:
+    def __init__(self, client: "AsyncClient", topic: str, fencing_token: int | None = None) -> None:
         self._client = client
         self._topic = topic
+        self._fencing_token = None if fencing_token is None else checked_token(fencing_token)
         self._topic_id: str | None = None
         self._opening = asyncio.Lock()
         self._closed = asyncio.Event()
@@ -56,6 +58,7 @@ class AsyncTopicLog:
             records,
             expected=expected,
             partition=_PARTITION,
+            fencing_token=self._fencing_token,
             topic_id=await self._open(),
         )
 
@@ -87,7 +90,9 @@ class AsyncTopicLog:
 
     async def truncate_key(self, key: bytes, before_version: int) -> None:
         topic_id = await self._open()
-        await self._client.truncate_key(self._topic, key, before_version, topic_id=topic_id)
+        await self._client.truncate_key(
+            self._topic, key, before_version, fencing_token=self._fencing_token, topic_id=topic_id
+        )
 
     async def offset_for_time(self, timestamp_ms: int) -> Offset:
         topic_id = await self._open()

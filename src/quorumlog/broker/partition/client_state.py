@@ -1,6 +1,6 @@
 """The state that clients store in a partition beside its records: a fencing token and checkpoints.
 
-The *fencing token* is the newest one that a client has sent. An append with an older token is
+The *fencing token* is the newest one that a client has sent. A write with an older token is
 refused, so a writer that has lost its lock without noticing cannot write after its successor.
 A *checkpoint* stores under a name how far a reader has read.
 

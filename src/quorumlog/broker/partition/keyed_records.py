@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
-from quorumlog.broker.partition.leader import Lead, LedPartition
+from quorumlog.broker.partition.leader import ClientStateHandler, Lead, LedPartition
 from quorumlog.broker.port import KeyedAck, KeyPage, ProduceAck, RecordPage
 from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import (
@@ -42,6 +42,7 @@ class KeyedRecordHandler:
         indexes: the key indexes of the partitions on this node.
         append_records: appends a batch with versions. Raises what :meth:`BrokerPort.produce`
             raises.
+        client_state: checks and raises fencing tokens.
         has_index: whether a topic has a key index, according to its settings.
         in_flight: the outcomes of the batches that are not committed yet, by group and index.
     """
@@ -49,6 +50,7 @@ class KeyedRecordHandler:
     lead: Lead
     indexes: Mapping[GroupId, PartitionKeyIndex]
     append_records: AppendRecords
+    client_state: ClientStateHandler
     has_index: Callable[[str], bool]
     in_flight: "Mapping[tuple[GroupId, int], asyncio.Future[ProduceAck]]"
 
@@ -126,14 +128,24 @@ class KeyedRecordHandler:
         return KeyPage(*index.keys(prefix, after, min(max_keys or _MAX_KEYS, _MAX_KEYS)))
 
     async def truncate(
-        self, topic: str, partition: int, key: bytes, before_version: int, topic_id: TopicId
+        self,
+        topic: str,
+        partition: int,
+        key: bytes,
+        before_version: int,
+        topic_id: TopicId,
+        fencing_token: int,
     ) -> None:
         """Implement :meth:`BrokerPort.truncate_key`."""
         index = await self._current_index(topic, partition, topic_id)
         command = index.truncation(key, before_version)
         if command is None:
+            if fencing_token:
+                await self.client_state.fence(topic, partition, fencing_token, topic_id)
             return
         led = self.lead(topic, partition, topic_id)
+        if fencing_token:
+            self.client_state.admit(led, fencing_token)
         try:
             async with asyncio.timeout(_COMMIT_TIMEOUT_S):
                 await led.append(command.draft())

@@ -119,9 +119,9 @@ class ClientStateHandler:
         self._lead = lead
 
     def admit(self, led: LedPartition, token: int) -> None:
-        """Check the token of an append, and raise the partition's token first if this one is newer.
+        """Check the token of a write, and raise the partition's token first if this one is newer.
 
-        The caller must propose the append in the same turn of the event loop, so that no other
+        The caller must propose the write in the same turn of the event loop, so that no other
         command comes between the two.
 
         Raises:
@@ -155,6 +155,7 @@ class ClientStateHandler:
         offset: int,
         rewind: bool,
         topic_id: TopicId = ANY_TOPIC,
+        fencing_token: int = 0,
     ) -> int:
         """Store a checkpoint, and return the stored offset."""
         check_checkpoint_name(name)
@@ -166,6 +167,8 @@ class ClientStateHandler:
         if not 0 <= offset <= end:
             raise OffsetOutOfRange(offset, start, end)
         led.check_room_for(name)
+        if fencing_token:
+            self.admit(led, fencing_token)
         command = SetCheckpoint(name, Offset(offset), rewind)
         client_state = await self._committed(self._propose(led, command))
         return client_state.checkpoints[name]
