@@ -119,7 +119,7 @@ class LeaderRelay:
                 found.batches, found.next_offset, found.log_start_offset, found.high_watermark
             )
 
-        return await self._at_leader(
+        return await self.at_leader(
             topic,
             partition,
             lambda: self._broker.fetch(
@@ -143,7 +143,7 @@ class LeaderRelay:
             found = await self._calls.call_log(address, "ListOffsets", request, limit_s)
             return int(found.offset)
 
-        return await self._at_leader(topic, partition, locally, remotely, topic_id)
+        return await self.at_leader(topic, partition, locally, remotely, topic_id)
 
     async def _append(
         self, topic: str, partition: int, topic_id: TopicId, fencing_token: int, draft: Draft
@@ -163,9 +163,9 @@ class LeaderRelay:
             answer = await self._calls.call_log(address, "Produce", request, limit_s)
             return ProduceAck(answer.base_offset, answer.timestamp_ms)
 
-        return await self._at_leader(topic, partition, locally, remotely, topic_id, appends=True)
+        return await self.at_leader(topic, partition, locally, remotely, topic_id, appends=True)
 
-    async def _at_leader(
+    async def at_leader(
         self,
         topic: str,
         partition: int,
@@ -258,8 +258,8 @@ def _can_retry(error: QuorumlogError) -> bool:
 
 def _unknown(topic: str, partition: int, error: QuorumlogError) -> OutcomeUnknown:
     return OutcomeUnknown(
-        f"the leader of {topic}/{partition} was lost before it answered, and the records may have "
-        f"been appended: {error}"
+        f"the leader of {topic}/{partition} was lost before it answered, and the write may have "
+        f"taken effect: {error}"
     )
 
 

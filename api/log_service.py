@@ -220,7 +220,8 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             request.topic, request.partition, TopicId(request.topic_id)
         )
         return quorumlog_pb2.Notes(
-            fencing_token=client_state.fencing_token, checkpoints=dict(client_state.checkpoints)
+            fencing_token=client_state.fencing_token,
+            checkpoints=dict(client_state.checkpoints_of_clients),
         )
 
     @aborting

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import grpc
+from google.protobuf.message_factory import GetMessageClass
 
 from quorumlog.api._pb import peer_pb2, peer_pb2_grpc, quorumlog_pb2_grpc
 from quorumlog.api.peer_messages import (
@@ -14,6 +15,7 @@ from quorumlog.api.peer_messages import (
     node_report_of,
     replacements_of,
 )
+from quorumlog.api.table_service import TABLES
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.status.led_groups import LedGroup
@@ -118,19 +120,26 @@ class GrpcPeerCalls:
         """Call ``method`` of the Peer service at ``address``. Raises errors of
         ``quorumlog.errors``."""
         stub = peer_pb2_grpc.PeerStub(self._channel(address))
-        return await self._call(stub, address, method, request, timeout_s)
+        return await self._call(getattr(stub, method), address, request, timeout_s)
 
     async def call_log(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
         """Call ``method`` of the Log service at ``address``. Raises errors of
         ``quorumlog.errors``."""
         stub = quorumlog_pb2_grpc.LogStub(self._channel(address))
-        return await self._call(stub, address, method, request, timeout_s)
+        return await self._call(getattr(stub, method), address, request, timeout_s)
 
-    async def _call(
-        self, stub: Any, address: str, method: str, request: Any, timeout_s: float
-    ) -> Any:
+    async def call_tables(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
+        """Call ``method`` of the Tables service at ``address``. Raises errors of
+        ``quorumlog.errors``."""
+        response = GetMessageClass(TABLES.methods_by_name[method].output_type)
+        call = self._channel(address).unary_unary(
+            f"/{TABLES.full_name}/{method}", type(request).SerializeToString, response.FromString
+        )
+        return await self._call(call, address, request, timeout_s)
+
+    async def _call(self, call: Any, address: str, request: Any, timeout_s: float) -> Any:
         try:
-            reply = await getattr(stub, method)(request, timeout=timeout_s)
+            reply = await call(request, timeout=timeout_s)
         except grpc.aio.AioRpcError as error:
             raise error_from_rpc(error) from error
         _check_decoded(reply, address)

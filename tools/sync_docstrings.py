@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from quorumlog import coordination
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.consumer import Consumer
 from quorumlog.client.multi_topic import MultiTopicConsumer
@@ -16,6 +17,8 @@ from quorumlog.client.producer import Producer
 from quorumlog.client.sync import Client
 from quorumlog.client.sync_consumer import SyncConsumer, SyncMultiTopicConsumer
 from quorumlog.client.sync_producer import SyncProducer
+from quorumlog.coordination.coordinator import AsyncLocks
+from quorumlog.coordination.sync import Locks
 from quorumlog.eventstore.aio import AsyncEventStore
 from quorumlog.eventstore.aio_subscription import AsyncSubscription
 from quorumlog.eventstore.store import EventStore
@@ -31,10 +34,31 @@ TWINS: Final[dict[type, type]] = {
     Replicated: Group,
     AsyncEventStore: EventStore,
     AsyncSubscription: Subscription,
+    Locks: AsyncLocks,
+    **{
+        getattr(coordination, name): getattr(coordination, f"Async{name}")
+        for name in (
+            "Coordinator",
+            "Election",
+            "Leadership",
+            "Lock",
+            "Table",
+            "Transaction",
+            "Watch",
+        )
+    },
 }
 """For each class, the one that has the docstrings."""
 
-OWN: Final = {"Client.close", "SyncProducer.submit", "SyncProducer.send_many", "SyncProducer.abort"}
+OWN: Final = {
+    "Client.close",
+    "Election.campaign",
+    "Election.run",
+    "Locks.lock",
+    "SyncProducer.submit",
+    "SyncProducer.send_many",
+    "SyncProducer.abort",
+}
 """Methods that have something else to say."""
 
 

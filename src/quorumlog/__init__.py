@@ -4,6 +4,8 @@
   log that another process has open.
 - ``open_event_store`` opens an event store in this process, and ``open_event_store_async`` does so
   for asyncio.
+- ``open_tables`` opens tables and locks in this process, and ``open_tables_async`` does so for
+  asyncio.
 - ``Client`` and ``AsyncClient`` connect to a cluster.
 - ``Node`` runs a node of a cluster in this process.
 - ``Replicated`` replicates a state machine of the program.
@@ -19,6 +21,7 @@ from quorumlog.errors import (
     AddressInUse,
     Closed,
     CodecUnavailable,
+    ComparisonFailed,
     ConditionFailed,
     ConfigError,
     Corrupt,
@@ -36,6 +39,9 @@ from quorumlog.errors import (
     InvalidBatch,
     InvariantViolation,
     KeyMissing,
+    LeaseEnded,
+    LockBusy,
+    LockLost,
     LogFenced,
     LogLocked,
     NodeRemoved,
@@ -60,9 +66,11 @@ from quorumlog.errors import (
     RecordTooLarge,
     Refused,
     ReplayedPacket,
+    RevisionCompacted,
     SequenceError,
     StaleFencingToken,
     StorageError,
+    TableFull,
     TopicExists,
     TopicRecreated,
     Unavailable,
@@ -98,6 +106,7 @@ if TYPE_CHECKING:
     from quorumlog.client.models import ConsumedRecord
     from quorumlog.client.producer import Producer
     from quorumlog.client.sync import Client
+    from quorumlog.coordination.embedded import open_tables, open_tables_async
     from quorumlog.embedded import EmbeddedLog, open
     from quorumlog.embedded.aio import AsyncLog
     from quorumlog.embedded.aio_opening import open_async
@@ -136,6 +145,7 @@ __all__ = [
     "CodecUnavailable",
     "Command",
     "Compaction",
+    "ComparisonFailed",
     "ConditionFailed",
     "ConfigError",
     "ConsumedBatch",
@@ -161,6 +171,9 @@ __all__ = [
     "InvariantViolation",
     "KeyMissing",
     "KeyRing",
+    "LeaseEnded",
+    "LockBusy",
+    "LockLost",
     "LogFenced",
     "LogFollower",
     "LogLocked",
@@ -196,9 +209,11 @@ __all__ = [
     "Replicated",
     "ReplicatedConfig",
     "Retention",
+    "RevisionCompacted",
     "SequenceError",
     "StaleFencingToken",
     "StorageError",
+    "TableFull",
     "TopicConfig",
     "TopicExists",
     "TopicRecreated",
@@ -224,6 +239,8 @@ __all__ = [
     "open_async",
     "open_event_store",
     "open_event_store_async",
+    "open_tables",
+    "open_tables_async",
     "partition_of_key",
     "restore",
     "restore_node",
@@ -261,6 +278,8 @@ _LAZY = {
     "open_async": "quorumlog.embedded.aio_opening",
     "open_event_store": "quorumlog.eventstore.opening",
     "open_event_store_async": "quorumlog.eventstore.opening",
+    "open_tables": "quorumlog.coordination.embedded",
+    "open_tables_async": "quorumlog.coordination.embedded",
     "restore": "quorumlog.embedded.backup",
     "restore_node": "quorumlog.node.backup",
 }

@@ -28,6 +28,12 @@
     ├── WrongExpectedOffset        the log does not end at the expected offset
     ├── ConditionFailed            keys are not at the expected versions: lists all of them
     ├── WrongExpectedVersion       the same for the streams of an event store
+    ├── ComparisonFailed           the same for the keys of a table
+    ├── RevisionCompacted          a watch would miss changes: has the oldest complete revision
+    ├── TableFull                  a table has reached its size limit
+    ├── LeaseEnded                 the lease has expired or was revoked
+    │   └── LockLost               the lock or the leadership is no longer held
+    ├── LockBusy                   retryable: the lock was not acquired in time (a TimeoutError)
     ├── ProjectionError            a projection cannot continue
     │   ├── ProjectionLocked       retryable: another process runs it
     │   ├── ProjectionReplaced     a later version of it has taken over
@@ -471,6 +477,109 @@ def _shortened(key: bytes) -> str:
     return repr(key if len(key) <= 64 else key[:64] + b"...")
 
 
+class FailedComparison(NamedTuple):
+    """One comparison of a table's transaction that was not met.
+
+    Attributes:
+        key: the key that the comparison is about.
+        expected: the expected revision, ``"absent"``, ``"present"`` or ``"value"``.
+        actual: the revision of the key. None: it does not exist.
+    """
+
+    key: str
+    expected: int | str
+    actual: int | None
+
+
+class ComparisonFailed(QuorumlogError):
+    """Keys of a table are not as expected. Nothing was changed. ``failed`` lists all of them."""
+
+    reason = "COMPARISON_FAILED"
+
+    def __init__(self, failed: Sequence[FailedComparison]) -> None:
+        self.failed = tuple(failed)
+        key, expected, actual = self.failed[0]
+        found = "absent" if actual is None else f"at revision {actual}"
+        wanted = {"value": "with another value"}.get(str(expected), expected)
+        super().__init__(
+            f"key {key!r} is {found}, and was expected "
+            f"{wanted if isinstance(wanted, str) else f'at {wanted}'}{_more(self.failed)}: read "
+            "the key again before trying again"
+        )
+
+    def details(self) -> dict[str, str]:
+        return {"failed": json.dumps(self.failed, ensure_ascii=False)}
+
+
+class RevisionCompacted(QuorumlogError, LookupError):
+    """Compaction has removed changes that a watch from ``revision`` would need.
+
+    The table has all changes from ``resume_revision`` on.
+    """
+
+    reason = "REVISION_COMPACTED"
+
+    def __init__(self, revision: int, resume_revision: int) -> None:
+        super().__init__(
+            f"compaction has removed changes after revision {revision}, and the table has all from "
+            f"revision {resume_revision} on: list the keys again, and watch from the revision "
+            "after that of the list"
+        )
+        self.revision = revision
+        self.resume_revision = resume_revision
+
+    def details(self) -> dict[str, str]:
+        return {"revision": str(self.revision), "resume_revision": str(self.resume_revision)}
+
+
+class TableFull(QuorumlogError):
+    """The write would make the table larger. Writes that do not are still accepted."""
+
+    reason = "TABLE_FULL"
+
+    def __init__(self, table: str, limit_bytes: int) -> None:
+        super().__init__(
+            f"table {table!r} has reached the limit of {limit_bytes} bytes: delete keys, or use "
+            "several tables"
+        )
+        self.table = table
+        self.limit_bytes = limit_bytes
+
+    def details(self) -> dict[str, str]:
+        return {"table": self.table, "limit_bytes": str(self.limit_bytes)}
+
+
+class LeaseEnded(QuorumlogError):
+    """The lease with the id ``lease`` has expired or was revoked, or belongs to another table."""
+
+    reason = "LEASE_ENDED"
+    _MESSAGE = "lease {} has ended, or is one of another table: create a new lease"
+
+    def __init__(self, lease: int) -> None:
+        super().__init__(self._MESSAGE.format(lease))
+        self.lease = lease
+
+    def details(self) -> dict[str, str]:
+        return {"lease": str(self.lease)}
+
+
+class LockLost(LeaseEnded):
+    """The holder with the token ``lease`` no longer has its lock, or no longer leads."""
+
+    reason = "LOCK_LOST"
+    _MESSAGE = (
+        "the lock with token {} is lost, and another process may hold it: stop the work that "
+        "needs the lock, and acquire it again"
+    )
+
+
+class LockBusy(QuorumlogError, TimeoutError):
+    """Another process held the lock for the whole time that this one was willing to wait."""
+
+    retryable = True
+    reason = "LOCK_BUSY"
+
+
 class ProjectionError(QuorumlogError):
     """The base class of the errors of projections (:mod:`quorumlog.projections`)."""
 
@@ -555,13 +664,13 @@ class ForeignReadModel(ProjectionError):
 
 
 class StaleFencingToken(QuorumlogError):
-    """Another writer has fenced the partition with a newer token. Nothing was written."""
+    """A writer with a newer token has fenced the partition or the key. Nothing was written."""
 
     reason = "STALE_FENCING_TOKEN"
 
-    def __init__(self, token: int, newest: int) -> None:
+    def __init__(self, token: int, newest: int, what: str = "the partition") -> None:
         super().__init__(
-            f"fencing token {token} is stale: another writer has fenced the partition with token "
+            f"fencing token {token} is stale: another writer has fenced {what} with token "
             f"{newest}. Stop writing, and acquire the lock again to get a newer token"
         )
         self.token = token

@@ -23,6 +23,7 @@ CLIENT_ERRORS = (
     errors.UndecodableValue,
     errors.UndecodableEvent,
     errors.ConditionFailed,
+    errors.ComparisonFailed,
     errors.WrongExpectedVersion,
     errors.ProjectionLocked,
     errors.ProjectionReplaced,

@@ -19,6 +19,7 @@ from quorumlog.api.log_service import LogService
 from quorumlog.api.peer_messages import introduction_of, led_groups_of, node_report_of
 from quorumlog.api.peer_service import PeerService
 from quorumlog.api.records_service import RecordsService
+from quorumlog.api.table_service import TABLES, TableService
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.state import MetadataState
@@ -153,9 +154,17 @@ class SimPeerCalls:
         return introduction_of(found)
 
     async def call_log(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
-        response = GetMessageClass(_LOG.methods_by_name[method].output_type)
-        connection = self._connector.connect(address)
-        return await connection.unary(f"/{_LOG.full_name}/{method}", request, response, timeout_s)
+        return await self._call_service(_LOG, address, method, request, timeout_s)
+
+    async def call_tables(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
+        return await self._call_service(TABLES, address, method, request, timeout_s)
+
+    async def _call_service(
+        self, service: Any, address: str, method: str, request: Any, timeout_s: float
+    ) -> Any:
+        response = GetMessageClass(service.methods_by_name[method].output_type)
+        path = f"/{service.full_name}/{method}"
+        return await self._connector.connect(address).unary(path, request, response, timeout_s)
 
     def _address_of(self, peer: NodeId) -> str:
         known = (each.tags for each in self._roster.members)
@@ -362,11 +371,12 @@ class SimNode:
         if world.settings.scrubs:
             scrubbing = scrub_forever(host, self.disk, self.clock, self._worker)
             world.loop.spawn(process, scrubbing, "scrub")
-        self._serve(process, broker, controller, LeaderRelay(broker, calls))
+        self._serve(process, broker, controller, calls)
 
     def _serve(
-        self, process: Process, broker: Broker, controller: Controller, relay: LeaderRelay
+        self, process: Process, broker: Broker, controller: Controller, calls: SimPeerCalls
     ) -> None:
+        relay = LeaderRelay(broker, calls)
         server = RpcServer(process)
         limits = self.world.settings.limits
         services = quorumlog_pb2.DESCRIPTOR.services_by_name
@@ -374,6 +384,9 @@ class SimNode:
         server.add(services["Admin"], AdminService(broker))
         plain = plain_pb2.DESCRIPTOR.services_by_name["Records"]
         server.add(plain, RecordsService(broker, relay, limits))
+        tables = TableService(broker, broker.tables, relay, calls.call_tables, limits)
+        server.add(TABLES, tables)
+        self.world.loop.spawn(process, broker.tables.run(tables.send), "tables")
         port: Any = _PeerPort(controller, Introduction(self.node_id, CLUSTER_ID, self.address))
         server.add(peer_pb2.DESCRIPTOR.services_by_name["Peer"], PeerService(port))
         self.world.fabric.listen(self.address, server)

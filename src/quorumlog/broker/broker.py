@@ -34,6 +34,7 @@ from quorumlog.broker.reconcilers.retention import log_deletion
 from quorumlog.broker.reconcilers.safety import names_of
 from quorumlog.broker.status.led_groups import LedGroups
 from quorumlog.broker.status.replica_states import ReplicaStates
+from quorumlog.broker.tables import NodeTables
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.errors import (
     Corrupt,
@@ -76,6 +77,18 @@ class Broker:
             client_state=self._client_state,
             has_index=lambda topic: self._metadata.topic(topic).config.key_index,
             in_flight=self._in_flight,
+        )
+        self.tables = NodeTables(
+            node_id=node_id,
+            host=host,
+            clock=controller.clock,
+            known_metadata=self._metadata,
+            metadata=lambda: self.metadata,
+            hosted=self._replicated,
+            lead=self._led,
+            append_moving=lambda led, draft, move: self._append_records(
+                led, self._with_versions(led, draft), 0, move
+            ),
         )
 
     @property
@@ -202,6 +215,7 @@ class Broker:
     ) -> "asyncio.Future[ProduceAck]":
         """Append a new batch of records. Every append of every service passes this method, so this
         is the place to refuse records."""
+        self._check_not_a_table(led, "appended to")
         if fencing_token:
             self._client_state.admit(led, fencing_token)
         outcome: asyncio.Future[ProduceAck] = (
@@ -216,6 +230,14 @@ class Broker:
 
         outcome.add_done_callback(forget)
         return outcome
+
+    def _check_not_a_table(self, led: LedPartition, action: str) -> None:
+        topic = self._metadata.topic_of(led.group)
+        if topic.config.table:
+            raise InvalidArgument(
+                f"topic {topic.name!r} is a table, and cannot be {action}: change its keys with "
+                "`client.table` or `quorumlog kv`"
+            )
 
     async def append_keyed(
         self,
@@ -342,6 +364,7 @@ class Broker:
     ) -> int:
         """Delete the partition's records before ``offset``; see :class:`BrokerPort`."""
         led = self._led(topic, partition, topic_id)
+        self._check_not_a_table(led, "trimmed")
         if offset > led.readable[1]:
             # A deposed leader that does not know of its successor may know an old end of the log.
             await led.read_barrier()
@@ -572,7 +595,14 @@ class Broker:
 
     def _led(self, topic: str, partition: int, topic_id: TopicId = ANY_TOPIC) -> LedPartition:
         info = self.metadata.partition(topic, partition, topic_id)
-        replica = self._leading(info)
+        return self._partition(info, self._leading(info))
+
+    def _replicated(self, topic: str, partition: int, topic_id: TopicId) -> LedPartition:
+        """Like ``_led``, but this node may be a follower."""
+        info = self.metadata.partition(topic, partition, topic_id)
+        return self._partition(info, self._hosted(info))
+
+    def _partition(self, info: PartitionInfo, replica: Replica) -> LedPartition:
         machine = self._controller.partitions[info.group]
         return LedPartition(info.group, replica, machine, lambda: self._leader_address(info))
 

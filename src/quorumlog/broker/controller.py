@@ -101,7 +101,7 @@ class Controller:
         self.metadata = MetadataState()
         self._host = host
         self.gossip = GossipView(membership, lambda: self.cluster_id)
-        self._clock = clock
+        self.clock = clock
         self._calls = calls
         self._log_config = log_config
         self._first_last_index = 0
@@ -267,7 +267,7 @@ class Controller:
             node_id=self.node_id,
             metadata=self.metadata,
             gossip=self.gossip,
-            check=ClaimCheck(cluster_id, self._calls.identify, self._clock),
+            check=ClaimCheck(cluster_id, self._calls.identify, self.clock),
             replica=lambda: self.replica,
             propose=self._proposer.propose_as_leader,
         )
@@ -340,7 +340,7 @@ class Controller:
             metadata=self.metadata,
             replica=lambda: self.replica,
             has_contact=self._host.has_contact,
-            clock=self._clock,
+            clock=self.clock,
         )
 
     def check_is_member(self) -> None:

@@ -13,6 +13,7 @@ from typing import Final, NewType
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import InvalidArgument
+from quorumlog.types import GroupId
 
 TopicId = NewType("TopicId", int)
 
@@ -33,6 +34,11 @@ def topic_id_of(cluster_id: str, first_group: int) -> TopicId:
     return TopicId(_upper_half(cluster_id) | first_group)
 
 
+def first_group_of(topic_id: TopicId) -> GroupId:
+    """The group of the topic's partition 0."""
+    return GroupId(topic_id & (1 << _GROUP_BITS) - 1)
+
+
 def is_newer(one: TopicId, other: TopicId) -> bool:
     """Whether ``one`` was created later than ``other``, in the same cluster."""
     return one > other and one >> _GROUP_BITS == other >> _GROUP_BITS
@@ -42,7 +48,7 @@ def text_of(topic_id: TopicId) -> str:
     """The id in the form that users see: ``5f3a9c1e-12``; empty for ``ANY_TOPIC``."""
     if not topic_id:
         return ""
-    return f"{topic_id >> _GROUP_BITS:08x}-{topic_id & (1 << _GROUP_BITS) - 1}"
+    return f"{topic_id >> _GROUP_BITS:08x}-{first_group_of(topic_id)}"
 
 
 def parse_topic_id(text: str | None) -> TopicId:

@@ -65,6 +65,12 @@ _SETTING_OPTIONS = (
         help="Keep an index of the keys, which records of one key and conditional appends need.",
     ),
     click.option(
+        "--table",
+        type=bool,
+        metavar="on|off",
+        help="Make the topic a table for `quorumlog kv` and locks. It cannot be changed later.",
+    ),
+    click.option(
         "--cleanup",
         type=click.Choice(["delete", "compact", "scavenge"]),
         help=(

@@ -40,13 +40,17 @@ from quorumlog.client.producer import (
 from quorumlog.client.reader import ReaderServices
 from quorumlog.client.record_source import Wakeup
 from quorumlog.client.routes import Routes
-from quorumlog.client.tasks import Tasks
+from quorumlog.client.tables import ClusterTable, TableCalls
 from quorumlog.client.transport import LOG_SERVICE, Connector
 from quorumlog.client.unacknowledged import warn_of
 from quorumlog.codec import Codec
+from quorumlog.coordination.coordinator import AsyncCoordinator
+from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.compression import DEFAULT_LEVEL
-from quorumlog.system import PathArgument
+from quorumlog.ports import Clock
+from quorumlog.system import PathArgument, SystemClock
+from quorumlog.tasks import Tasks
 from quorumlog.types import (
     Appended,
     CheckpointMove,
@@ -68,7 +72,7 @@ DEFAULT_CONNECT_TIMEOUT_S: Final = 5.0
 
 
 @checks_arguments
-class AsyncClient(AdminClient):
+class AsyncClient(AdminClient, AsyncCoordinator):
     """A client of one cluster. Use it in an ``async with`` statement.
 
     The client, its producers and its consumers belong to the process and event loop in which the
@@ -87,6 +91,7 @@ class AsyncClient(AdminClient):
             their own.
         connect_timeout_s: time limit while no node has ever responded.
         rng: source of jitter and of the choice of nodes. A seeded one makes tests repeatable.
+        clock: measures how long leases remain valid. Tests in virtual time pass their own.
     """
 
     def __init__(
@@ -96,6 +101,7 @@ class AsyncClient(AdminClient):
         request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
         connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
         rng: random.Random | None = None,
+        clock: Clock | None = None,
     ) -> None:
         if not (request_timeout_s > 0 and connect_timeout_s > 0):
             raise InvalidArgument(
@@ -120,6 +126,16 @@ class AsyncClient(AdminClient):
             request_timeout_s,
         )
         self.keyed_calls = KeyedCalls(self._leader_calls, self._routes, request_timeout_s)
+        self._table_calls = TableCalls(
+            self._nodes,
+            self._routes,
+            self._leader_calls,
+            self._tasks,
+            clock or SystemClock(),
+            rng,
+            partial(self.create_topic, exist_ok=True, config={"table": True}),
+            request_timeout_s,
+        )
         self._links = ProduceLinks(self._nodes, self._tasks)
         self._sender_services = SenderServices(
             self._links,
@@ -594,6 +610,9 @@ class AsyncClient(AdminClient):
             UnknownTopic.
         """
         await self._client_state.forget(topic, name)
+
+    def _port_of(self, name: str) -> TablePort:
+        return ClusterTable(self._table_calls, name)
 
     async def _new_identity(self) -> ProducerIdentity:
         response = await self._nodes.call(

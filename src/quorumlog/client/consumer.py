@@ -16,7 +16,6 @@ from quorumlog.client.reader import PartitionReader, ReaderOptions, ReaderServic
 from quorumlog.client.record_source import RecordSource, Wakeup
 from quorumlog.client.retry import can_retry
 from quorumlog.client.routes import TopicLayout
-from quorumlog.client.tasks import Tasks
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.codec import Codec
 from quorumlog.errors import (
@@ -27,6 +26,7 @@ from quorumlog.errors import (
     QuorumlogError,
     TopicRecreated,
 )
+from quorumlog.tasks import Tasks
 from quorumlog.types import MAX_MESSAGE_BYTES, Start, V
 
 DEFAULT_FETCH_BYTES: Final = 1024 * 1024

@@ -10,8 +10,9 @@ from typing import NamedTuple
 from google.protobuf.message import Message
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.client.append_groups import AppendGroups
+from quorumlog.broker.topic_id import TopicId
 from quorumlog.client.arguments import checked_offset, count_of
+from quorumlog.client.call_groups import CallGroups
 from quorumlog.client.client_state import token_field
 from quorumlog.client.encoding import encode_within_limit
 from quorumlog.client.leader_calls import LeaderCalls
@@ -32,6 +33,7 @@ from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.log.records import encode_body, record_data
 from quorumlog.partitioning import partition_of_key
 from quorumlog.types import (
+    MAX_GROUPED_APPENDS,
     PRESENT,
     Appended,
     CheckpointMove,
@@ -56,7 +58,7 @@ class KeyedCalls:
         self._leader_calls = leader_calls
         self._routes = routes
         self._request_timeout_s = request_timeout_s
-        self._groups = AppendGroups(leader_calls, request_timeout_s)
+        self._groups = CallGroups(self._append_all, MAX_GROUPED_APPENDS)
 
     async def append(
         self,
@@ -95,9 +97,12 @@ class KeyedCalls:
         )
         expected_id = self._leader_calls.expected_topic_id(topic, topic_id, names_offset=False)
         has_id = any(record.key is not None for record in data)
+        target = topic, request.partition, expected_id
         try:
-            send = self._groups.send if has_id else self._groups.send_alone
-            response = await send(request, expected_id)
+            if has_id:
+                response = await self._groups.send(target, request, request.ByteSize())
+            else:
+                response = await self._groups.send_alone(target, request)
         except Unavailable as error:
             # This is the error of the last attempt. An earlier one may have succeeded.
             raise OutcomeUnknown(
@@ -108,6 +113,23 @@ class KeyedCalls:
         return Appended(
             Offset(response.base_offset), tuple(response.versions), response.is_duplicate
         )
+
+    async def _append_all(
+        self, target: tuple[str, int, TopicId], requests: Sequence[pb.AppendKeyedRequest]
+    ) -> Sequence[pb.AppendKeyedResponse | None]:
+        topic, partition, topic_id = target
+        call = partial(
+            self._leader_calls.call,
+            topic,
+            partition,
+            timeout_s=self._request_timeout_s,
+            topic_id=topic_id,
+        )
+        if len(requests) == 1:
+            return [await call(LOG_SERVICE + "AppendKeyed", requests[0], pb.AppendKeyedResponse)]
+        group = pb.AppendKeyedGroupRequest(topic=topic, partition=partition, appends=requests)
+        response = await call(LOG_SERVICE + "AppendKeyedGroup", group, pb.AppendKeyedGroupResponse)
+        return [response.responses.get(number) for number in range(len(requests))]
 
     async def read(
         self,

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.nodes import Nodes
-from quorumlog.client.tasks import Tasks
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import Closed, QuorumlogError, Unavailable
+from quorumlog.tasks import Tasks
 from quorumlog.types import MAX_PACKED_BYTES, MAX_PACKED_REQUESTS
 
 Answer = pb.ProduceResponse | QuorumlogError

@@ -19,7 +19,6 @@ from quorumlog.client.link import Answer, ProduceLink, ProduceLinks
 from quorumlog.client.models import RecordMetadata, RunMetadata
 from quorumlog.client.retry import Backoff, can_retry, had_no_effect
 from quorumlog.client.routes import Routes, TopicLayout
-from quorumlog.client.tasks import Tasks
 from quorumlog.errors import (
     Closed,
     DuplicateSequence,
@@ -34,6 +33,7 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.rpc_status import error_from
+from quorumlog.tasks import Tasks
 
 STALL_CHECK_S: Final = 2.0
 """After this time without a response, a sender asks whether another node has become leader."""

@@ -27,7 +27,6 @@ from quorumlog.broker.topic_id import (
 )
 from quorumlog.client.nodes import Nodes
 from quorumlog.client.retry import can_retry, is_from_leader
-from quorumlog.client.tasks import Tasks
 from quorumlog.client.transport import ADMIN_SERVICE
 from quorumlog.errors import (
     Closed,
@@ -38,6 +37,7 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
+from quorumlog.tasks import Tasks
 from quorumlog.types import MAX_RECORD_BYTES
 
 METADATA_TIMEOUT_S: Final = 2.0

@@ -10,9 +10,9 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Literal
 
+from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.accumulator import DEFAULT_BATCH_BYTES
 from quorumlog.client.admin import Config
-from quorumlog.client.background import BackgroundLoop
 from quorumlog.client.client import (
     DEFAULT_CONNECT_TIMEOUT_S,
     DEFAULT_REQUEST_TIMEOUT_S,
@@ -37,6 +37,7 @@ from quorumlog.client.sync_consumer import SyncConsumer, SyncMultiTopicConsumer
 from quorumlog.client.sync_producer import SyncProducer
 from quorumlog.client.transport import Connector
 from quorumlog.codec import Codec
+from quorumlog.coordination.sync import Coordinator
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.system import PathArgument
 from quorumlog.types import (
@@ -55,7 +56,7 @@ if TYPE_CHECKING:
     from quorumlog.eventstore.subject_keys import SubjectKeys
 
 
-class Client:
+class Client(Coordinator):
     """A client of one cluster, for programs without asyncio. Use it in a ``with`` statement.
 
     Several threads can share it. The arguments are those of ``AsyncClient``.
@@ -76,6 +77,9 @@ class Client:
         )
         self._client = client
         self._background = BackgroundLoop()
+
+    def _async_locks(self) -> AsyncClient:
+        return self._client
 
     def __enter__(self) -> "Client":
         return self

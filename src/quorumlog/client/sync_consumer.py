@@ -6,8 +6,8 @@ from collections.abc import Callable, Coroutine, Iterator
 from types import TracebackType
 from typing import Any, Generic, Self
 
+from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.arguments import number_of_seconds
-from quorumlog.client.background import BackgroundLoop
 from quorumlog.client.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.consumer import Consumer
 from quorumlog.client.handover import Handover

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from types import TracebackType
 from typing import Generic
 
-from quorumlog.client.background import BackgroundLoop
+from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.encoding import ValueItem, iterate
 from quorumlog.client.models import RecordMetadata, SendSummary
 from quorumlog.client.producer import SUBMIT_RECORDS, BulkSend, Producer

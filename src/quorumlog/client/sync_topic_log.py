@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from concurrent.futures import CancelledError, Future
 
-from quorumlog.client.background import BackgroundLoop
+from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.topic_log import AsyncTopicLog, TopicReader
 from quorumlog.errors import Closed

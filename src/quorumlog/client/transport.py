@@ -15,6 +15,7 @@ MessageT = TypeVar("MessageT", bound=Message)
 ResponseT_co = TypeVar("ResponseT_co", bound=Message, covariant=True)
 
 LOG_SERVICE: Final = "/quorumlog.v1.Log/"
+TABLES_SERVICE: Final = "/quorumlog.tables.v1.Tables/"
 ADMIN_SERVICE: Final = "/quorumlog.v1.Admin/"
 
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.broker.metadata.model import PartitionInfo, Topic, TopicConfig, check_topic_name
+from quorumlog.broker.metadata.model import PartitionInfo, Topic, TopicConfig
 from quorumlog.broker.metadata.snapshot import Contents
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
@@ -33,6 +33,7 @@ from quorumlog.log.mark import MarkPages
 from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.paths import KEY_INDEX_NAME, LOCK_NAME, first_indexes_of, segment_name
 from quorumlog.log.state_snapshot import LogOrigin
+from quorumlog.names import check_topic_name
 from quorumlog.node.new_cluster import NewCluster
 from quorumlog.ports import Clock, Disk
 from quorumlog.system import PathArgument, SystemClock, SystemDisk, real_path

@@ -247,6 +247,7 @@ class Node:
             asyncio.create_task(self._enter_cluster()),
             asyncio.create_task(self._controller.watch.run()),
             asyncio.create_task(self._report_health()),
+            asyncio.create_task(self._run_tables()),
             asyncio.create_task(
                 check_own_address(self.node_id, self.address, self._calls.identify)
             ),
@@ -349,6 +350,12 @@ class Node:
         self._ready.set()
         await self._server.set_health(self._health())
         _log.info("node_ready", node=self.node_id, cluster=identity.cluster_id)
+
+    async def _run_tables(self) -> None:
+        try:
+            await self.broker.tables.run(self._server.tables.send)
+        except Exception as error:  # no caller waits for this task
+            self._fail(error)
 
     async def _report_health(self) -> None:
         while True:

@@ -19,14 +19,16 @@ from quorumlog.api._pb import (
 )
 from quorumlog.api.admin_service import AdminService
 from quorumlog.api.handler_registry import HandlerRegistry
-from quorumlog.api.leader_relay import LeaderRelay, LogCalls
+from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.limits import Limits
 from quorumlog.api.log_service import LogService, add_log_service
+from quorumlog.api.peer_calls import GrpcPeerCalls
 from quorumlog.api.peer_service import PeerPort, PeerService
 from quorumlog.api.proglog_service import ProglogService
 from quorumlog.api.records_service import RecordsService, add_records_service
 from quorumlog.api.reflected_symbols import ReflectedSymbols
-from quorumlog.broker.port import BrokerPort
+from quorumlog.api.table_service import TABLES, TableService, add_table_service
+from quorumlog.broker.broker import Broker
 from quorumlog.channels import listen_at
 from quorumlog.node.config import NodeConfig
 
@@ -36,6 +38,7 @@ _READINESS: Final = (
     "quorumlog.v1.Log",
     "quorumlog.v1.Records",
     "quorumlog.v1.Admin",
+    "quorumlog.tables.v1.Tables",
     "log.v1.Log",
 )
 _ALL: Final = (*_READINESS, "liveness", "startup")
@@ -74,9 +77,9 @@ class NodeServer:
 
     async def start(
         self,
-        broker: BrokerPort,
+        broker: Broker,
         peer_port: PeerPort,
-        calls: LogCalls,
+        calls: GrpcPeerCalls,
         replication: grpc.GenericRpcHandler,
         config: NodeConfig,
     ) -> None:
@@ -86,6 +89,8 @@ class NodeServer:
         relay = LeaderRelay(broker, calls)
         add_log_service(LogService(broker, limits), registry)
         add_records_service(RecordsService(broker, relay, limits), registry)
+        self.tables = TableService(broker, broker.tables, relay, calls.call_tables, limits)
+        add_table_service(self.tables, registry)
         quorumlog_pb2_grpc.add_AdminServicer_to_server(AdminService(broker, limits), registry)
         proglog_pb2_grpc.add_LogServicer_to_server(ProglogService(broker, relay, limits), registry)
         peer_pb2_grpc.add_PeerServicer_to_server(PeerService(peer_port), registry)
@@ -115,6 +120,7 @@ def _service_names() -> list[str]:
     services = (
         *quorumlog_pb2.DESCRIPTOR.services_by_name.values(),
         *plain_pb2.DESCRIPTOR.services_by_name.values(),
+        TABLES,
         *proglog_pb2.DESCRIPTOR.services_by_name.values(),
         *peer_pb2.DESCRIPTOR.services_by_name.values(),
     )

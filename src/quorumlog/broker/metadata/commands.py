@@ -10,9 +10,9 @@ from quorumlog.broker.metadata.model import (
     check_partition_count,
     check_replica_count,
     check_topic_config,
-    check_topic_name,
 )
 from quorumlog.errors import InvalidArgument
+from quorumlog.names import check_topic_name
 from quorumlog.rpc_status import error_from
 
 

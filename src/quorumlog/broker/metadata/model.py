@@ -1,6 +1,5 @@
 """The nodes, topics, partitions and settings in the metadata, and the checks of their values."""
 
-import re
 from dataclasses import dataclass, fields, replace
 from enum import StrEnum
 from typing import Final
@@ -10,6 +9,7 @@ from google.protobuf.message import Message
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.cleaning.retention import Retention
+from quorumlog.tables import limits
 from quorumlog.types import GroupId, NodeId
 
 FSYNC_MODES: Final = ("always", "interval")
@@ -29,6 +29,7 @@ RELEASES_OF_SETTINGS: Final = {
     "max_compaction_lag_ms": (0, 2),
     "tombstone_retention_ms": (0, 2),
     "max_tombstone_retention_ms": (0, 2),
+    "table": (0, 2),
     "metadata_voters": (0, 2),
     "named_voters": (0, 2),
 }
@@ -88,6 +89,8 @@ class TopicConfig:
             older records of its key; -1: forever.
         max_tombstone_retention_ms: keep it for up to this time if a checkpoint has not passed it;
             -1: no limit.
+        table: the topic is a table: only ``client.table`` and its locks write to it. A table has
+            one partition, is compacted, and has no retention limit. It cannot be changed later.
     """
 
     fsync: str = "always"
@@ -101,6 +104,13 @@ class TopicConfig:
     max_compaction_lag_ms: int = _DAY_MS
     tombstone_retention_ms: int = _DAY_MS
     max_tombstone_retention_ms: int = 7 * _DAY_MS
+    table: bool = False
+
+    @staticmethod
+    def of_new_topic(message: Message) -> "TopicConfig":
+        """The defaults, with the fields that are set in ``message``. Tables have other defaults."""
+        config = TopicConfig().changed_by(message)
+        return _TABLE.changed_by(message) if config.table else config
 
     @property
     def retention(self) -> Retention:
@@ -120,6 +130,13 @@ class TopicConfig:
 
 
 _FIELDS: Final = fields(TopicConfig)
+
+_TABLE: Final = TopicConfig(
+    segment_bytes=limits.SEGMENT_BYTES,
+    cleanup=COMPACT,
+    min_compaction_lag_ms=limits.MIN_COMPACTION_LAG_MS,
+    table=True,
+)
 
 
 def check_topic_config(message: metadata_pb2.TopicConfig) -> None:
@@ -150,6 +167,20 @@ def check_cleanup(before: TopicConfig, after: TopicConfig) -> None:
         raise InvalidArgument("cleanup scavenge needs the key index: set key_index too")
 
 
+def check_table(config: TopicConfig, partitions: int) -> None:
+    """Raise InvalidArgument if the topic is a table, and could lose keys with these settings."""
+    if not config.table:
+        return
+    if partitions != 1:
+        raise InvalidArgument(
+            f"a table must have 1 partition, not {partitions}: use several tables"
+        )
+    if config.cleanup != COMPACT or config.retention != TopicConfig().retention:
+        raise InvalidArgument(
+            "a table must have cleanup compact and no retention limit: give its keys a time to live"
+        )
+
+
 MAX_PARTITIONS_PER_TOPIC: Final = 10_000
 
 MAX_PARTITIONS: Final = 50_000
@@ -157,10 +188,6 @@ MAX_PARTITIONS: Final = 50_000
 
 MAX_REPLICAS: Final = 0xFFFF
 """Limit of a partition, from the format of Raft configurations."""
-
-MAX_NAME_CHARACTERS: Final = 249
-
-_NAME = re.compile(rf"[a-zA-Z0-9._-]{{1,{MAX_NAME_CHARACTERS}}}")
 
 
 class MembershipStatus(StrEnum):
@@ -247,16 +274,6 @@ class Topic:
     replicas: int
     config: TopicConfig
     partitions: tuple[PartitionInfo, ...]
-
-
-def check_topic_name(name: str) -> None:
-    """Raise InvalidArgument unless ``name`` is valid for a topic, and so for a directory."""
-    if not _NAME.fullmatch(name) or name in (".", ".."):
-        shown = name if len(name) <= MAX_NAME_CHARACTERS else name[:MAX_NAME_CHARACTERS] + "…"
-        raise InvalidArgument(
-            f"{shown!r} is not a valid topic name: use 1 to {MAX_NAME_CHARACTERS} of the "
-            "characters a-z A-Z 0-9 . _ - (and not '.' or '..')"
-        )
 
 
 def check_partition_count(partitions: int) -> None:

@@ -30,6 +30,7 @@ from quorumlog.broker.metadata.model import (
     TopicConfig,
     check_cleanup,
     check_replica_count,
+    check_table,
 )
 from quorumlog.broker.metadata.placement import (
     Reassignment,
@@ -378,8 +379,9 @@ class MetadataState:
     def _create_topic(self, message: metadata_pb2.CreateTopic) -> list[Change]:
         if message.name in self._partitions.topics:
             raise TopicExists(message.name)
-        config = TopicConfig().changed_by(message.config)
+        config = TopicConfig.of_new_topic(message.config)
         check_cleanup(TopicConfig(), config)
+        check_table(config, message.partitions)
         topic = Topic(message.name, message.replicas, config, ())
         return self._grow(topic, message.partitions, message.candidates)
 
@@ -394,6 +396,9 @@ class MetadataState:
         replicas = message.replicas or topic.replicas
         config = topic.config.changed_by(message.config)
         check_cleanup(topic.config, config)
+        if config.table != topic.config.table:
+            raise InvalidArgument("the setting table cannot be changed: create another topic")
+        check_table(config, partitions)
         altered = replace(topic, config=config, replicas=replicas)
         reassignments: list[Reassignment] = []
         if message.replicas:

@@ -56,6 +56,11 @@ class ClientState:
         return ClientState(self.fencing_token, MappingProxyType(left))
 
     @property
+    def checkpoints_of_clients(self) -> dict[str, Offset]:
+        """Without those of :func:`delivery_checkpoint`."""
+        return {name: each for name, each in self.checkpoints.items() if name.isprintable()}
+
+    @property
     def is_empty(self) -> bool:
         return not (self.fencing_token or self.checkpoints)
 
@@ -95,6 +100,12 @@ class ClientState:
 
 
 EMPTY: Final = ClientState()
+
+
+def delivery_checkpoint(group: int) -> str:
+    """The checkpoint with the revision of the last transaction of a table that has appended records
+    here. Clients cannot name it, because it is not printable."""
+    return f"\0table {group}"
 
 
 def check_fencing_token(token: int) -> None:

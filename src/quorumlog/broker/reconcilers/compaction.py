@@ -202,5 +202,5 @@ def _has_new_tombstones(segments: Sequence[SegmentInfo], horizon_offset: int, of
 
 
 def _checkpoints_before(partition: OpenPartition, offset: int) -> list[str]:
-    checkpoints = partition.machine.latest_client_state.checkpoints
+    checkpoints = partition.machine.latest_client_state.checkpoints_of_clients
     return sorted(name for name, position in checkpoints.items() if position < offset)

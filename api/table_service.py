@@ -1,0 +1,168 @@
+"""``quorumlog.tables.v1.Tables``: tables, leases and locks, at any node."""
+
+import uuid
+from collections.abc import Awaitable, Callable
+from itertools import pairwise
+from typing import Any, Final, TypeVar
+
+import grpc
+from google.protobuf.message_factory import GetMessageClass
+
+from quorumlog.api.leader_relay import LeaderRelay
+from quorumlog.api.limits import Limits
+from quorumlog.api.log_service import Handlers
+from quorumlog.api.status import CallContext, aborting
+from quorumlog.broker.port import BrokerPort
+from quorumlog.broker.tables import NodeTables
+from quorumlog.broker.topic_id import TopicId
+from quorumlog.errors import InvalidArgument, QuorumlogError, RecordTooLarge
+from quorumlog.rpc_status import clip, metadata_of
+from quorumlog.tables import limits
+from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables.server import Outcome, TableServer
+
+TABLES: Final = pb.DESCRIPTOR.services_by_name["Tables"]
+
+R = TypeVar("R")
+
+CallTables = Callable[[str, str, Any, float], Awaitable[Any]]
+"""Calls a method of this service at another node: address, method, request, timeout in seconds."""
+
+
+class TableService:
+    """Passes requests to the server of their table, at this node or at the leader."""
+
+    def __init__(
+        self,
+        broker: BrokerPort,
+        tables: NodeTables,
+        relay: LeaderRelay,
+        call: CallTables,
+        limits: Limits,
+    ) -> None:
+        self._broker = broker
+        self._tables = tables
+        self._relay = relay
+        self._call = call
+        self._limits = limits
+
+    @aborting
+    async def Get(self, request: pb.GetRequest, context: CallContext) -> pb.GetResponse:
+        return await self._serve("Get", request, TableServer.get)
+
+    @aborting
+    async def List(self, request: pb.ListRequest, context: CallContext) -> pb.ListResponse:
+        return await self._serve("List", request, TableServer.list)
+
+    @aborting
+    async def History(self, request: pb.HistoryRequest, context: CallContext) -> pb.HistoryResponse:
+        return await self._serve("History", request, TableServer.history)
+
+    @aborting
+    async def Watch(self, request: pb.WatchRequest, context: CallContext) -> pb.WatchResponse:
+        return await self._serve("Watch", request, TableServer.watch, request.wait_ms)
+
+    @aborting
+    async def ReadLock(
+        self, request: pb.ReadLockRequest, context: CallContext
+    ) -> pb.ReadLockResponse:
+        return await self._serve("ReadLock", request, TableServer.read_lock, request.wait_ms)
+
+    @aborting
+    async def Write(self, request: pb.WriteRequest, context: CallContext) -> pb.WriteResponse:
+        limits.check_count(len(request.commands), "commands in one call")
+        for command in request.commands[:]:
+            for part in command.transaction.parts[:]:
+                self._check_sizes(part)
+            if not (request.direct or command.request_id):
+                # This node may have to send the command again.
+                command.request_id = uuid.uuid4().bytes
+        return await self._serve("Write", request, _write, writes=True)
+
+    def _check_sizes(self, part: pb.Part) -> None:
+        for record in part.records:
+            headers = sum(len(name.encode()) + len(each) for name, each in record.headers.items())
+            size_bytes = len(record.key) + len(record.value) + headers
+            if size_bytes > self._limits.max_record_bytes:
+                raise RecordTooLarge(size_bytes, self._limits.max_record_bytes)
+
+    @aborting
+    async def Deliver(self, request: pb.DeliverRequest, context: CallContext) -> pb.DeliverResponse:
+        revisions = request.revisions
+        if not 0 < len(revisions) == len(request.parts) or any(
+            before >= after for before, after in pairwise([0, *revisions, limits.MAX_TOKEN])
+        ):
+            raise InvalidArgument("each part must have a revision, and those must increase")
+        limits.check_count(sum(map(limits.writes_of, request.parts)), "writes in one delivery")
+        if request.ByteSize() > limits.MAX_DELIVERY_BYTES:
+            raise RecordTooLarge(request.ByteSize(), limits.MAX_DELIVERY_BYTES)
+        await self._tables.receive(request)
+        return pb.DeliverResponse()
+
+    async def send(self, request: pb.DeliverRequest) -> None:
+        """Deliver parts of this node's transactions to the leader of their target."""
+        target = request.parts[0]
+        await self._relay.at_leader(
+            target.topic,
+            target.partition,
+            lambda: self._tables.receive(request),
+            lambda address, limit_s: self._call(address, "Deliver", request, limit_s),
+            TopicId(target.topic_id),
+        )
+
+    async def _serve(
+        self,
+        method: str,
+        request: Any,
+        call: Callable[[TableServer, Any], Awaitable[R]],
+        wait_ms: int = 0,
+        writes: bool = False,
+    ) -> R:
+        topic_id = TopicId(request.topic_id) or self._broker.metadata.topic_id(request.table)
+
+        async def locally() -> R:
+            response: Any = await call(self._tables.table(request.table, topic_id), request)
+            response.topic_id = topic_id
+            return response  # type: ignore[no-any-return]
+
+        if request.direct:
+            return await locally()
+        request.direct, request.topic_id = True, topic_id
+        return await self._relay.at_leader(
+            request.table,
+            0,
+            locally,
+            lambda address, limit_s: self._call(address, method, request, limit_s),
+            topic_id,
+            held_s=min(wait_ms, limits.MAX_WAIT_MS) / 1000,
+            appends=writes,
+        )
+
+
+async def _write(server: TableServer, request: pb.WriteRequest) -> pb.WriteResponse:
+    return pb.WriteResponse(results=map(_result, await server.write(request.commands[:])))
+
+
+def _result(outcome: Outcome) -> pb.Result:
+    if not isinstance(outcome, QuorumlogError):
+        return outcome
+    error = pb.Error(
+        reason=outcome.reason,
+        message=clip(str(outcome)),
+        metadata=metadata_of(outcome),
+        retryable=outcome.retryable,
+    )
+    return pb.Result(error=error)
+
+
+def add_table_service(service: TableService, server: Handlers) -> None:
+    handlers = {
+        method.name: grpc.unary_unary_rpc_method_handler(
+            getattr(service, method.name),
+            GetMessageClass(method.input_type).FromString,
+            GetMessageClass(method.output_type).SerializeToString,
+        )
+        for method in TABLES.methods
+    }
+    generic = grpc.method_handlers_generic_handler(TABLES.full_name, handlers)
+    server.add_generic_rpc_handlers((generic,))

@@ -1,0 +1,230 @@
+"""The calls of a client to the tables of its cluster."""
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
+from quorumlog.client.call_groups import CallGroups
+from quorumlog.client.leader_calls import LeaderCalls
+from quorumlog.client.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
+from quorumlog.client.routes import Routes
+from quorumlog.client.transport import TABLES_SERVICE, MessageT
+from quorumlog.errors import (
+    InvalidArgument,
+    OutcomeUnknown,
+    QuorumlogError,
+    Unavailable,
+    UnknownTopic,
+)
+from quorumlog.ports import Clock
+from quorumlog.rpc_status import error_from
+from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables.limits import MAX_OPERATIONS
+from quorumlog.tasks import Tasks
+
+T = TypeVar("T")
+
+_Target = tuple[str, TopicId]
+
+_AVOID_S: Final = 10.0
+"""A replica that has failed gets no local reads for this time."""
+
+
+@dataclass(eq=False)
+class TableCalls:
+    """What all tables of one client share. Concurrent reads of a key share a call, and so do
+    concurrent writes.
+
+    Attributes:
+        create: creates the table with this name, unless it exists.
+    """
+
+    nodes: Nodes
+    routes: Routes
+    leader_calls: LeaderCalls
+    tasks: Tasks
+    clock: Clock
+    rng: random.Random
+    create: Callable[[str], Awaitable[object]]
+    timeout_s: float
+
+    def __post_init__(self) -> None:
+        self.gets = CallGroups(self._get_all, MAX_OPERATIONS)
+        self.writes = CallGroups(self._write_all, MAX_OPERATIONS)
+        self._local: dict[str, str] = {}
+        """By table: the replica that has answered the last local read."""
+        self._avoided: dict[str, float] = {}
+
+    async def call(
+        self, target: _Target, method: str, request: Any, kind: type[MessageT]
+    ) -> MessageT:
+        """Call the leader, or any replica if the request is ``local``."""
+        table, topic_id = target
+        request.table, request.direct = table, True
+        if getattr(request, "local", False):
+            response = await self._from_any_replica(target, method, request, kind)
+            if response is not None:
+                return response
+        held_s = getattr(request, "wait_ms", 0) / 1000
+        return await self.leader_calls.call(
+            table,
+            0,
+            TABLES_SERVICE + method,
+            request,
+            kind,
+            self.timeout_s + held_s,
+            held_s,
+            topic_id,
+        )
+
+    async def _from_any_replica(
+        self, target: _Target, method: str, request: Any, kind: type[MessageT]
+    ) -> MessageT | None:
+        """None: no known replica has answered. Only the errors of the usual path are final."""
+        table, request.topic_id = target
+        self.nodes.affinity.check_loop(asyncio.get_running_loop())
+        replicas = self.routes.known_followers(table, 0)
+        self.rng.shuffle(replicas)
+        # Staying with one replica keeps the reads from going back in time.
+        replicas.sort(key=lambda address: address != self._local.get(table))
+        for address in replicas:
+            if self._avoided.get(address, 0.0) <= self.clock.monotonic_s():
+                try:
+                    response = await self.nodes.call_once(
+                        address, TABLES_SERVICE + method, request, kind, FIRST_ATTEMPT_TIMEOUT_S
+                    )
+                except InvalidArgument:
+                    raise
+                except QuorumlogError:
+                    self._avoided[address] = self.clock.monotonic_s() + _AVOID_S
+                else:
+                    self._local[table] = address
+                    return response
+        return None
+
+    async def _get_all(
+        self, target: tuple[str, TopicId, bool], keys: Sequence[str]
+    ) -> Sequence[pb.GetResponse | None]:
+        request = pb.GetRequest(keys=keys, local=target[2])
+        try:
+            response = await self.call(target[:2], "Get", request, pb.GetResponse)
+        except InvalidArgument:
+            if len(keys) == 1:
+                raise
+            return ()  # the values may be too large together
+        if len(keys) == 1:
+            return [response]
+        found, topic_id = {entry.key: [entry] for entry in response.entries}, response.topic_id
+        return [pb.GetResponse(topic_id=topic_id, entries=found.get(key)) for key in keys]
+
+    async def _write_all(
+        self, target: _Target, commands: Sequence[pb.Command]
+    ) -> Sequence[tuple[TopicId, pb.Result]]:
+        request = pb.WriteRequest(commands=commands)
+        response = await self.call(target, "Write", request, pb.WriteResponse)
+        return [(TopicId(response.topic_id), result) for result in response.results[:]]
+
+
+class ClusterTable:
+    """Implements :class:`~quorumlog.coordination.ports.TablePort`.
+
+    The first response decides which table of this name it belongs to. An id from the client's cache
+    might be that of a deleted table.
+    """
+
+    def __init__(self, calls: TableCalls, name: str) -> None:
+        self.name = name
+        self.timeout_s = calls.timeout_s
+        self._calls = calls
+        self._topic_id = ANY_TOPIC
+
+    async def open(self) -> int:
+        return self._topic_id or await self._creating(
+            lambda: self._calls.leader_calls.topic_id(self.name, self.timeout_s)
+        )
+
+    async def get(self, request: pb.GetRequest) -> pb.GetResponse:
+        if len(request.keys) != 1:
+            return await self._read("Get", request, pb.GetResponse)
+        key, target = request.keys[0], (self.name, self._topic_id, request.local)
+        return await self._or_empty(self._calls.gets.send(target, key, len(key)), pb.GetResponse)
+
+    async def list(self, request: pb.ListRequest) -> pb.ListResponse:
+        return await self._read("List", request, pb.ListResponse)
+
+    async def history(self, request: pb.HistoryRequest) -> pb.HistoryResponse:
+        return await self._read("History", request, pb.HistoryResponse)
+
+    async def watch(self, request: pb.WatchRequest) -> pb.WatchResponse:
+        return self._pin(
+            await self._creating(lambda: self._call("Watch", request, pb.WatchResponse))
+        )
+
+    async def read_lock(self, request: pb.ReadLockRequest) -> pb.ReadLockResponse:
+        kind = pb.ReadLockResponse
+        return self._pin(await self._creating(lambda: self._call("ReadLock", request, kind)))
+
+    async def write(self, command: pb.Command) -> pb.Result:
+        if not self._topic_id:
+            await self.open()  # if no node answers here, the outcome is known
+        try:
+            topic_id, result = await self._creating(lambda: self._send(command))
+        except Unavailable as error:
+            # This is the error of the last attempt. An earlier one may have succeeded.
+            raise OutcomeUnknown(f"the table may or may not have been changed: {error}") from error
+        self._topic_id = self._topic_id or topic_id
+        if result.HasField("error"):
+            found = result.error
+            raise error_from(found.reason, found.message, found.metadata, found.retryable)
+        return result
+
+    def _send(self, command: pb.Command) -> Awaitable[tuple[TopicId, pb.Result]]:
+        writes, target = self._calls.writes, (self.name, self._topic_id)
+        if command.await_parts or command.transaction.parts:
+            # It waits for other partitions, which would hold up its group.
+            return writes.send_alone(target, command)
+        return writes.send(target, command, command.ByteSize())
+
+    async def topic(self, name: str, *, is_cached: bool) -> tuple[int, int]:
+        calls = self._calls
+        if is_cached and calls.routes.topic_id(name):
+            layout = await calls.routes.identify(name)
+        else:
+            layout = await calls.leader_calls.identify(name, self.timeout_s)
+        return layout.id, layout.partitions
+
+    def start(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+        return self._calls.tasks.start(work, f"lease of {self.name}")
+
+    def now_s(self) -> float:
+        return self._calls.clock.monotonic_s()
+
+    def _call(self, method: str, request: Any, kind: type[MessageT]) -> Awaitable[MessageT]:
+        return self._calls.call((self.name, self._topic_id), method, request, kind)
+
+    def _read(self, method: str, request: Any, kind: type[MessageT]) -> Awaitable[MessageT]:
+        return self._or_empty(self._call(method, request, kind), kind)
+
+    async def _or_empty(self, reading: Awaitable[MessageT], kind: type[MessageT]) -> MessageT:
+        try:
+            return self._pin(await reading)
+        except UnknownTopic:
+            if self._topic_id:
+                raise
+            return kind()
+
+    async def _creating(self, call: Callable[[], Awaitable[T]]) -> T:
+        try:
+            return await call()
+        except UnknownTopic:
+            if self._topic_id:
+                raise
+        await self._calls.create(self.name)
+        return await call()
+
+    def _pin(self, response: MessageT) -> MessageT:
+        self._topic_id = self._topic_id or TopicId(response.topic_id)  # type: ignore[attr-defined]
+        return response

@@ -1,0 +1,142 @@
+"""Converts the arguments of programs to messages, and messages to values.
+
+The checks raise InvalidArgument. They name types instead of values, which may be secret.
+"""
+
+import math
+from operator import index
+from typing import Any, Generic, NamedTuple, Protocol
+
+from quorumlog.codec import Codec, encoded
+from quorumlog.coordination.models import Change, Entry, V
+from quorumlog.errors import InvalidArgument, UndecodableValue
+from quorumlog.tables import limits
+from quorumlog.tables._pb import table_pb2 as pb
+
+
+class HasId(Protocol):
+    """A lease, a held lock or a leadership."""
+
+    @property
+    def id(self) -> int: ...
+
+
+def text(name: str, value: object) -> str:
+    if not isinstance(value, str):
+        raise InvalidArgument(f"{name} must be a str, not {type(value).__name__}")
+    if not value.isascii():
+        try:
+            value.encode()
+        except UnicodeEncodeError:
+            raise InvalidArgument(f"{name} must be text in Unicode, not {value!a:.80}") from None
+    return value
+
+
+def checked_key(key: object, name: str = "a key") -> str:
+    checked = text(name, key)
+    limits.check_key(checked, name)
+    return checked
+
+
+def number(name: str, value: Any, lowest: int = 1, highest: int = limits.MAX_TOKEN) -> int:
+    try:
+        # Also the integers of numpy, but not True.
+        found = None if isinstance(value, bool) else index(value)
+    except TypeError:
+        found = None
+    if found is None or not lowest <= found <= highest:
+        limit = "2^63 - 1" if highest == limits.MAX_TOKEN else highest
+        raise InvalidArgument(
+            f"{name} must be a number from {lowest} to {limit}, not {value!r:.80}"
+        )
+    return found
+
+
+def flag(name: str, value: object) -> bool:
+    if value not in (False, True):  # of numpy, too
+        raise InvalidArgument(f"{name} must be a bool, not {type(value).__name__}")
+    return bool(value)
+
+
+def time_limit(timeout_s: object) -> float | None:
+    return None if timeout_s is None else seconds("timeout_s", timeout_s)
+
+
+def seconds(name: str, value: Any) -> float:
+    if isinstance(value, bool | str) or not hasattr(value, "__float__") or not value >= 0:
+        raise InvalidArgument(f"{name} must be 0 or more seconds, not {value!r:.80}")
+    return float(value)
+
+
+def ttl_ms(ttl_s: object, lowest_ms: int = 1) -> int:
+    found_ms = seconds("ttl_s", ttl_s) * 1000
+    if not lowest_ms <= found_ms <= limits.MAX_TTL_MS:
+        raise InvalidArgument(f"ttl_s must be {lowest_ms / 1000:g} s to ten years, not {ttl_s}")
+    return math.ceil(found_ms)
+
+
+def lease_id(lease: HasId | int) -> int:
+    return number("a lease", getattr(lease, "id", lease))
+
+
+def raw(name: str, value: object) -> bytes:
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    raise InvalidArgument(
+        f"{name} must be bytes, not {type(value).__name__}: encode it, or use a codec such as "
+        "quorumlog.JSON"
+    )
+
+
+class _Undecodable(NamedTuple):
+    topic: str
+    partition: int
+    offset: int
+    value: bytes | None
+
+
+class Values(Generic[V]):
+    """The values of one table: bytes, or those of a codec."""
+
+    def __init__(self, table: str, codec: Codec[V] | None) -> None:
+        if codec is not None and not all(
+            callable(getattr(codec, each, None)) for each in ("encode", "decode")
+        ):
+            raise InvalidArgument(
+                f"codec must be a Codec, for example quorumlog.JSON, not {type(codec).__name__}"
+            )
+        self._table = table
+        self._codec = codec
+
+    def encode(self, value: V) -> bytes:
+        if value is None:
+            raise InvalidArgument("a value must not be None: use `delete` to remove a key")
+        return raw("a value", value if self._codec is None else encoded(self._codec, value))
+
+    def decode(self, data: bytes, revision: int) -> V:
+        """Raises UndecodableValue."""
+        if self._codec is None:
+            return data  # type: ignore[return-value]
+        try:
+            return self._codec.decode(data)
+        except Exception as error:
+            record = _Undecodable(self._table, 0, revision - 1, data)
+            raise UndecodableValue(record, type(error).__name__) from error
+
+    def entry(self, message: pb.Entry) -> Entry[V]:
+        return Entry(
+            message.key,
+            self.decode(message.value, message.revision),
+            message.revision,
+            message.created_revision,
+            message.lease or None,
+            message.expires_in_ms / 1000 if message.HasField("expires_in_ms") else None,
+            message.fencing_token or None,
+        )
+
+    def change(self, event: pb.Event) -> Change[V]:
+        exists = event.HasField("value")
+        value = self.decode(event.value, event.revision) if exists else None
+        return Change(
+            event.key, value, event.revision, event.timestamp_ms, not exists, event.expired
+        )

@@ -1,0 +1,293 @@
+"""``quorumlog.open_tables``: tables, locks and elections in this process, without a server.
+
+The directory has an embedded log for each table, named by a number and the table's name. A number
+is never used again: tokens begin with it, and other tables know their source by it. So each number
+also has an empty file, which remains if the directory of the table is removed.
+"""
+
+import asyncio
+import os
+import re
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import Any, Final, Self, TypeVar
+
+from quorumlog.affinity import Affinity
+from quorumlog.background_loop import BackgroundLoop
+from quorumlog.cancellation import finish
+from quorumlog.coordination.coordinator import AsyncCoordinator
+from quorumlog.coordination.embedded_log import EmbeddedTableLog
+from quorumlog.coordination.ports import TablePort
+from quorumlog.coordination.sync import Coordinator
+from quorumlog.embedded.log import EmbeddedLog
+from quorumlog.embedded.opening import lock_directory, typed_errors
+from quorumlog.embedded.opening import open as open_log
+from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, Unavailable
+from quorumlog.log.cleaning.compaction_plan import Compaction
+from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
+from quorumlog.ports import Lock
+from quorumlog.system import PathArgument, SystemClock, SystemDisk, ThreadWorker, real_path
+from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables.limits import MIN_COMPACTION_LAG_MS, SEGMENT_BYTES
+from quorumlog.tables.server import TableServer
+from quorumlog.tasks import Tasks
+
+T = TypeVar("T")
+
+_TABLE: Final = re.compile(r"([1-9][0-9]*)-(.+)")
+_USED_NUMBER: Final = re.compile(r"([1-9][0-9]*)\.used")
+_COMPACTION: Final = Compaction(min_lag_s=MIN_COMPACTION_LAG_MS / 1000, max_lag_s=86_400)
+_TIMEOUT_S: Final = 30.0
+_RETRY_S: Final = 0.01
+_THREADS: Final = 4
+
+
+def open_tables(path: PathArgument | None, *, fsync: str = FSYNC_ALWAYS) -> "Tables":
+    """Open the tables in directory ``path``. Create it if it does not exist.
+
+    The result has the tables, locks and elections of a ``Client``, for the threads of this process.
+
+    Args:
+        path: None: the tables are in memory, for tests.
+        fsync: as in :func:`quorumlog.open`, which also lists the errors.
+    """
+    return Tables(AsyncTables(path, fsync))
+
+
+def open_tables_async(path: PathArgument | None, *, fsync: str = FSYNC_ALWAYS) -> "AsyncTables":
+    """As :func:`open_tables`, for asyncio. Use the result with ``await`` or ``async with``."""
+    return AsyncTables(path, fsync)
+
+
+class AsyncTables(AsyncCoordinator):
+    """Embedded tables for asyncio. Their transactions can write to each other."""
+
+    def __init__(self, path: PathArgument | None, fsync: str) -> None:
+        """Use :func:`quorumlog.open_tables_async`."""
+        self._store = _Store(None if path is None else real_path("path", path), fsync)
+
+    def _port_of(self, name: str) -> TablePort:
+        return _Port(self._store, name)
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> Self:
+        await self._store.open()
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Close all tables. Leases that are held are lost. Can be called again."""
+        await finish(self._store.close())
+
+
+class Tables(Coordinator):
+    """Embedded tables. Use them in a ``with`` statement. Several threads can share them."""
+
+    def __init__(self, tables: AsyncTables) -> None:
+        """Use :func:`quorumlog.open_tables`."""
+        self._tables = tables
+        self._background = BackgroundLoop()
+        try:
+            self._background.run(tables.__aenter__())
+        except BaseException:
+            self.close()
+            raise
+
+    def _async_locks(self) -> AsyncCoordinator:
+        return self._tables
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close all tables. Leases that are held are lost. Can be called again."""
+        self._background.close(self._tables.close())
+
+
+class _Store:
+    """The open tables. Implements :class:`~quorumlog.tables.ports.Targets` for them."""
+
+    def __init__(self, directory: str | None, fsync: str) -> None:
+        LogConfig(fsync=fsync)
+        self.clock = SystemClock()
+        self.tasks = Tasks()
+        self.servers: dict[str, TableServer] = {}
+        self.numbers: dict[str, int] = {}
+        self._directory = directory
+        self._fsync = fsync
+        self._affinity = Affinity("these tables")
+        self._changing = asyncio.Lock()
+        self._last_number = 0
+        self._logs: list[EmbeddedTableLog] = []
+        self._worker: ThreadWorker | None = None
+        self._lock: Lock | None = None
+        self._is_open = self._is_closed = False
+
+    def check_open(self) -> None:
+        self._affinity.check_loop(asyncio.get_running_loop())
+        if self._is_closed:
+            raise Closed("these tables are closed")
+        if not self._is_open:
+            raise Closed("these tables are not open: use `await` or `async with`")
+
+    async def open(self) -> None:
+        """Open all tables, because their keys expire and their transactions continue."""
+        if self._is_open or self._is_closed:
+            return self.check_open()
+        self._affinity.check_loop(asyncio.get_running_loop())
+        try:
+            async with self._changing:
+                if self._worker is None:
+                    self._worker = ThreadWorker(_THREADS)
+                    await finish(self._open_all(self._worker))
+        except BaseException:
+            await finish(self.close())
+            raise
+        self._is_open = True
+
+    async def _open_all(self, worker: ThreadWorker) -> None:
+        if self._directory is not None:
+            self.numbers = await worker.run(partial(self._lock_and_list, self._directory))
+            for name, number in self.numbers.items():
+                await self._open_table(worker, name, number)
+
+    def _lock_and_list(self, directory: str) -> dict[str, int]:
+        self._lock = lock_directory(SystemDisk(), directory, os.getpid())
+        with typed_errors(directory):
+            names = sorted(os.listdir(directory))
+        tables = {found[2]: int(found[1]) for found in map(_TABLE.fullmatch, names) if found}
+        used = [int(found[1]) for found in map(_USED_NUMBER.fullmatch, names) if found]
+        self._last_number = max([0, *used, *tables.values()])
+        return tables
+
+    async def create(self, name: str) -> TableServer:
+        if name not in self.servers:
+            async with self._changing:
+                self.check_open()
+                if name not in self.servers and self._worker is not None:
+                    self._last_number += 1
+                    number = self.numbers.setdefault(name, self._last_number)
+                    await finish(self._open_table(self._worker, name, number))
+        return self.servers[name]
+
+    async def _open_table(self, worker: ThreadWorker, name: str, number: int) -> None:
+        log = EmbeddedTableLog(await worker.run(partial(self._open_log, name, number)), worker)
+        self._logs.append(log)
+        self.servers[name] = server = TableServer(name, number, log, self, self.clock)
+        self.tasks.start(server.run(), f"table {name}")
+
+    def _open_log(self, name: str, number: int) -> EmbeddedLog:
+        path = None
+        if self._directory is not None:
+            path, disk = f"{self._directory}/{number}-{name}", SystemDisk()
+            with typed_errors(self._directory):
+                disk.open(f"{self._directory}/{number}.used", create=True).close()
+                disk.sync_directory(self._directory)
+        return open_log(
+            path, fsync=self._fsync, segment_bytes=SEGMENT_BYTES, compaction=_COMPACTION
+        )
+
+    async def close(self) -> None:
+        if self._affinity.was_forked:
+            return
+        self._is_closed = True
+        async with self._changing:
+            try:
+                for server in self.servers.values():
+                    server.write_time()
+                async with AsyncExitStack() as closing:
+                    closing.push_async_callback(self.tasks.close)
+                    while self._logs:
+                        closing.push_async_callback(self._logs.pop().close)
+            finally:
+                self.servers = {}
+                lock, worker, self._lock, self._worker = self._lock, self._worker, None, None
+                if lock is not None:
+                    lock.release()
+                if worker is not None:
+                    worker.close()
+
+    def resolve(self, part: pb.Part) -> None:
+        if self.numbers.get(part.topic) != part.topic_id:
+            raise InvalidArgument(f"table {part.topic!r} must be one of the same embedded tables")
+
+    async def deliver(self, request: pb.DeliverRequest) -> bool:
+        part = request.parts[0]
+        if self.numbers.get(part.topic) != part.topic_id:
+            return False
+        if part.topic not in self.servers:
+            raise Unavailable(f"table {part.topic!r} is being opened")
+        await self.servers[part.topic].deliver(request)
+        return True
+
+
+class _Port:
+    """Implements :class:`TablePort`."""
+
+    timeout_s = _TIMEOUT_S
+
+    def __init__(self, store: _Store, name: str) -> None:
+        self.name = name
+        self._store = store
+
+    async def open(self) -> int:
+        self._store.check_open()
+        await self._store.create(self.name)
+        return self._store.numbers[self.name]
+
+    async def get(self, request: pb.GetRequest) -> pb.GetResponse:
+        return await self._call(lambda server: server.get(request), pb.GetResponse)
+
+    async def list(self, request: pb.ListRequest) -> pb.ListResponse:
+        return await self._call(lambda server: server.list(request), pb.ListResponse)
+
+    async def history(self, request: pb.HistoryRequest) -> pb.HistoryResponse:
+        return await self._call(lambda server: server.history(request), pb.HistoryResponse)
+
+    async def watch(self, request: pb.WatchRequest) -> pb.WatchResponse:
+        return await self._call(lambda server: server.watch(request))
+
+    async def read_lock(self, request: pb.ReadLockRequest) -> pb.ReadLockResponse:
+        return await self._call(lambda server: server.read_lock(request))
+
+    async def write(self, command: pb.Command) -> pb.Result:
+        (outcome,) = await self._call(lambda server: server.write([command]))
+        if isinstance(outcome, QuorumlogError):
+            raise outcome
+        return outcome
+
+    async def _call(
+        self, call: Callable[[TableServer], Awaitable[T]], empty: Callable[[], T] | None = None
+    ) -> T:
+        """Retry while the table is being loaded. Without ``empty``, create the table."""
+        deadline_s = self.now_s() + self.timeout_s
+        while True:
+            self._store.check_open()
+            if empty is not None and self.name not in self._store.servers:
+                return empty()
+            try:
+                return await call(await self._store.create(self.name))
+            except Unavailable:
+                if self.now_s() >= deadline_s:
+                    raise
+            await asyncio.sleep(_RETRY_S)
+
+    async def topic(self, name: str, *, is_cached: bool) -> tuple[int, int]:
+        raise InvalidArgument(
+            f"embedded tables have no topic {name!r}: run a `quorumlog.Node` in this process to "
+            "append records in transactions"
+        )
+
+    def start(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+        return self._store.tasks.start(work, f"lease of {self.name}")
+
+    def now_s(self) -> float:
+        return self._store.clock.monotonic_s()

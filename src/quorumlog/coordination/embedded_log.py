@@ -1,0 +1,105 @@
+"""An embedded log as the log of a table."""
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from typing import Any
+
+from quorumlog.embedded.commit import Ticket
+from quorumlog.embedded.log import EmbeddedLog
+from quorumlog.errors import (
+    Closed,
+    OutcomeUnknown,
+    QuorumlogError,
+    Unavailable,
+    WrongExpectedOffset,
+)
+from quorumlog.log.batch import Batch, Draft
+from quorumlog.log.cleaning.compaction_plan import clean_point_of
+from quorumlog.ports import Worker
+from quorumlog.replication.watermark import Watermark
+from quorumlog.tables.rows import committed_batches
+
+
+class EmbeddedTableLog:
+    """Implements :class:`~quorumlog.tables.ports.TableLog`. Concurrent appends share one flush."""
+
+    tombstones_before = 0
+    """A table is loaded once, in much less than the day for which tombstones are kept."""
+
+    def __init__(self, log: EmbeddedLog, worker: Worker) -> None:
+        self.term = 1
+        self._log = log
+        self._worker = worker
+        self._committed = Watermark(log.end_offset)
+        self._appended_end = log.end_offset
+        self._waiting: deque[tuple[Ticket, asyncio.Future[None]]] = deque()
+        self._flushing: asyncio.Task[None] | None = None
+        self._failure: QuorumlogError = Closed("these tables are closed")
+
+    @property
+    def end(self) -> int:
+        return self._committed.value
+
+    @property
+    def compacted_to(self) -> int:
+        return clean_point_of(self._log.source.segments())
+
+    def read(self, offset: int, max_bytes: int) -> tuple[Sequence[Batch], int]:
+        return committed_batches(self._log.source, offset, max_bytes, self.end)
+
+    def append(self, draft: Draft) -> "asyncio.Future[Any]":
+        try:
+            ticket = self._log.commits.submit(draft, self._appended_end)
+        except WrongExpectedOffset:
+            raise Unavailable("the disk is full, and earlier writes are rolled back") from None
+        self._appended_end = ticket.end_offset
+        outcome = asyncio.get_running_loop().create_future()
+        self._waiting.append((ticket, outcome))
+        if self._flushing is None:
+            self._flushing = asyncio.create_task(self._flush())
+        return outcome
+
+    async def _flush(self) -> None:
+        waiting = self._waiting
+        try:
+            while waiting:
+                await self._worker.run(self._log.commits.flush)
+                while waiting and waiting[0][0].is_done:
+                    ticket, outcome = waiting.popleft()
+                    self._committed.advance(ticket.end_offset)
+                    outcome.set_result(None)
+                if waiting and (error := waiting[0][0].error) is not None:
+                    self.term += 1
+                    self._fail(error)
+        except QuorumlogError as error:
+            self.term, self._failure = 0, error
+            self._committed.close(error)
+            self._fail(OutcomeUnknown(f"the change may or may not be on the disk: {error}"))
+        finally:
+            self._flushing = None
+
+    def _fail(self, error: Exception) -> None:
+        self._appended_end = self._committed.value
+        while self._waiting:
+            outcome = self._waiting.popleft()[1]
+            outcome.set_exception(error)
+            outcome.exception()  # no task may be waiting for it
+
+    async def confirm(self) -> None:
+        if not self.term:
+            raise self.not_leader()
+
+    def not_leader(self) -> QuorumlogError:
+        return self._failure if not self.term else Unavailable("a write was rolled back")
+
+    async def wait_above(self, offset: int, timeout_s: float) -> object:
+        return await self._committed.wait_above(offset, timeout_s)
+
+    async def close(self) -> None:
+        """Complete the appends that were made, and close the log."""
+        while self._flushing is not None:
+            await asyncio.wait([self._flushing])
+        self.term = 0
+        self._committed.close(self._failure)
+        await self._worker.run(self._log.close)

@@ -1,0 +1,217 @@
+"""Leases that a task of the client keeps alive."""
+
+import asyncio
+import uuid
+from collections.abc import Awaitable, Callable, Generator
+from typing import Any, ClassVar, Final, Generic, Self, TypeVar
+
+from quorumlog.coordination.ports import TablePort
+from quorumlog.errors import Closed, LeaseEnded, NotFound, QuorumlogError, Unavailable
+from quorumlog.logger import get_logger
+from quorumlog.tables._pb import table_pb2 as pb
+
+_log = get_logger(__name__)
+
+RENEW_AFTER: Final = 0.25
+LOST_AFTER: Final = 0.75
+"""Fractions of the time to live, from the moment at which the last confirmed renewal was *sent*.
+The leader counts from a later moment. So the holder has the last quarter to stop its work."""
+
+_RETRY_S: Final = 0.05
+_GRANT_ATTEMPTS: Final = 3
+
+
+class AsyncLease:
+    """A lease that is renewed in the background until it is revoked or lost.
+
+    ``async with`` revokes it at the end of the block. If it was lost in the block, that raises
+    ``LeaseEnded``.
+
+    Attributes:
+        id: unique in the cluster, and greater than that of each earlier lease of the table.
+        lost: is set when no renewal was confirmed for three quarters of the time to live, or the
+            lease is known to have ended. A lost lease is not renewed again.
+    """
+
+    _ENDED: ClassVar[type[LeaseEnded]] = LeaseEnded
+
+    def __init__(self, port: TablePort, grant: pb.Grant, id: int, sent_s: float) -> None:
+        """Use ``table.lease``."""
+        self.id = id
+        self.ttl_s = grant.ttl_ms / 1000
+        self.lost = asyncio.Event()
+        self.cancels_on_loss = False
+        """Whether a loss cancels the ``async with`` block."""
+        self.port = port
+        self._renewed_s = sent_s
+        self._is_revoked = False
+        self._on_loss: list[Callable[[], object]] = []
+        self._block: asyncio.Task[Any] | None = None
+        self._cancelling = 0
+        self._keeper = port.start(self._keep())
+        # Also if the task is cancelled before its first step.
+        self._keeper.add_done_callback(self._lose)
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether the lease is neither lost nor revoked. This reads the clock, so it is also right
+        directly after a pause of the process, when ``lost`` is not set yet."""
+        return not (self._is_revoked or self.lost.is_set()) and self._until_s(LOST_AFTER) > 0
+
+    @property
+    def remaining_s(self) -> float:
+        """The lease does not expire within this time, even if it is not renewed again."""
+        return 0.0 if self._is_revoked else max(self._until_s(1.0), 0.0)
+
+    def _until_s(self, fraction: float) -> float:
+        return self._renewed_s + fraction * self.ttl_s - self.port.now_s()
+
+    def on_loss(self, callback: Callable[[], object]) -> None:
+        """Call ``callback`` in the event loop when ``lost`` is set, or now if it is."""
+        if self.lost.is_set():
+            callback()
+        else:
+            self._on_loss.append(callback)
+
+    async def _keep(self) -> None:
+        while True:
+            await asyncio.sleep(max(self._until_s(RENEW_AFTER), 0.0))
+            sent_s = self.port.now_s()
+            if not self.is_valid:
+                return
+            try:
+                async with asyncio.timeout(self._until_s(LOST_AFTER)):
+                    await self.port.write(pb.Command(renew=self.id))
+            except LeaseEnded:
+                self._renewed_s = min(self._renewed_s, sent_s - self.ttl_s)
+                return
+            except (TimeoutError, NotFound, Closed):
+                return
+            except QuorumlogError:
+                await asyncio.sleep(_RETRY_S)
+            else:
+                if not self.is_valid:
+                    return  # the program may have seen that already
+                self._renewed_s = sent_s
+
+    def _lose(self, _: object) -> None:
+        if self._is_revoked:
+            return
+        self.lost.set()
+        if self._block is not None and self.cancels_on_loss:
+            self._block.cancel()
+        for callback in self._on_loss:
+            callback()
+
+    async def revoke(self) -> None:
+        """End the lease now, and delete its keys. Can be called again.
+
+        If the table cannot be reached, this returns after the time to live at the latest, and the
+        lease expires.
+        """
+        if (revoking := self.abandon()) is not None:
+            await asyncio.wait([revoking])
+
+    def abandon(self) -> "asyncio.Task[None] | None":
+        """Revoke the lease in the background. Returns the task, unless this was done before."""
+        if self._is_revoked:
+            return None
+        self._is_revoked = True
+        self._keeper.cancel()
+        return self.port.start(_revoke(self.port, self.id, self.ttl_s))
+
+    async def __aenter__(self) -> Self:
+        if not self.is_valid:
+            await self.revoke()
+            raise self._ENDED(self.id)
+        self._block = asyncio.current_task()
+        self._cancelling = self._block.cancelling() if self._block else 0
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *error: object) -> None:
+        block, self._block = self._block, None
+        is_lost = not (self._is_revoked or self.is_valid)
+        is_own_cancellation = False
+        if block is not None and self.cancels_on_loss and self.lost.is_set():
+            is_own_cancellation = block.uncancel() <= self._cancelling
+        await self.revoke()
+        if (is_lost and kind is None) or (is_own_cancellation and kind is asyncio.CancelledError):
+            raise self._ENDED(self.id) from None
+
+
+async def _revoke(port: TablePort, lease: int, ttl_s: float) -> None:
+    try:
+        async with asyncio.timeout(ttl_s):
+            await port.write(pb.Command(revoke=lease))
+    except (Closed, NotFound):
+        pass
+    except (TimeoutError, QuorumlogError) as error:
+        _log.warning("lease_not_revoked", table=port.name, lease=lease, error=str(error))
+
+
+L = TypeVar("L", bound=AsyncLease)
+
+
+async def granted(kind: type[L], port: TablePort, grant: pb.Grant) -> tuple[L, bool] | None:
+    """Create a valid lease. Returns it, and whether it holds its lock. None: with ``only_if_free``,
+    the lock is not free.
+
+    If this is cancelled, the lease is revoked, so that it does not hold up the queue of a lock.
+    """
+    await port.open()
+    for _ in range(_GRANT_ATTEMPTS):
+        sent_s = port.now_s()
+        writing = port.start(_outcome(port, pb.Command(request_id=uuid.uuid4().bytes, grant=grant)))
+        try:
+            await asyncio.wait([writing])
+        except asyncio.CancelledError:
+            port.start(_revoke_granted(port, writing, grant.ttl_ms / 1000))
+            raise
+        result = Closed("this client is closed") if writing.cancelled() else writing.result()
+        if isinstance(result, QuorumlogError):
+            raise result
+        if not result.lease:
+            return None
+        lease = kind(port, grant, result.lease, sent_s)
+        if lease.remaining_s > lease.ttl_s / 2:
+            return lease, result.is_holder
+        # The call has waited for a new leader, and too little of the time remains.
+        await lease.revoke()
+    raise Unavailable(
+        f"table {port.name!r} needs more than half of the time to live to answer: use a ttl_s "
+        f"above {grant.ttl_ms / 1000:g}"
+    )
+
+
+async def _outcome(port: TablePort, command: pb.Command) -> pb.Result | QuorumlogError:
+    try:
+        return await port.write(command)
+    except QuorumlogError as error:
+        return error
+
+
+async def _revoke_granted(
+    port: TablePort, writing: "asyncio.Task[pb.Result | QuorumlogError]", ttl_s: float
+) -> None:
+    result = await writing
+    if isinstance(result, pb.Result) and result.lease:
+        await _revoke(port, result.lease, ttl_s)
+
+
+class Granting(Generic[L]):
+    """A lease, a lock or a leadership that is not held yet: use ``await`` or ``async with``."""
+
+    def __init__(self, acquire: Callable[[], Awaitable[L]]) -> None:
+        self._acquire = acquire
+        self._lease: L | None = None
+
+    def __await__(self) -> Generator[Any, None, L]:
+        return self._acquire().__await__()
+
+    async def __aenter__(self) -> L:
+        self._lease = await self._acquire()
+        return await self._lease.__aenter__()
+
+    async def __aexit__(self, kind: type[BaseException] | None, *error: object) -> None:
+        if self._lease is not None:
+            await self._lease.__aexit__(kind, *error)

@@ -1,0 +1,55 @@
+"""What the classes of this package need of a table, in a cluster or in this process."""
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any, Protocol, TypeVar
+
+from quorumlog.tables._pb import table_pb2 as pb
+
+T = TypeVar("T")
+
+
+class TablePort(Protocol):
+    """The calls of ``table.proto`` for one table. The port sets the fields that name the table.
+
+    Calls retry up to ``timeout_s``. ``get``, ``list`` and ``history`` treat a table that does not
+    exist as empty. The other calls create it.
+    """
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def timeout_s(self) -> float: ...
+
+    async def open(self) -> int:
+        """Create the table unless it exists. Returns the id that a part names it by."""
+        ...
+
+    async def get(self, request: pb.GetRequest) -> pb.GetResponse:
+        """The response may also have entries of other keys."""
+        ...
+
+    async def list(self, request: pb.ListRequest) -> pb.ListResponse: ...
+
+    async def history(self, request: pb.HistoryRequest) -> pb.HistoryResponse: ...
+
+    async def watch(self, request: pb.WatchRequest) -> pb.WatchResponse: ...
+
+    async def read_lock(self, request: pb.ReadLockRequest) -> pb.ReadLockResponse: ...
+
+    async def write(self, command: pb.Command) -> pb.Result:
+        """Raises the error of the result, and OutcomeUnknown."""
+        ...
+
+    async def topic(self, name: str, *, is_cached: bool) -> tuple[int, int]:
+        """The id of a topic and the number of its partitions, for a part of a transaction."""
+        ...
+
+    def start(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+        """Run ``work`` in a task that is cancelled when the table's client is closed."""
+        ...
+
+    def now_s(self) -> float:
+        """A monotonic clock. Any thread can read it."""
+        ...

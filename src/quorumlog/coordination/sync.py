@@ -1,0 +1,259 @@
+"""Tables for programs without asyncio.
+
+Each method runs that of the class for asyncio in the event loop of a background thread.
+"""
+
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Generic, Self
+
+from quorumlog.background_loop import BackgroundLoop
+from quorumlog.codec import Codec
+from quorumlog.coordination.arguments import HasId
+from quorumlog.coordination.coordinator import (
+    DEFAULT_TTL_S,
+    AsyncCoordinator,
+    AsyncLocks,
+    AsyncTable,
+)
+from quorumlog.coordination.models import Change, Entry, Listing, V
+from quorumlog.coordination.sync_locks import Election, Lease, Lock, kept
+from quorumlog.coordination.sync_transaction import Transaction
+from quorumlog.coordination.watches import HOLD_S, AsyncWatch
+
+
+class Watch(Generic[V]):
+    """The changes of some keys, in order and without gaps, for a ``for`` statement.
+
+    It holds no resources. After an error it continues where it was.
+    """
+
+    def __init__(self, watch: AsyncWatch[V], background: BackgroundLoop) -> None:
+        """Use ``table.watch``."""
+        self._watch = background.run(watch.__aenter__())
+        self._background = background
+        self._changes: deque[Change[V]] = deque()
+
+    @property
+    def next_revision(self) -> int:
+        """The revision from which another watch would continue.
+
+        While a transaction is returned only in part, this is its revision.
+        """
+        return self._changes[0].revision if self._changes else self._watch.next_revision
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Change[V]:
+        while not self._changes:
+            self._changes.extend(self.poll(HOLD_S))
+        return self._changes.popleft()
+
+    def poll(self, timeout_s: float = 0.0) -> list[Change[V]]:
+        """Return the next changes, or an empty list if there are none within ``timeout_s``.
+
+        The list has whole transactions.
+
+        Raises:
+            RevisionCompacted: compaction has removed changes that the watch would need.
+            UndecodableValue: the codec cannot decode a value. The next call continues after it.
+            Unavailable: the table had no leader within the time limit of the client.
+        """
+        changes, self._changes = list(self._changes), deque()
+        return changes or self._background.run(self._watch.poll(timeout_s))
+
+
+class Locks(ABC):
+    """The locks and elections of one table."""
+
+    _background: BackgroundLoop
+
+    @abstractmethod
+    def _async_locks(self) -> AsyncLocks: ...
+
+    def lock(
+        self,
+        name: str,
+        *,
+        ttl_s: float = DEFAULT_TTL_S,
+        timeout_s: float | None = None,
+        shared: bool = False,
+        value: str = "",
+    ) -> Lock:
+        """Return a lock, for ``with``. Waiters get it in the order of their arrival.
+
+        Args:
+            ttl_s: the lock is released this long after its holder has stopped renewing it.
+            timeout_s: raise ``LockBusy`` after waiting this long. None: wait without a limit.
+            shared: hold it as a reader, together with other readers.
+            value: what ``holders`` shows for this holder, up to 4,096 bytes.
+        """
+        locks = self._async_locks()
+        lock = locks.lock(name, ttl_s=ttl_s, timeout_s=timeout_s, shared=shared, value=value)
+        return Lock(lock, self._background)
+
+    def semaphore(
+        self,
+        name: str,
+        permits: int,
+        *,
+        ttl_s: float = DEFAULT_TTL_S,
+        timeout_s: float | None = None,
+        value: str = "",
+    ) -> Lock:
+        """Return a lock with up to ``permits`` holders. Other arguments are as in ``lock``."""
+        locks = self._async_locks()
+        lock = locks.semaphore(name, permits, ttl_s=ttl_s, timeout_s=timeout_s, value=value)
+        return Lock(lock, self._background)
+
+    def election(self, name: str, *, ttl_s: float = DEFAULT_TTL_S) -> Election:
+        """Return an election.
+
+        Args:
+            ttl_s: the next candidate leads this long after the leader has stopped renewing.
+        """
+        return Election(self._async_locks().election(name, ttl_s=ttl_s), self._background)
+
+
+class Table(Locks, Generic[V]):
+    """As :class:`AsyncTable`, for programs without asyncio. Several threads can share it."""
+
+    def __init__(self, table: AsyncTable[V], background: BackgroundLoop) -> None:
+        """Use ``client.table``."""
+        self.name = table.name
+        self.port = table.port
+        self.values = table.values
+        self._table = table
+        self._background = background
+
+    def _async_locks(self) -> AsyncLocks:
+        return self._table
+
+    def get(self, key: str, *, local: bool = False) -> Entry[V] | None:
+        """Return the entry of ``key``, or None.
+
+        Args:
+            local: let any replica answer, also without a majority. The entry may be out of date.
+        """
+        return self._background.run(self._table.get(key, local=local))
+
+    def get_many(self, keys: Iterable[str], *, local: bool = False) -> dict[str, Entry[V]]:
+        """Return the entries of up to 1,000 keys, at one revision. Missing keys are left out."""
+        return self._background.run(self._table.get_many(keys, local=local))
+
+    def list(
+        self, prefix: str = "", *, after: str = "", limit: int | None = None, local: bool = False
+    ) -> Listing[V]:
+        """Return the entries whose keys begin with ``prefix``, sorted by key.
+
+        Up to 10,000 entries and 4 MiB are read at one revision. The rest of a longer list may be
+        newer than its ``revision``.
+
+        Args:
+            after: return only the keys after this one.
+            limit: return at most this number of entries.
+            local: as in ``get``.
+        """
+        return self._background.run(self._table.list(prefix, after=after, limit=limit, local=local))
+
+    def history(self, key: str) -> Iterator[Change[V]]:
+        """Return the changes of ``key``, newest first, as far as compaction has kept them."""
+        return self._background.iterate(self._table.history(key))
+
+    def watch(
+        self, prefix: str = "", *, key: str | None = None, start_revision: int | None = None
+    ) -> Watch[V]:
+        """Return the changes of the keys that begin with ``prefix``, or of one ``key``.
+
+        Args:
+            start_revision: the first revision to return. None: the next one.
+        """
+        watch = self._table.watch(prefix, key=key, start_revision=start_revision)
+        return Watch(watch, self._background)
+
+    def put(
+        self,
+        key: str,
+        value: V,
+        *,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+        ttl_s: float | None = None,
+        lease: HasId | int | None = None,
+        fencing_token: int | None = None,
+    ) -> int:
+        """Set ``key``, and return its new revision. An earlier time to live or lease is dropped.
+
+        Args:
+            if_revision: only if the key is at this revision. 0: only if it does not exist.
+            if_absent: only if the key does not exist.
+            ttl_s: delete the key after this time.
+            lease: delete the key when this lease of the table ends.
+            fencing_token: only if the key was not written with a newer token.
+
+        Raises:
+            ComparisonFailed, StaleFencingToken, LeaseEnded, TableFull, InvalidArgument: nothing
+                was changed.
+            OutcomeUnknown: no answer within the time limit. The key may have been set.
+        """
+        return self._background.run(
+            self._table.put(
+                key,
+                value,
+                if_revision=if_revision,
+                if_absent=if_absent,
+                ttl_s=ttl_s,
+                lease=lease,
+                fencing_token=fencing_token,
+            )
+        )
+
+    def delete(
+        self, key: str, *, if_revision: int | None = None, fencing_token: int | None = None
+    ) -> bool:
+        """Delete ``key``, and return whether it existed. Arguments and errors are as in ``put``."""
+        return self._background.run(
+            self._table.delete(key, if_revision=if_revision, fencing_token=fencing_token)
+        )
+
+    def transaction(self, *, fencing_token: int | None = None) -> Transaction[V]:
+        """Begin a transaction: conditions on this table, and writes to any tables and topics.
+
+        Args:
+            fencing_token: as in ``put``, for all keys that it changes in this table.
+        """
+        return Transaction(self.port, self.values, fencing_token, self._background)
+
+    def lease(self, ttl_s: float = DEFAULT_TTL_S) -> Lease:
+        """Create a lease, which is renewed in the background. Its keys are deleted when it ends.
+
+        Args:
+            ttl_s: the lease ends this long after its last renewal. 0.1 or more.
+        """
+        return kept(Lease, self._background, partial(self._table.lease, ttl_s))
+
+    def revoke(self, lease: HasId | int) -> bool:
+        """End a lease or a lock of any program now, and return whether it existed.
+
+        Its holder notices that at the next renewal. Until then, only the fencing token stops it.
+        """
+        return self._background.run(self._table.revoke(lease))
+
+
+class Coordinator(Locks):
+    """What ``Client`` and embedded tables have in common. Their locks and elections are in the
+    table ``quorumlog-locks``."""
+
+    @abstractmethod
+    def _async_locks(self) -> AsyncCoordinator: ...
+
+    def table(self, name: str, *, codec: Codec[V] | None = None) -> Table[V]:
+        """Return a table. It is created with its first write, unless it exists.
+
+        Args:
+            codec: encodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
+        """
+        return Table(self._async_locks().table(name, codec=codec), self._background)

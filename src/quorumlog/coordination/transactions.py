@@ -1,0 +1,234 @@
+"""Transactions: conditions on one table, and writes to any tables and topics."""
+
+import uuid
+from collections.abc import Mapping
+from typing import Any, Generic, Protocol, Self, TypeVar
+
+from quorumlog.coordination import arguments
+from quorumlog.coordination.arguments import HasId, Values
+from quorumlog.coordination.models import Committed, V
+from quorumlog.coordination.ports import TablePort
+from quorumlog.errors import (
+    ComparisonFailed,
+    FailedComparison,
+    InvalidArgument,
+    QuorumlogError,
+    TopicRecreated,
+)
+from quorumlog.partitioning import partition_of_key
+from quorumlog.tables import limits
+from quorumlog.tables._pb import table_pb2 as pb
+
+W = TypeVar("W")
+
+
+class AnyTable(Protocol[W]):
+    """A table for asyncio or for threads."""
+
+    @property
+    def port(self) -> TablePort: ...
+
+    @property
+    def values(self) -> Values[W]: ...
+
+
+class TransactionBuilder(Generic[V]):
+    """Collects conditions and writes. The methods return the transaction, for chaining."""
+
+    def __init__(self, port: TablePort, values: Values[V], fencing_token: int | None) -> None:
+        self._port = port
+        self._values = values
+        self._command = pb.Command(request_id=uuid.uuid4().bytes)
+        self._own = self._command.transaction
+        self._own.SetInParent()
+        if fencing_token is not None:
+            self._own.fencing_token = arguments.number("fencing_token", fencing_token)
+        self._tables: dict[str, tuple[TablePort, list[pb.Change]]] = {}
+        self._records: list[tuple[str, int | None, pb.Record]] = []
+        self._is_sent = False
+
+    def if_revision(self, key: str, revision: int) -> Self:
+        """Require that the last change of ``key`` has this revision. 0: the key does not exist."""
+        return self._compare(key, revision=arguments.number("a revision", revision, 0))
+
+    def if_absent(self, key: str) -> Self:
+        """Require that ``key`` does not exist."""
+        return self._compare(key, present=False)
+
+    def if_present(self, key: str) -> Self:
+        """Require that ``key`` exists."""
+        return self._compare(key, present=True)
+
+    def if_value(self, key: str, value: V) -> Self:
+        """Require that ``key`` has this value. The encoded bytes are compared."""
+        return self._compare(key, value=self._values.encode(value))
+
+    def if_held(self, held: HasId | int) -> Self:
+        """Require that a lock or a lease of this table is still held."""
+        self._check_not_sent()
+        self._own.held.append(arguments.lease_id(held))
+        return self
+
+    def _compare(self, key: str, **expected: Any) -> Self:
+        self._check_not_sent()
+        self._own.comparisons.add(key=arguments.checked_key(key), **expected)
+        return self
+
+    def put(
+        self, key: str, value: V, *, ttl_s: float | None = None, lease: HasId | int | None = None
+    ) -> Self:
+        """Set ``key`` in this table. The arguments are those of the table's ``put``."""
+        self._check_not_sent()
+        self._own.changes.add(
+            key=arguments.checked_key(key),
+            value=self._values.encode(value),
+            ttl_ms=None if ttl_s is None else arguments.ttl_ms(ttl_s),
+            lease=None if lease is None else arguments.lease_id(lease),
+        )
+        return self
+
+    def delete(self, key: str) -> Self:
+        """Delete ``key`` from this table, if it exists."""
+        self._check_not_sent()
+        self._own.changes.add(key=arguments.checked_key(key))
+        return self
+
+    def put_in(self, table: AnyTable[W], key: str, value: W, *, ttl_s: float | None = None) -> Self:
+        """Set ``key`` in another table of the same client."""
+        changes = self._changes_of(table)
+        changes.append(
+            pb.Change(
+                key=arguments.checked_key(key),
+                value=table.values.encode(value),
+                ttl_ms=None if ttl_s is None else arguments.ttl_ms(ttl_s),
+            )
+        )
+        return self
+
+    def delete_in(self, table: AnyTable[Any], key: str) -> Self:
+        """Delete ``key`` from another table of the same client, if it exists."""
+        self._changes_of(table).append(pb.Change(key=arguments.checked_key(key)))
+        return self
+
+    def _changes_of(self, table: AnyTable[Any]) -> Any:
+        self._check_not_sent()
+        if not hasattr(table, "port"):
+            raise InvalidArgument(
+                f"table must be what `client.table(name)` returns, not {type(table).__name__}"
+            )
+        if table.port.name == self._port.name:
+            return self._own.changes
+        return self._tables.setdefault(table.port.name, (table.port, []))[1]
+
+    def append(
+        self,
+        topic: str,
+        value: bytes | None,
+        *,
+        key: bytes | None = None,
+        headers: Mapping[str, bytes] | None = None,
+        partition: int | None = None,
+    ) -> Self:
+        """Append a record to a topic, which must exist.
+
+        Args:
+            partition: None: the partition of ``key``. All records without a key go to one.
+        """
+        self._check_not_sent()
+        if not isinstance(headers, Mapping | None):
+            raise InvalidArgument(f"headers must be a dict, not {type(headers).__name__}")
+        record = pb.Record(
+            key=None if key is None else arguments.raw("the key of a record", key),
+            value=None if value is None else arguments.raw("the value of a record", value),
+            headers={
+                arguments.text("the name of a header", name): arguments.raw("a header", each)
+                for name, each in (headers or {}).items()
+            },
+        )
+        if partition is not None:
+            partition = arguments.number("partition", partition, 0, (1 << 32) - 1)
+        self._records.append((arguments.text("topic", topic), partition, record))
+        return self
+
+    def _check_not_sent(self) -> None:
+        if self._is_sent:
+            raise InvalidArgument("a transaction cannot be changed after `commit`: begin a new one")
+
+    async def _commit(self) -> Committed:
+        self._is_sent = True
+        try:
+            result = await self._send(is_cached=True)
+        except TopicRecreated as error:
+            if all(error.topic != topic for topic, _, _ in self._records):
+                raise
+            result = await self._send(is_cached=False)
+        if result.failed:
+            comparisons = self._own.comparisons
+            raise ComparisonFailed([_failed(comparisons[f.number], f) for f in result.failed])
+        if result.has_pending_parts:
+            return Committed(result.revision, await self._is_delivered(result.revision))
+        return Committed(result.revision)
+
+    async def _send(self, *, is_cached: bool) -> pb.Result:
+        if self._tables or self._records:
+            parts = await self._parts(is_cached)
+            del self._own.parts[:]
+            self._own.parts.extend(parts)
+        limits.check_command(self._command)
+        return await self._port.write(self._command)
+
+    async def _parts(self, is_cached: bool) -> list[pb.Part]:
+        parts = {
+            (name, 0): pb.Part(topic=name, topic_id=await port.open(), changes=changes)
+            for name, (port, changes) in self._tables.items()
+        }
+        names = dict.fromkeys(topic for topic, _, _ in self._records)
+        topics = {name: await self._port.topic(name, is_cached=is_cached) for name in names}
+        for topic, partition, record in self._records:
+            topic_id, partitions = topics[topic]
+            if partition is None:
+                key = record.key if record.HasField("key") else self._command.request_id
+                partition = partition_of_key(key, partitions)
+            if (topic, partition) not in parts:
+                parts[topic, partition] = pb.Part(
+                    topic=topic, partition=partition, topic_id=topic_id
+                )
+            parts[topic, partition].records.append(record)
+        return list(parts.values())
+
+    async def _is_delivered(self, revision: int) -> bool:
+        port = self._port
+        deadline_s = port.now_s() + port.timeout_s
+        try:
+            while (await port.write(pb.Command(await_parts=revision))).has_pending_parts:
+                if port.now_s() >= deadline_s:
+                    return False
+        except QuorumlogError:
+            return False  # an error would suggest that the transaction is not committed
+        return True
+
+
+class AsyncTransaction(TransactionBuilder[V]):
+    """A transaction of :meth:`AsyncTable.transaction`. Nothing happens before ``commit``."""
+
+    async def commit(self) -> Committed:
+        """Check all conditions, and then carry out all writes, or none.
+
+        Returns when the writes can be read in all tables and topics.
+
+        Raises:
+            ComparisonFailed: lists all comparisons that are not met. Nothing was changed.
+            LockLost, LeaseEnded, StaleFencingToken, TableFull, UnknownTopic, InvalidArgument:
+                nothing was changed.
+            OutcomeUnknown: no answer within the time limit. Call ``commit`` again to find out: the
+                transaction takes effect once.
+        """
+        return await self._commit()
+
+
+def _failed(comparison: pb.Comparison, failed: pb.FailedComparison) -> FailedComparison:
+    kind = comparison.WhichOneof("expected")
+    expected: int | str = comparison.revision or "absent"
+    if kind != "revision":
+        expected = "value" if kind == "value" else "present" if comparison.present else "absent"
+    return FailedComparison(comparison.key, expected, failed.revision or None)

@@ -1,0 +1,96 @@
+"""Follows the changes of a table."""
+
+from collections import deque
+from typing import Final, Generic, Self
+
+from quorumlog.coordination import arguments
+from quorumlog.coordination.arguments import Values
+from quorumlog.coordination.models import Change, V
+from quorumlog.coordination.ports import TablePort
+from quorumlog.errors import UndecodableValue, WrongContext
+from quorumlog.tables._pb import table_pb2 as pb
+
+HOLD_S: Final = 5.0
+"""The leader holds a call that waits for at most this time. Then the client sends another one."""
+
+
+class AsyncWatch(Generic[V]):
+    """The changes of some keys, in order and without gaps, for ``async for``.
+
+    It holds no resources. After a cancellation or an error it continues where it was.
+    """
+
+    def __init__(self, port: TablePort, values: Values[V], request: pb.WatchRequest) -> None:
+        self._port = port
+        self._values = values
+        self._request = request
+        self._events: deque[pb.Event] = deque()
+        self._is_polling = False
+
+    @property
+    def next_revision(self) -> int:
+        """The revision from which another watch would continue. 0 before this one has begun.
+
+        While a transaction is returned only in part, this is its revision.
+        """
+        return self._events[0].revision if self._events else self._request.start_revision
+
+    async def __aenter__(self) -> Self:
+        """Begin now, instead of at the first iteration."""
+        if not self._request.start_revision:
+            await self._fetch(0.0)
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        """There is nothing to release."""
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Change[V]:
+        while not self._events:
+            await self._fetch(HOLD_S)
+        return self._values.change(self._events.popleft())
+
+    async def poll(self, timeout_s: float = 0.0) -> list[Change[V]]:
+        """Return the next changes, or an empty list if there are none within ``timeout_s``.
+
+        The list has whole transactions.
+
+        Raises:
+            RevisionCompacted: compaction has removed changes that the watch would need.
+            UndecodableValue: the codec cannot decode a value. The next call continues after it.
+            Unavailable: the table had no leader within the time limit of the client.
+        """
+        deadline_s = self._port.now_s() + arguments.seconds("timeout_s", timeout_s)
+        while not self._events:
+            before = self._request.start_revision
+            remaining_s = max(deadline_s - self._port.now_s(), 0.0)
+            await self._fetch(min(remaining_s, HOLD_S))
+            if not remaining_s and before == self._request.start_revision:
+                break
+        changes: list[Change[V]] = []
+        while self._events:
+            try:
+                changes.append(self._values.change(self._events[0]))
+            except UndecodableValue:
+                if changes:
+                    break
+                self._events.popleft()
+                raise
+            self._events.popleft()
+        return changes
+
+    async def _fetch(self, wait_s: float) -> None:
+        if self._is_polling:
+            raise WrongContext("another task or thread is reading this watch: give each its own")
+        request = self._request
+        # The first call only finds the revision. A retry of a longer one could miss changes.
+        request.wait_ms = int(wait_s * 1000) if request.start_revision else 0
+        self._is_polling = True
+        try:
+            response = await self._port.watch(request)
+        finally:
+            self._is_polling = False
+        request.start_revision = response.next_revision
+        self._events.extend(response.events)

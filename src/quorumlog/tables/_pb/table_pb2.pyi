@@ -1,0 +1,369 @@
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class Entry(_message.Message):
+    __slots__ = ("key", "value", "revision", "created_revision", "lease", "expires_in_ms", "fencing_token")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    CREATED_REVISION_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_IN_MS_FIELD_NUMBER: _ClassVar[int]
+    FENCING_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    value: bytes
+    revision: int
+    created_revision: int
+    lease: int
+    expires_in_ms: int
+    fencing_token: int
+    def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ..., revision: _Optional[int] = ..., created_revision: _Optional[int] = ..., lease: _Optional[int] = ..., expires_in_ms: _Optional[int] = ..., fencing_token: _Optional[int] = ...) -> None: ...
+
+class GetRequest(_message.Message):
+    __slots__ = ("table", "topic_id", "direct", "keys", "local")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    LOCAL_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    topic_id: int
+    direct: bool
+    keys: _containers.RepeatedScalarFieldContainer[str]
+    local: bool
+    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., keys: _Optional[_Iterable[str]] = ..., local: bool = ...) -> None: ...
+
+class GetResponse(_message.Message):
+    __slots__ = ("topic_id", "revision", "entries")
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    revision: int
+    entries: _containers.RepeatedCompositeFieldContainer[Entry]
+    def __init__(self, topic_id: _Optional[int] = ..., revision: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ...) -> None: ...
+
+class ListRequest(_message.Message):
+    __slots__ = ("table", "topic_id", "direct", "prefix", "local", "after", "limit")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    LOCAL_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    topic_id: int
+    direct: bool
+    prefix: str
+    local: bool
+    after: str
+    limit: int
+    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., prefix: _Optional[str] = ..., local: bool = ..., after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class ListResponse(_message.Message):
+    __slots__ = ("topic_id", "revision", "entries", "has_more")
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    HAS_MORE_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    revision: int
+    entries: _containers.RepeatedCompositeFieldContainer[Entry]
+    has_more: bool
+    def __init__(self, topic_id: _Optional[int] = ..., revision: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., has_more: bool = ...) -> None: ...
+
+class Event(_message.Message):
+    __slots__ = ("key", "value", "revision", "timestamp_ms", "expired")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRED_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    value: bytes
+    revision: int
+    timestamp_ms: int
+    expired: bool
+    def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ..., revision: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., expired: bool = ...) -> None: ...
+
+class HistoryRequest(_message.Message):
+    __slots__ = ("table", "topic_id", "direct", "key", "cursor")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    topic_id: int
+    direct: bool
+    key: str
+    cursor: int
+    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., key: _Optional[str] = ..., cursor: _Optional[int] = ...) -> None: ...
+
+class HistoryResponse(_message.Message):
+    __slots__ = ("topic_id", "events", "cursor")
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    events: _containers.RepeatedCompositeFieldContainer[Event]
+    cursor: int
+    def __init__(self, topic_id: _Optional[int] = ..., events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., cursor: _Optional[int] = ...) -> None: ...
+
+class WatchRequest(_message.Message):
+    __slots__ = ("table", "topic_id", "direct", "prefix", "exact", "start_revision", "wait_ms")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    EXACT_FIELD_NUMBER: _ClassVar[int]
+    START_REVISION_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    topic_id: int
+    direct: bool
+    prefix: str
+    exact: bool
+    start_revision: int
+    wait_ms: int
+    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., prefix: _Optional[str] = ..., exact: bool = ..., start_revision: _Optional[int] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+
+class WatchResponse(_message.Message):
+    __slots__ = ("topic_id", "events", "next_revision")
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_REVISION_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    events: _containers.RepeatedCompositeFieldContainer[Event]
+    next_revision: int
+    def __init__(self, topic_id: _Optional[int] = ..., events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., next_revision: _Optional[int] = ...) -> None: ...
+
+class ReadLockRequest(_message.Message):
+    __slots__ = ("table", "topic_id", "direct", "lock", "lease", "known_revision", "wait_ms")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_FIELD_NUMBER: _ClassVar[int]
+    LOCK_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_REVISION_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    topic_id: int
+    direct: bool
+    lock: str
+    lease: int
+    known_revision: int
+    wait_ms: int
+    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., lock: _Optional[str] = ..., lease: _Optional[int] = ..., known_revision: _Optional[int] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+
+class Holder(_message.Message):
+    __slots__ = ("token", "value", "revision")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    value: str
+    revision: int
+    def __init__(self, token: _Optional[int] = ..., value: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class ReadLockResponse(_message.Message):
+    __slots__ = ("topic_id", "holders", "waiting")
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    HOLDERS_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    holders: _containers.RepeatedCompositeFieldContainer[Holder]
+    waiting: int
+    def __init__(self, topic_id: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., waiting: _Optional[int] = ...) -> None: ...
+
+class Comparison(_message.Message):
+    __slots__ = ("key", "revision", "present", "value")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    PRESENT_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    revision: int
+    present: bool
+    value: bytes
+    def __init__(self, key: _Optional[str] = ..., revision: _Optional[int] = ..., present: bool = ..., value: _Optional[bytes] = ...) -> None: ...
+
+class Change(_message.Message):
+    __slots__ = ("key", "value", "ttl_ms", "lease")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    value: bytes
+    ttl_ms: int
+    lease: int
+    def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., lease: _Optional[int] = ...) -> None: ...
+
+class Record(_message.Message):
+    __slots__ = ("key", "value", "headers")
+    class HeadersEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: bytes
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ...) -> None: ...
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    HEADERS_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    value: bytes
+    headers: _containers.ScalarMap[str, bytes]
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., headers: _Optional[_Mapping[str, bytes]] = ...) -> None: ...
+
+class Part(_message.Message):
+    __slots__ = ("topic", "partition", "topic_id", "changes", "records")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    partition: int
+    topic_id: int
+    changes: _containers.RepeatedCompositeFieldContainer[Change]
+    records: _containers.RepeatedCompositeFieldContainer[Record]
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., topic_id: _Optional[int] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., records: _Optional[_Iterable[_Union[Record, _Mapping]]] = ...) -> None: ...
+
+class Transaction(_message.Message):
+    __slots__ = ("comparisons", "changes", "fencing_token", "held", "parts")
+    COMPARISONS_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    FENCING_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    HELD_FIELD_NUMBER: _ClassVar[int]
+    PARTS_FIELD_NUMBER: _ClassVar[int]
+    comparisons: _containers.RepeatedCompositeFieldContainer[Comparison]
+    changes: _containers.RepeatedCompositeFieldContainer[Change]
+    fencing_token: int
+    held: _containers.RepeatedScalarFieldContainer[int]
+    parts: _containers.RepeatedCompositeFieldContainer[Part]
+    def __init__(self, comparisons: _Optional[_Iterable[_Union[Comparison, _Mapping]]] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., fencing_token: _Optional[int] = ..., held: _Optional[_Iterable[int]] = ..., parts: _Optional[_Iterable[_Union[Part, _Mapping]]] = ...) -> None: ...
+
+class Grant(_message.Message):
+    __slots__ = ("ttl_ms", "lock", "max_holders", "value", "only_if_free")
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    LOCK_FIELD_NUMBER: _ClassVar[int]
+    MAX_HOLDERS_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    ONLY_IF_FREE_FIELD_NUMBER: _ClassVar[int]
+    ttl_ms: int
+    lock: str
+    max_holders: int
+    value: str
+    only_if_free: bool
+    def __init__(self, ttl_ms: _Optional[int] = ..., lock: _Optional[str] = ..., max_holders: _Optional[int] = ..., value: _Optional[str] = ..., only_if_free: bool = ...) -> None: ...
+
+class Announce(_message.Message):
+    __slots__ = ("lease", "value")
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    lease: int
+    value: str
+    def __init__(self, lease: _Optional[int] = ..., value: _Optional[str] = ...) -> None: ...
+
+class Command(_message.Message):
+    __slots__ = ("request_id", "transaction", "grant", "renew", "revoke", "announce", "await_parts")
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTION_FIELD_NUMBER: _ClassVar[int]
+    GRANT_FIELD_NUMBER: _ClassVar[int]
+    RENEW_FIELD_NUMBER: _ClassVar[int]
+    REVOKE_FIELD_NUMBER: _ClassVar[int]
+    ANNOUNCE_FIELD_NUMBER: _ClassVar[int]
+    AWAIT_PARTS_FIELD_NUMBER: _ClassVar[int]
+    request_id: bytes
+    transaction: Transaction
+    grant: Grant
+    renew: int
+    revoke: int
+    announce: Announce
+    await_parts: int
+    def __init__(self, request_id: _Optional[bytes] = ..., transaction: _Optional[_Union[Transaction, _Mapping]] = ..., grant: _Optional[_Union[Grant, _Mapping]] = ..., renew: _Optional[int] = ..., revoke: _Optional[int] = ..., announce: _Optional[_Union[Announce, _Mapping]] = ..., await_parts: _Optional[int] = ...) -> None: ...
+
+class FailedComparison(_message.Message):
+    __slots__ = ("number", "revision")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    revision: int
+    def __init__(self, number: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class Error(_message.Message):
+    __slots__ = ("reason", "message", "metadata", "retryable")
+    class MetadataEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    METADATA_FIELD_NUMBER: _ClassVar[int]
+    RETRYABLE_FIELD_NUMBER: _ClassVar[int]
+    reason: str
+    message: str
+    metadata: _containers.ScalarMap[str, str]
+    retryable: bool
+    def __init__(self, reason: _Optional[str] = ..., message: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., retryable: bool = ...) -> None: ...
+
+class Result(_message.Message):
+    __slots__ = ("error", "revision", "failed", "lease", "is_holder", "has_pending_parts")
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    FAILED_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    IS_HOLDER_FIELD_NUMBER: _ClassVar[int]
+    HAS_PENDING_PARTS_FIELD_NUMBER: _ClassVar[int]
+    error: Error
+    revision: int
+    failed: _containers.RepeatedCompositeFieldContainer[FailedComparison]
+    lease: int
+    is_holder: bool
+    has_pending_parts: bool
+    def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., revision: _Optional[int] = ..., failed: _Optional[_Iterable[_Union[FailedComparison, _Mapping]]] = ..., lease: _Optional[int] = ..., is_holder: bool = ..., has_pending_parts: bool = ...) -> None: ...
+
+class WriteRequest(_message.Message):
+    __slots__ = ("table", "topic_id", "direct", "commands")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_FIELD_NUMBER: _ClassVar[int]
+    COMMANDS_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    topic_id: int
+    direct: bool
+    commands: _containers.RepeatedCompositeFieldContainer[Command]
+    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ...) -> None: ...
+
+class WriteResponse(_message.Message):
+    __slots__ = ("topic_id", "results")
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    results: _containers.RepeatedCompositeFieldContainer[Result]
+    def __init__(self, topic_id: _Optional[int] = ..., results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ...) -> None: ...
+
+class DeliverRequest(_message.Message):
+    __slots__ = ("source", "revisions", "parts")
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    REVISIONS_FIELD_NUMBER: _ClassVar[int]
+    PARTS_FIELD_NUMBER: _ClassVar[int]
+    source: int
+    revisions: _containers.RepeatedScalarFieldContainer[int]
+    parts: _containers.RepeatedCompositeFieldContainer[Part]
+    def __init__(self, source: _Optional[int] = ..., revisions: _Optional[_Iterable[int]] = ..., parts: _Optional[_Iterable[_Union[Part, _Mapping]]] = ...) -> None: ...
+
+class DeliverResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...

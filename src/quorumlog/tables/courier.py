@@ -1,0 +1,109 @@
+"""Delivers the parts of committed transactions to other partitions."""
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from quorumlog.errors import QuorumlogError
+from quorumlog.logger import get_logger
+from quorumlog.rate_limit import RateLimit
+from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables.limits import MAX_OPERATIONS, writes_of
+from quorumlog.tables.ports import Targets
+
+_log = get_logger(__name__)
+
+_REQUEST_BYTES: Final = 512 * 1024
+"""A request gets no further part at this size. So its records fit into one batch."""
+
+_RETRY_S: Final = 0.2
+_LOG_INTERVAL_S: Final = 10.0
+
+_Target = tuple[int, int]
+_Queue = deque[tuple[int, pb.Part]]
+
+
+class Courier:
+    """Works for one term of a table's leader.
+
+    A target skips all parts up to the newest revision that it has. So each target gets its parts in
+    order, one request at a time. A target that is down holds up no other one. The courier of a
+    deposed leader does no harm, because it sends the same parts in the same order.
+    """
+
+    def __init__(self, name: str, group: int, targets: Targets) -> None:
+        self._name = name
+        self._group = group
+        self._targets = targets
+        self._queues: dict[_Target, _Queue] = {}
+        self._tasks: dict[_Target, asyncio.Task[None]] = {}
+        self._remaining: dict[int, int] = {}
+        """The number of undelivered parts of each transaction."""
+        self._done: dict[int, asyncio.Event] = {}
+        self._warnings = RateLimit(_LOG_INTERVAL_S)
+        self.delivered: list[int] = []
+        """The transactions without undelivered parts. The owner removes them."""
+
+    def add(self, revision: int, parts: Sequence[pb.Part]) -> None:
+        """Deliver the parts of a committed transaction. Revisions must increase."""
+        self._remaining[revision] = len(parts)
+        for part in parts:
+            target = part.topic_id, part.partition
+            self._queues.setdefault(target, deque()).append((revision, part))
+            if target not in self._tasks:
+                self._tasks[target] = asyncio.create_task(self._serve(target))
+
+    async def wait(self, revisions: Sequence[int], timeout_s: float) -> set[int]:
+        """Wait for the delivery of these transactions. Returns those that are still pending."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                for revision in revisions:
+                    if revision in self._remaining:
+                        await self._done.setdefault(revision, asyncio.Event()).wait()
+        return {revision for revision in revisions if revision in self._remaining}
+
+    def stop(self) -> "list[asyncio.Task[None]]":
+        """Cancel all deliveries, and return their tasks."""
+        for task in self._tasks.values():
+            task.cancel()
+        return list(self._tasks.values())
+
+    async def _serve(self, target: _Target) -> None:
+        queue = self._queues[target]
+        while queue:
+            request = self._next_request(queue)
+            where = f"{request.parts[0].topic}/{request.parts[0].partition}"
+            try:
+                if not await self._targets.deliver(request):
+                    _log.warning("transaction_target_deleted", table=self._name, partition=where)
+            except QuorumlogError as error:
+                if self._warnings.allows(asyncio.get_running_loop().time()):
+                    _log.warning(
+                        "transaction_delayed", table=self._name, partition=where, error=str(error)
+                    )
+                await asyncio.sleep(_RETRY_S)
+                continue
+            for _ in request.revisions:
+                self._count_delivery(queue.popleft()[0])
+        del self._queues[target], self._tasks[target]
+
+    def _next_request(self, queue: _Queue) -> pb.DeliverRequest:
+        request = pb.DeliverRequest(source=self._group)
+        size_bytes = writes = 0
+        for revision, part in queue:
+            size_bytes, writes = size_bytes + part.ByteSize(), writes + writes_of(part)
+            if request.parts and (size_bytes > _REQUEST_BYTES or writes > MAX_OPERATIONS):
+                break
+            request.revisions.append(revision)
+            request.parts.append(part)
+        return request
+
+    def _count_delivery(self, revision: int) -> None:
+        self._remaining[revision] -= 1
+        if not self._remaining[revision]:
+            del self._remaining[revision]
+            self.delivered.append(revision)
+            if (done := self._done.pop(revision, None)) is not None:
+                done.set()

@@ -1,0 +1,198 @@
+"""Keeps the state of a table in step with its log, as a follower and as the leader."""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from quorumlog.errors import OutcomeUnknown, Unavailable
+from quorumlog.ports import Clock
+from quorumlog.tables.changes import Changes
+from quorumlog.tables.clock import TableClock
+from quorumlog.tables.courier import Courier
+from quorumlog.tables.ports import TableLog, Targets
+from quorumlog.tables.rows import decode_rows
+from quorumlog.tables.state import TableState
+
+CHUNK_BYTES: Final = 64 * 1024
+"""One turn of the event loop reads this much of the log, which takes some milliseconds."""
+
+_LOAD_TIMEOUT_S: Final = 2.0
+_COMMIT_TIMEOUT_S: Final = 10.0
+
+
+class TableReplica:
+    """At a follower, ``state`` has committed rows only. At the leader, it also has the rows that
+    the leader has appended, so that each command sees those before it. They are undone when the
+    leadership ends. The rows that were committed are then read from the log.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        group: int,
+        log: TableLog,
+        targets: Targets,
+        clock: Clock,
+        on_change: Callable[[], None],
+    ) -> None:
+        """``on_change`` is called after rows were added or undone, and when the term ends."""
+        self.log = log
+        self.term = 0
+        """Not 0 while this replica leads, and has read all that earlier leaders have committed."""
+        self.courier = Courier(name, group, targets)
+        self._name = name
+        self._new_courier = partial(Courier, name, group, targets)
+        self._clock = clock
+        self._on_change = on_change
+        self._uncommitted: deque[tuple[Changes, asyncio.Future[Any]]] = deque()
+        self._clear()
+
+    def _clear(self) -> None:
+        self.state = TableState()
+        self.clock = TableClock(self._clock.monotonic_s())
+        self._tombstones_before = self.log.tombstones_before
+        self._last_missing = -1
+        """The last offset that compaction had removed when the state passed it."""
+
+    def now_ms(self) -> int:
+        return self.clock.now_ms(self._clock.monotonic_s())
+
+    @property
+    def committed_end(self) -> int:
+        """The rows of ``state`` before this offset are committed."""
+        return self._uncommitted[0][0].start if self._uncommitted else self.state.end
+
+    @property
+    def is_whole(self) -> bool:
+        """False while the state lacks rows that compaction has removed, and their successors."""
+        if self.term or self._last_missing < 0:
+            return True
+        return self._last_missing < self.log.compacted_to <= self.state.end
+
+    # -- following -----------------------------------------------------------------------------
+
+    def advance(self) -> bool:
+        """Notice a change of the leader, and read a chunk of the log. False: there is more."""
+        term = self.log.term
+        if self.term:
+            if term == self.term:
+                return True
+            self.step_down()
+        if self.state.end < self.log.end:
+            self._read_chunk()
+            if self.state.end < self.log.end:
+                return False
+        if term:
+            self._take_over(term)
+        return True
+
+    def _read_chunk(self) -> None:
+        if self.log.tombstones_before > max(self.state.end, self._tombstones_before):
+            # The state may have a key whose tombstone is gone.
+            self._clear()
+        state, now_s = self.state, self._clock.monotonic_s()
+        batches, end = self.log.read(state.end, CHUNK_BYTES)
+        for batch in batches:
+            for key, row, time_ms, request_id, _, _ in decode_rows(batch, state.end):
+                if row.offset > state.end:
+                    self._last_missing = row.offset - 1
+                state.set(key, row)
+                state.end = row.offset + 1
+                if request_id:
+                    state.requests.add(request_id, row.revision)
+                self.clock.continue_from(time_ms, now_s)
+        if end > state.end:
+            self._last_missing, state.end = end - 1, end
+        self._on_change()
+
+    async def catch_up(self) -> None:
+        """Return when the state has all that this replica knows to be committed.
+
+        Raises:
+            Unavailable: that takes some more seconds.
+        """
+        deadline_s = None
+        while not self.advance():
+            now_s = self._clock.monotonic_s()
+            deadline_s = deadline_s or now_s + _LOAD_TIMEOUT_S
+            if now_s > deadline_s:
+                raise Unavailable(
+                    f"table {self._name!r} is being loaded: {self.state.end} of {self.log.end} "
+                    "offsets are done"
+                )
+            await asyncio.sleep(0)
+
+    # -- leading -------------------------------------------------------------------------------
+
+    async def lead(self) -> None:
+        """Return if this replica can append until the next ``await``. Raises NotLeader, and as
+        :meth:`catch_up`."""
+        if self.log.term:
+            await self.catch_up()
+            if self.term:
+                return
+        raise self.log.not_leader()
+
+    def _take_over(self, term: int) -> None:
+        self.term = term
+        self.courier = self._new_courier()
+        for revision, stored in sorted(self.state.parts.items()):
+            self.courier.add(revision, stored.parts)
+
+    def step_down(self) -> None:
+        self.term = 0
+        self.courier.stop()
+        while self._uncommitted:
+            self._uncommitted.pop()[0].undo()
+        self._on_change()
+
+    def new_changes(self) -> Changes:
+        """Begin a batch. Pass it to :meth:`append`, or undo it, before the next ``await``."""
+        return Changes(self.state, self.now_ms())
+
+    def append(self, changes: Changes) -> None:
+        """Append the rows, if there are any. If the log refuses them, they are undone."""
+        if not changes:
+            return
+        try:
+            outcome = self.log.append(changes.take_draft())
+        except BaseException:
+            changes.undo()
+            raise
+        self.clock.written_ms = changes.now_ms
+        self._uncommitted.append((changes, outcome))
+        outcome.add_done_callback(self._appended)
+        self._on_change()
+
+    def _appended(self, _: "asyncio.Future[Any]") -> None:
+        uncommitted = self._uncommitted
+        while uncommitted and uncommitted[0][1].done():
+            changes, outcome = uncommitted[0]
+            if outcome.cancelled() or outcome.exception() is not None:
+                self.step_down()
+                return
+            uncommitted.popleft()
+            for revision in changes.transactions:
+                self.courier.add(revision, self.state.parts[revision].parts)
+
+    async def committed(self) -> None:
+        """Wait until all rows that ``state`` has now are committed.
+
+        Raises:
+            OutcomeUnknown, NotLeader: they may never be.
+        """
+        if not self._uncommitted:
+            return
+        outcome = self._uncommitted[-1][1]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_COMMIT_TIMEOUT_S):
+                await asyncio.shield(outcome)
+                self._appended(outcome)
+                return
+        raise OutcomeUnknown(
+            f"a change of table {self._name!r} was not committed within {_COMMIT_TIMEOUT_S:g} s: "
+            "check that a majority of its replicas is up"
+        )

@@ -1,0 +1,396 @@
+"""Serves the calls of one table, and does what its leader has to do without being asked."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+from quorumlog.errors import (
+    Closed,
+    InvalidArgument,
+    InvariantViolation,
+    LeaseEnded,
+    NotFound,
+    OutcomeUnknown,
+    Overloaded,
+    QuorumlogError,
+    StaleFencingToken,
+    TableFull,
+    Unavailable,
+)
+from quorumlog.logger import get_logger
+from quorumlog.ports import Clock
+from quorumlog.rate_limit import RateLimit
+from quorumlog.tables import commands, limits
+from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables.changes import Changes
+from quorumlog.tables.clock import TICK_MS
+from quorumlog.tables.containers import Recent
+from quorumlog.tables.events import Events
+from quorumlog.tables.ports import TableLog, Targets
+from quorumlog.tables.replica import TableReplica
+from quorumlog.tables.rows import LEASE, Row, numbered
+
+_log = get_logger(__name__)
+
+Outcome = pb.Result | QuorumlogError
+
+_REFUSALS: Final = (InvalidArgument, LeaseEnded, NotFound, Overloaded, StaleFencingToken, TableFull)
+"""Errors that concern one command of a call, and not the others."""
+
+_BATCH_BYTES: Final = 512 * 1024
+"""A batch gets no further command at this size. So the largest command still fits."""
+
+_EXPIRED_ROWS: Final = 500
+"""One turn of the event loop expires about this number of rows."""
+
+_PAGE_ENTRIES: Final = 10_000
+_PAGE_BYTES: Final = 4 * 1024 * 1024
+_GET_BYTES: Final = 8 * 1024 * 1024
+_REMEMBERED_REFUSALS: Final = 10_000
+
+_PARTS_WAIT_S: Final = 2.0
+"""Less than the time after which a client repeats its call."""
+
+_REST_S: Final = 0.02
+"""Between two rounds of a busy table. A follower reads the batches of this time at once."""
+
+_POLL_S: Final = 0.1
+"""A follower for which something is due checks at this interval whether it has become the leader.
+"""
+
+_IDLE_S: Final = 60.0
+_RETRY_S: Final = 0.2
+
+
+class TableServer:
+    """One for each replica of a table. :meth:`run` must be running.
+
+    The calls are those of ``table.proto``, and ignore the fields that name the table. They raise
+    InvalidArgument, NotLeader, Unavailable and the errors of the log.
+    """
+
+    def __init__(
+        self, name: str, group: int, log: TableLog, targets: Targets, clock: Clock
+    ) -> None:
+        """``group`` is unique for each table that can deliver to ``targets``, and larger for later
+        ones."""
+        self._name = name
+        self._log = log
+        self._targets = targets
+        self._replica = TableReplica(name, group, log, targets, clock, self._wake_waiters)
+        self._commands = commands.Commands(name, group)
+        self._events = Events(log)
+        self._waiters: dict[str, dict[asyncio.Event, int]] = {}
+        """By lock: the calls that wait, each with the revision of its lease, or 0."""
+        self._refusals: Recent[pb.Result] = Recent(_REMEMBERED_REFUSALS)
+        """The results of commands that changed nothing, by request id. An attempt that arrives
+        after its repetition must not succeed."""
+
+    # -- reads ---------------------------------------------------------------------------------
+
+    async def get(self, request: pb.GetRequest) -> pb.GetResponse:
+        keys = request.keys[:]
+        limits.check_count(len(keys), "keys in one read")
+        await self._before_read(request.local)
+        replica = self._replica
+        response = pb.GetResponse(revision=replica.committed_end)
+        is_committed, size_bytes = True, 0
+        for key in dict.fromkeys(keys):
+            row = replica.state.rows.get(limits.check_key(key))
+            is_committed &= row is not None and row.offset < replica.committed_end
+            if row is not None:
+                size_bytes += self._fill(response.entries.add(), key, row)
+            if size_bytes > _GET_BYTES:
+                raise InvalidArgument(
+                    f"the values have more than {_GET_BYTES} bytes: read fewer keys at once"
+                )
+        if not is_committed:
+            response.revision = replica.state.end
+            await self._read_is_committed()
+        return response
+
+    async def list(self, request: pb.ListRequest) -> pb.ListResponse:
+        await self._before_read(request.local)
+        state = self._replica.state
+        limit = min(request.limit or _PAGE_ENTRIES, _PAGE_ENTRIES)
+        keys = state.keys.page(request.prefix.encode(), request.after.encode(), limit + 1)
+        response, size_bytes = pb.ListResponse(revision=state.end), 0
+        for key in keys[:limit]:
+            size_bytes += self._fill(response.entries.add(), key.decode(), state.rows[key])
+            if size_bytes >= _PAGE_BYTES:
+                break
+        response.has_more = len(response.entries) < len(keys)
+        await self._read_is_committed()
+        return response
+
+    def _fill(self, entry: pb.Entry, key: str, row: Row) -> int:
+        """Returns about the size of the entry."""
+        entry.key, entry.value = key, row.value or b""
+        entry.revision, entry.created_revision = row.revision, row.created_revision
+        if row.lease:
+            entry.lease = self._commands.first_token + row.lease
+        if row.expires_at_ms:
+            entry.expires_in_ms = max(row.expires_at_ms - self._replica.now_ms(), 0)
+        if row.fencing_token:
+            entry.fencing_token = row.fencing_token
+        return len(key) + len(row.value or b"")
+
+    async def history(self, request: pb.HistoryRequest) -> pb.HistoryResponse:
+        key = limits.check_key(request.key)
+        await self._before_read()
+        newest = self._replica.state.newest(key)
+        await self._read_is_committed()
+        cursor = request.cursor or (0 if newest is None else newest.offset + 1)
+        return self._events.history(key, cursor)
+
+    async def watch(self, request: pb.WatchRequest) -> pb.WatchResponse:
+        """Raises RevisionCompacted."""
+        loop, log = asyncio.get_running_loop(), self._log
+        deadline_s = loop.time() + min(request.wait_ms, limits.MAX_WAIT_MS) / 1000
+        await log.confirm()
+        revision = request.start_revision or log.end + 1
+        if revision > log.end + 1:
+            raise InvalidArgument(
+                f"table {self._name!r} is at revision {log.end}, so a watch must begin at "
+                f"{log.end + 1} or earlier, not at {revision}"
+            )
+        while True:
+            if revision <= log.end:
+                response = self._events.watched(request, revision)
+                if response.events:
+                    return response
+                revision = response.next_revision
+                await asyncio.sleep(0)
+            if (remaining_s := deadline_s - loop.time()) <= 0:
+                return pb.WatchResponse(next_revision=revision)
+            await log.wait_above(revision - 1, remaining_s)
+
+    async def read_lock(self, request: pb.ReadLockRequest) -> pb.ReadLockResponse:
+        """Raises LeaseEnded."""
+        limits.check_key(request.lock, "the name of a lock")
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + min(request.wait_ms, limits.MAX_WAIT_MS) / 1000
+        number = request.lease and request.lease - self._commands.first_token
+        while True:
+            await self._before_read()
+            lease = self._replica.state.leases.get(number)
+            if request.lease and (lease is None or lease.lock != request.lock):
+                await self._read_is_committed()
+                raise LeaseEnded(request.lease)
+            response = self._holders(request.lock, number)
+            revision = response.holders[0].revision if response.holders else 0
+            remaining_s = deadline_s - loop.time()
+            if revision != (0 if number else request.known_revision) or remaining_s <= 0:
+                await self._read_is_committed()
+                return response
+            await self._wait_for_lock(request.lock, number, remaining_s)
+
+    def _holders(self, lock: str, only: int) -> pb.ReadLockResponse:
+        state = self._replica.state
+        holders = [*state.holders(lock)]
+        response = pb.ReadLockResponse(waiting=len(state.queues.get(lock, ())) - len(holders))
+        for number in islice((n for n in holders if only in (0, n)), limits.MAX_OPERATIONS):
+            lease, token = state.leases[number], self._commands.first_token + number
+            response.holders.add(token=token, value=lease.value, revision=lease.value_revision)
+        return response
+
+    async def _wait_for_lock(self, lock: str, number: int, timeout_s: float) -> None:
+        changed = asyncio.Event()
+        waiters = self._waiters.setdefault(lock, {})
+        waiters[changed] = number
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await changed.wait()
+        finally:
+            del waiters[changed]
+            if not waiters:
+                del self._waiters[lock]
+
+    def _wake_waiters(self) -> None:
+        """Wake only the next in the queue, so that a handover does not cost a call per waiter."""
+        state, is_leader = self._replica.state, bool(self._replica.term)
+        for lock in state.changed_locks if is_leader else self._waiters:
+            if waiters := self._waiters.get(lock):
+                holders = set(state.holders(lock))
+                for changed, number in waiters.items():
+                    if (
+                        not is_leader
+                        or number in holders
+                        or numbered(LEASE, number) not in state.rows
+                    ):
+                        changed.set()
+        state.changed_locks.clear()
+
+    async def _before_read(self, local: bool = False) -> None:
+        if local:
+            await self._replica.catch_up()
+            if not self._replica.is_whole:
+                raise Unavailable(f"this replica of table {self._name!r} is catching up")
+        else:
+            await self._log.confirm()
+            await self._replica.lead()
+
+    async def _read_is_committed(self) -> None:
+        """Wait until a response that was made from the state just now can be sent."""
+        try:
+            await self._replica.committed()
+        except OutcomeUnknown as error:
+            raise Unavailable(f"table {self._name!r} cannot be read now: {error}") from error
+
+    # -- writes --------------------------------------------------------------------------------
+
+    async def write(self, requested: Sequence[pb.Command]) -> Sequence[Outcome]:
+        """Carry out the commands in their order, and return the result or the refusal of each.
+
+        Raises:
+            OutcomeUnknown: some of them may take effect. After other errors, none does.
+        """
+        limits.check_count(len(requested), "commands in one call")
+        replica = self._replica
+        await replica.lead()
+        start, courier = replica.state.end, replica.courier
+        try:
+            outcomes = self._execute_all(requested)
+        except QuorumlogError as error:
+            if replica.state.end > start:
+                raise OutcomeUnknown(f"only some commands were appended: {error}") from error
+            raise
+        has_appended = replica.state.end > start
+        await replica.committed()
+        if not has_appended:
+            # A deposed leader that does not know of its successor refuses by an old state.
+            term = replica.term
+            await self._log.confirm()
+            if self._log.term != term or replica.courier is not courier:
+                raise self._log.not_leader()
+        waiting: dict[int, list[pb.Result]] = {}
+        for command, outcome in zip(requested, outcomes, strict=True):
+            if isinstance(outcome, QuorumlogError):
+                continue
+            if command.await_parts or (outcome.revision and command.transaction.parts):
+                waiting.setdefault(command.await_parts or outcome.revision, []).append(outcome)
+            elif not outcome.revision and command.request_id:
+                self._refusals.add(command.request_id, outcome)
+        if waiting:
+            for revision in await courier.wait([*waiting], _PARTS_WAIT_S):
+                for outcome in waiting[revision]:
+                    outcome.has_pending_parts = True
+        return outcomes
+
+    def _execute_all(self, requested: Sequence[pb.Command]) -> Sequence[Outcome]:
+        replica = self._replica
+        changes = replica.new_changes()
+        outcomes = []
+        for command in requested:
+            if changes.size_bytes >= _BATCH_BYTES:
+                replica.append(changes)
+                changes = replica.new_changes()
+            outcomes.append(self._execute(changes, command))
+        replica.append(changes)
+        return outcomes
+
+    def _execute(self, changes: Changes, command: pb.Command) -> Outcome:
+        try:
+            limits.check_command(command)
+            if changes.state.requests.get(command.request_id) is None:
+                if (refusal := self._refusals.get(command.request_id)) is not None:
+                    return refusal
+                for part in command.transaction.parts[:]:
+                    self._resolve(part)
+            return self._commands.execute(changes, command)
+        except Exception as error:
+            if isinstance(error, _REFUSALS):
+                return error
+            # The whole call fails. The state must not keep rows that the log does not get.
+            changes.undo()
+            raise
+
+    def _resolve(self, part: pb.Part) -> None:
+        if part.topic == self._name:
+            raise InvalidArgument(f"table {self._name!r} cannot be a part of its own transaction")
+        self._targets.resolve(part)
+
+    async def deliver(self, request: pb.DeliverRequest) -> None:
+        """Apply the parts of another table's transactions, and return when they are committed."""
+        for part in request.parts:
+            limits.check_changes(part.changes)
+        await self._replica.lead()
+        changes = self._replica.new_changes()
+        for revision, part in zip(request.revisions, request.parts, strict=True):
+            commands.deliver(changes, request.source, revision, part)
+        self._replica.append(changes)
+        await self._replica.committed()
+
+    # -- without a call ------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Follow the log. At the leader, also expire keys and leases. Ends when the log is closed.
+
+        Raises:
+            InvariantViolation
+        """
+        warnings = RateLimit(10.0)
+        try:
+            while True:
+                try:
+                    await self._round()
+                except Closed:
+                    return
+                except InvariantViolation:
+                    raise
+                except QuorumlogError as error:
+                    if not isinstance(error, Unavailable) and warnings.allows(
+                        asyncio.get_running_loop().time()
+                    ):
+                        _log.warning("table_stalled", table=self._name, error=str(error))
+                    await asyncio.sleep(_RETRY_S)
+        finally:
+            self._replica.step_down()
+
+    async def _round(self) -> None:
+        replica = self._replica
+        if not replica.advance():
+            await asyncio.sleep(0)
+        elif replica.term and self._maintain():
+            await replica.committed()
+        else:
+            await self._log.wait_above(replica.committed_end, self._until_due_s())
+            await asyncio.sleep(_REST_S)
+
+    def _maintain(self) -> bool:
+        """Append what is due. Returns whether there may be more."""
+        replica = self._replica
+        changes, delivered = replica.new_changes(), replica.courier.delivered
+        forgotten = delivered[:_EXPIRED_ROWS]
+        commands.forget_parts(changes, forgotten)
+        while len(changes) < _EXPIRED_ROWS and changes.size_bytes < _BATCH_BYTES:
+            if not commands.expire_next(changes):
+                break
+        is_silent = changes.now_ms >= replica.clock.written_ms + TICK_MS
+        if is_silent and not changes and replica.state.next_deadline() is not None:
+            commands.write_time(changes)
+        replica.append(changes)
+        del delivered[: len(forgotten)]
+        return len(changes) >= _EXPIRED_ROWS
+
+    def write_time(self) -> None:
+        """Store the clock of the table before its log is closed, so that it loses no time."""
+        replica = self._replica
+        with suppress(QuorumlogError):
+            if replica.advance() and replica.term and replica.state.next_deadline() is not None:
+                changes = replica.new_changes()
+                commands.write_time(changes)
+                replica.append(changes)
+
+    def _until_due_s(self) -> float:
+        replica = self._replica
+        deadline = replica.state.next_deadline()
+        due_s = _POLL_S if replica.state.parts else _IDLE_S
+        if deadline is not None:
+            due_ms = min(deadline[0], replica.clock.written_ms + TICK_MS)
+            remaining_s = (due_ms - replica.now_ms()) / 1000
+            due_s = min(due_s, remaining_s if remaining_s > 0 or replica.term else _POLL_S)
+        return due_s

@@ -1,0 +1,180 @@
+"""The state of a table: its newest rows, and what is derived from them. It does no I/O."""
+
+import heapq
+from bisect import bisect_left, insort
+from collections.abc import Iterator
+from typing import Final, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from quorumlog.errors import ProtocolError
+from quorumlog.tables._pb import stored_pb2 as stored
+from quorumlog.tables.containers import Recent, SortedKeys
+from quorumlog.tables.rows import LEASE, OWN, PARTS, Row, number_in
+
+M = TypeVar("M", bound=Message)
+
+ROW_BYTES: Final = 300
+"""About the memory that a row takes beside its key and value."""
+
+REMEMBERED_REQUESTS: Final = 250_000
+REMEMBERED_DELETIONS: Final = 50_000
+"""The history of a deleted key is found as long as it is among these."""
+
+
+class TableState:
+    """A function of the newest row of each key. So a compacted log gives the same state as the
+    whole log, and setting the previous row of a key undoes a change.
+
+    Leases and transactions are known by the revision that created them.
+    """
+
+    def __init__(self) -> None:
+        self.rows: dict[bytes, Row] = {}
+        """Without tombstones."""
+        self.end = 0
+        """The offset after the last row. No revision is greater."""
+        self.size_bytes = 0
+        self.keys = SortedKeys()
+        """Those of programs."""
+        self.requests: Recent[int] = Recent(REMEMBERED_REQUESTS)
+        """The revision of each command, by its request id."""
+        self.leases: dict[int, stored.Lease] = {}
+        self.lease_keys: dict[int, set[bytes]] = {}
+        self.queues: dict[str, list[int]] = {}
+        """The leases of each lock, oldest first."""
+        self.changed_locks: dict[str, None] = {}
+        """The locks whose queue or values have changed. The owner clears this."""
+        self.parts: dict[int, stored.Parts] = {}
+        self._deleted: Recent[Row] = Recent(REMEMBERED_DELETIONS)
+        self._deadlines: list[tuple[int, bytes]] = []
+        """A heap. It also has deadlines that were replaced."""
+        self._expiring = 0
+
+    def newest(self, key: bytes) -> Row | None:
+        """The newest row of ``key``, which may be a recent tombstone."""
+        return self.rows.get(key) or self._deleted.get(key)
+
+    def set(self, key: bytes, row: Row | None) -> None:
+        """Make ``row`` the newest one of ``key``. None: the key never had one.
+
+        Raises:
+            ProtocolError: the row is not one that a table writes. Nothing was changed.
+        """
+        before = self.rows.get(key)
+        after = None if row is None or row.value is None else row
+        if key.startswith(OWN):
+            self._set_own(key, before, after)
+        else:
+            self._set_key(key, before, row)
+        if before is not None:
+            self._count(key, before, -1)
+        if after is None:
+            self.rows.pop(key, None)
+        else:
+            self.rows[key] = after
+            self._count(key, after, 1)
+            if after.expires_at_ms:
+                self._add_deadline(key, after)
+
+    def _count(self, key: bytes, row: Row, sign: int) -> None:
+        self.size_bytes += sign * (ROW_BYTES + len(key) + len(row.value or b""))
+        if row.expires_at_ms:
+            self._expiring += sign
+
+    def _set_key(self, key: bytes, before: Row | None, row: Row | None) -> None:
+        if before is not None and before.lease:
+            attached = self.lease_keys[before.lease]
+            attached.remove(key)
+            if not attached:
+                del self.lease_keys[before.lease]
+        if row is not None and row.value is not None:
+            if before is None:
+                self.keys.add(key)
+            if row.lease:
+                self.lease_keys.setdefault(row.lease, set()).add(key)
+            return
+        if before is not None:
+            self.keys.remove(key)
+        if row is None:
+            self._deleted.discard(key)
+        else:
+            self._deleted.add(key, row)
+
+    def _set_own(self, key: bytes, before: Row | None, after: Row | None) -> None:
+        value = None if after is None else after.value
+        if value == (None if before is None else before.value):
+            return  # as in a renewal
+        if key.startswith(LEASE):
+            lease = None if value is None else _parse(stored.Lease, value)
+            self._set_lease(number_in(key[len(LEASE) :]), lease)
+        elif key.startswith(PARTS):
+            revision = number_in(key[len(PARTS) :])
+            if value is None:
+                self.parts.pop(revision, None)
+            else:
+                self.parts[revision] = _parse(stored.Parts, value)
+
+    # -- locks ---------------------------------------------------------------------------------
+
+    def _set_lease(self, number: int, lease: stored.Lease | None) -> None:
+        before = self.leases.pop(number, None)
+        if before is not None and before.lock:
+            queue = self.queues[before.lock]
+            del queue[bisect_left(queue, number)]
+            if not queue:
+                del self.queues[before.lock]
+            self.changed_locks[before.lock] = None
+        if lease is not None:
+            self.leases[number] = lease
+            if lease.lock:
+                # A compacted log has the leases in the order of their last renewals.
+                insort(self.queues.setdefault(lease.lock, []), number)
+                self.changed_locks[lease.lock] = None
+
+    def holders(self, lock: str) -> Iterator[int]:
+        """The leases that hold ``lock``: the longest beginning of its queue that all of them
+        tolerate. So no lease overtakes another, and a holder remains one until it ends."""
+        queue = self.queues.get(lock, ())
+        limit = len(queue)
+        for count, number in enumerate(queue, 1):
+            limit = min(limit, self.leases[number].max_holders or limit)
+            if count > limit:
+                return
+            yield number
+
+    def is_holder(self, number: int) -> bool:
+        """Whether the lease exists, and holds its lock if it has one."""
+        lease = self.leases.get(number)
+        return lease is not None and (not lease.lock or number in self.holders(lease.lock))
+
+    def is_free(self, lock: str, max_holders: int) -> bool:
+        """Whether a new lease would hold ``lock`` at once."""
+        queue = self.queues.get(lock, ())
+        limits = [max_holders, *(self.leases[number].max_holders for number in queue)]
+        return all(limit == 0 or limit > len(queue) for limit in limits)
+
+    # -- deadlines -----------------------------------------------------------------------------
+
+    def _add_deadline(self, key: bytes, row: Row) -> None:
+        heapq.heappush(self._deadlines, (row.expires_at_ms, key))
+        if len(self._deadlines) > 2 * self._expiring + 1000:
+            self._deadlines = sorted({each for each in self._deadlines if self._is_valid(*each)})
+
+    def _is_valid(self, expires_at_ms: int, key: bytes) -> bool:
+        row = self.rows.get(key)
+        return row is not None and row.expires_at_ms == expires_at_ms
+
+    def next_deadline(self) -> tuple[int, bytes] | None:
+        """The earliest time at which a row expires, and its key."""
+        deadlines = self._deadlines
+        while deadlines and not self._is_valid(*deadlines[0]):
+            heapq.heappop(deadlines)
+        return deadlines[0] if deadlines else None
+
+
+def _parse(kind: type[M], value: bytes) -> M:
+    try:
+        return kind.FromString(value)
+    except DecodeError as error:
+        raise ProtocolError(f"a record of a table cannot be decoded: {error}") from error
