@@ -45,9 +45,9 @@ class Machines:
 
     @property
     def metadata(self) -> MetadataState:
-        """The newest metadata that any node has applied."""
+        """The newest metadata that any node has applied. Restarts do not make it older."""
         return max(
-            (node.metadata for node in self.nodes.values()),
+            (node.newest_metadata for node in self.nodes.values()),
             key=lambda metadata: metadata.applied_index,
         )
 

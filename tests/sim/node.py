@@ -233,6 +233,7 @@ class SimNode:
         self._leaving: Process | None = None
         self._worker: SimWorker | None = None
         self._controller: Controller | None = None
+        self._earlier_metadata = MetadataState()
 
     @property
     def up(self) -> bool:
@@ -261,6 +262,12 @@ class SimNode:
     def metadata(self) -> MetadataState:
         """The metadata that the newest process has applied."""
         return self._controller.metadata if self._controller is not None else MetadataState()
+
+    @property
+    def newest_metadata(self) -> MetadataState:
+        """The newest metadata that any process of this node has applied. A new process begins with
+        an older state, or with none."""
+        return max(self.metadata, self._earlier_metadata, key=lambda each: each.applied_index)
 
     @property
     def bugs(self) -> Sequence[Exception]:
@@ -359,6 +366,7 @@ class SimNode:
             index_worker=self._worker,
             compaction_worker=self._worker,
         )
+        self._earlier_metadata = self.newest_metadata
         self.host, self._controller = host, controller
         metadata = controller.metadata
         metadata.on_change(lambda change: self._metadata_changed(process, metadata))

@@ -182,8 +182,7 @@ class Operator:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Start after all topics are created. Later, all nodes may have just restarted, and know no
-        topics."""
+        """Start after all topics are created."""
         topics = self._metadata().topics()
         self._groups = [each.group for topic in topics for each in topic.partitions]
         process = Process("operator")

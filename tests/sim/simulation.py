@@ -394,14 +394,9 @@ class Simulation:
     def _group_of(self, partition: int, topic: str = TOPIC) -> int:
         group = self._groups.get((topic, partition))
         if group is None:
-            group = self._groups[topic, partition] = self._find_group(topic, partition)
+            group = self.machines.metadata.partition(topic, partition).group
+            self._groups[topic, partition] = group
         return group
-
-    def _find_group(self, topic: str, partition: int) -> int:
-        for node in self.nodes.values():
-            if node.metadata.has_topic(topic):
-                return node.metadata.partition(topic, partition).group
-        raise SimulationError(f"no node knows the topic {topic!r}")
 
     def _state(self) -> str:
         """Describe the state of all clients, nodes and replicas."""

@@ -9,6 +9,7 @@ import pytest
 from sim.determinism import outputs_of
 from sim.simulation import Simulation, run
 from sim.swarm import Swarm
+from support.moving_cluster import TOPIC, MovingCluster
 
 SEEDS = 30
 
@@ -35,6 +36,19 @@ def test_the_replicas_of_a_compacted_topic_agree_after_faults(seed: int, cleanup
     simulation = Simulation(replace(Swarm.drawn(seed), cleanup=cleanup))
     simulation.run()
     assert any(any(history.compaction) for history in simulation.checker.histories.values())
+
+
+def test_the_simulator_knows_the_metadata_while_all_nodes_restart() -> None:
+    async def scenario(cluster: MovingCluster) -> None:
+        await cluster.start("n1", "n2", "n3")
+        nodes = cluster.nodes.values()
+        for node in nodes:
+            cluster.crash(node)
+            cluster.restart(node, 0.1)
+        await cluster.until(lambda: not any(node.metadata.has_topic(TOPIC) for node in nodes))
+        assert cluster.machines.metadata.has_topic(TOPIC)
+
+    MovingCluster(3).run(scenario)
 
 
 def test_seeds_have_all_kinds_of_settings() -> None:
