@@ -330,9 +330,16 @@ class Replica:
         return barrier
 
     def campaign(self) -> None:
-        if self.failure is None and not self._closed:
+        """Start an election, unless a vote is being saved: that election has only begun."""
+        if self.failure is None and not self._closed and not self._driver.persister.is_saving:
+            self._driver.update_delays()
             self.core.campaign(self._clock.monotonic_s())
             self._driver.schedule_drain()
+
+    def expect_campaign(self) -> None:
+        """Delay the first election of this replica if the node's disk is slow."""
+        self._driver.update_delays()
+        self.core.expect_campaign()
 
     def transfer_leadership(self, target: NodeId) -> None:
         self._check_accepts(uses_reserve=True)

@@ -333,6 +333,12 @@ class RaftCore:
         if self._is_voter and self._may_vote(now):
             self._start_election(now, force=False)
 
+    def expect_campaign(self) -> None:
+        """Another member of this new group calls :meth:`campaign`. If disks are slow, wait until it
+        could have created its log and saved its vote, because a second candidate splits the votes.
+        """
+        self._election_at += 2 * self.disk_delay_s
+
     def feed(self, peer: NodeId, batches: Sequence[Batch]) -> None:
         """Send committed ``batches`` to a follower that is far behind.
 
@@ -472,10 +478,10 @@ class RaftCore:
         self.vote = self._node_id
         self._set_leader(None)
         # Votes that arrive too late are lost with their term, and those of the next term may be as
-        # late.
+        # late. A voter with a slow disk has to save its vote first.
         self._restart_election_timer(now)
         doublings = min(self._undecided_elections, _MAX_DOUBLINGS)
-        self._set_election_timer(now, self._election_timeout_s * 2**doublings)
+        self._set_election_timer(now, self._election_timeout_s * 2**doublings + self.disk_delay_s)
         self._votes = {self._node_id: True}
         self._request_votes(self.term, pre=False, force=force)
         self._count_votes(now)

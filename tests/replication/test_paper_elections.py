@@ -371,6 +371,15 @@ def test_3_10_the_target_of_a_transfer_may_be_changed() -> None:
     assert sent_to(core.take_ready(), A)[-1] == TimeoutNow(Term(1))
 
 
+def test_a_candidate_with_a_slow_disk_waits_until_voters_could_have_saved_their_votes() -> None:
+    core, _ = make_core()
+    core.disk_delay_s = 3.0
+    assert core.deadline <= LATER
+    core.campaign(0.0)
+    core.hard_state_saved(2.0)
+    assert 5.0 < core.deadline <= 5.0 + LATER
+
+
 # -- dissertation §6.2: check-quorum, §9.6: pre-vote ----------------------------------------------
 
 

@@ -373,6 +373,8 @@ class LocalReplicaReconciler:
         is_new = replica.log.last_index == 0 and not partition.config_index
         if is_new and partition.replicas[0] == self._node_id:
             self._campaign_first(replica)
+        elif is_new:
+            replica.expect_campaign()
 
     def _campaign_first(self, replica: Replica) -> None:
         def campaign() -> None:
