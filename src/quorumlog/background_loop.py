@@ -67,9 +67,11 @@ class BackgroundLoop:
         has_more = True
         try:
             while has_more:
-                items = self.run(_next_items(source))
+                items, error = self.run(_next_items(source))
                 has_more = len(items) == _ITEMS
                 yield from items
+                if error is not None:
+                    raise error
         finally:
             if has_more:
                 with contextlib.suppress(Closed):
@@ -106,7 +108,7 @@ class BackgroundLoop:
         be called again.
 
         Does nothing if the thread does not run, as after a fork or while the interpreter shuts
-        down.
+        down. An error of ``last`` is raised after the thread has ended.
         """
         try:
             self._affinity.check_process()
@@ -120,23 +122,27 @@ class BackgroundLoop:
             last.close()
             return
         ending = asyncio.run_coroutine_threadsafe(_end(last), loop)
-        with contextlib.suppress(concurrent.futures.TimeoutError):
-            ending.result(2 * CLOSE_TIMEOUT_S)
+        concurrent.futures.wait([ending], 2 * CLOSE_TIMEOUT_S)
         loop.call_soon_threadsafe(loop.stop)
         thread.join(CLOSE_TIMEOUT_S)
         if not thread.is_alive():
             loop.close()
+        with contextlib.suppress(TimeoutError):
+            ending.result(0)
 
 
-async def _next_items(source: AsyncGenerator[T, None]) -> list[T]:
-    """Some items of ``source``, because each call costs a change of the thread."""
+async def _next_items(source: AsyncGenerator[T, None]) -> tuple[list[T], Exception | None]:
+    """Some items of ``source``, because each call costs a change of the thread, and the error that
+    has followed them."""
     items: list[T] = []
     while len(items) < _ITEMS:
         try:
             items.append(await anext(source))
         except StopAsyncIteration:
             break
-    return items
+        except Exception as error:
+            return items, error
+    return items, None
 
 
 async def _end(last: Coroutine[Any, Any, None]) -> None:
