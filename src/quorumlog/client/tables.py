@@ -138,13 +138,13 @@ class ClusterTable:
     def __init__(self, calls: TableCalls, name: str) -> None:
         self.name = name
         self.timeout_s = calls.timeout_s
-        self._calls = calls
+        self.owner = self._calls = calls
         self._topic_id = ANY_TOPIC
 
-    async def open(self) -> int:
-        return self._topic_id or await self._creating(
-            lambda: self._calls.leader_calls.topic_id(self.name, self.timeout_s)
-        )
+    async def open(self, *, is_cached: bool = True) -> int:
+        if self._topic_id:
+            return self._topic_id
+        return (await self._creating(lambda: self.topic(self.name, is_cached=is_cached)))[0]
 
     async def get(self, request: pb.GetRequest) -> pb.GetResponse:
         if len(request.keys) != 1:

@@ -75,7 +75,13 @@ def ttl_ms(ttl_s: object, lowest_ms: int = 1) -> int:
     return math.ceil(found_ms)
 
 
-def lease_id(lease: HasId | int) -> int:
+def lease_id(lease: HasId | int, table: str) -> int:
+    port = getattr(lease, "port", None)
+    if port is not None and port.name != table:
+        raise InvalidArgument(
+            f"the lease or lock belongs to table {port.name!r}, not to {table!r}: create it with "
+            "`lease` or `lock` of this table, or pass its token as fencing_token"
+        )
     return number("a lease", getattr(lease, "id", lease))
 
 

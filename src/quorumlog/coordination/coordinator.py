@@ -253,14 +253,14 @@ class AsyncTable(AsyncLocks, Generic[V]):
                 raise InvariantViolation("the table has refused a lease without a reason")
             return found[0]
 
-        return Granting(create)
+        return Granting(create())
 
     async def revoke(self, lease: HasId | int) -> bool:
         """End a lease or a lock of any program now, and return whether it existed.
 
         Its holder notices that at the next renewal. Until then, only the fencing token stops it.
         """
-        command = pb.Command(revoke=arguments.lease_id(lease))
+        command = pb.Command(revoke=arguments.lease_id(lease, self.name))
         return bool((await self.port.write(command)).revision)
 
 

@@ -60,13 +60,14 @@ class AsyncElection:
         """
         grant = self._grant(value)
         limit_s = arguments.time_limit(timeout_s)
+        cancel_on_loss = arguments.flag("cancel_on_loss", cancel_on_loss)
 
         async def elected() -> AsyncLeadership:
             leadership = await acquired(AsyncLeadership, self._port, grant, limit_s)
             leadership.cancels_on_loss = cancel_on_loss
             return leadership
 
-        return Granting(elected)
+        return Granting(elected())
 
     async def campaign_until_elected(self, value: str = "") -> AsyncLeadership:
         """Like ``campaign``, but also wait while the cluster is down."""

@@ -216,8 +216,7 @@ class _Store:
                     worker.close()
 
     def resolve(self, part: pb.Part) -> None:
-        if self.numbers.get(part.topic) != part.topic_id:
-            raise InvalidArgument(f"table {part.topic!r} must be one of the same embedded tables")
+        """The transaction has opened the table, and no table is deleted while it is open."""
 
     async def deliver(self, request: pb.DeliverRequest) -> bool:
         part = request.parts[0]
@@ -236,9 +235,9 @@ class _Port:
 
     def __init__(self, store: _Store, name: str) -> None:
         self.name = name
-        self._store = store
+        self.owner = self._store = store
 
-    async def open(self) -> int:
+    async def open(self, *, is_cached: bool = True) -> int:
         self._store.check_open()
         await self._store.create(self.name)
         return self._store.numbers[self.name]
@@ -269,6 +268,8 @@ class _Port:
     ) -> T:
         """Retry while the table is being loaded. Without ``empty``, create the table."""
         deadline_s = self.now_s() + self.timeout_s
+        # A read does not wait. Without this, a loop of reads would stop all other tasks.
+        await asyncio.sleep(0)
         while True:
             self._store.check_open()
             if empty is not None and self.name not in self._store.servers:

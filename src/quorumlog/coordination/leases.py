@@ -2,8 +2,8 @@
 
 import asyncio
 import uuid
-from collections.abc import Awaitable, Callable, Generator
-from typing import Any, ClassVar, Final, Generic, Self, TypeVar
+from collections.abc import Callable, Coroutine, Generator
+from typing import Any, ClassVar, Final, Self, TypeVar
 
 from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import Closed, LeaseEnded, NotFound, QuorumlogError, Unavailable
@@ -33,7 +33,8 @@ class AsyncLease:
             lease is known to have ended. A lost lease is not renewed again.
     """
 
-    _ENDED: ClassVar[type[LeaseEnded]] = LeaseEnded
+    ENDED: ClassVar[type[LeaseEnded]] = LeaseEnded
+    """The error that reports the loss."""
 
     def __init__(self, port: TablePort, grant: pb.Grant, id: int, sent_s: float) -> None:
         """Use ``table.lease``."""
@@ -88,6 +89,8 @@ class AsyncLease:
             except (TimeoutError, NotFound, Closed):
                 return
             except QuorumlogError:
+                if self._until_s(LOST_AFTER) <= _RETRY_S:
+                    return
                 await asyncio.sleep(_RETRY_S)
             else:
                 if not self.is_valid:
@@ -123,7 +126,7 @@ class AsyncLease:
     async def __aenter__(self) -> Self:
         if not self.is_valid:
             await self.revoke()
-            raise self._ENDED(self.id)
+            raise self.ENDED(self.id)
         self._block = asyncio.current_task()
         self._cancelling = self._block.cancelling() if self._block else 0
         return self
@@ -136,7 +139,7 @@ class AsyncLease:
             is_own_cancellation = block.uncancel() <= self._cancelling
         await self.revoke()
         if (is_lost and kind is None) or (is_own_cancellation and kind is asyncio.CancelledError):
-            raise self._ENDED(self.id) from None
+            raise self.ENDED(self.id) from None
 
 
 async def _revoke(port: TablePort, lease: int, ttl_s: float) -> None:
@@ -198,18 +201,27 @@ async def _revoke_granted(
         await _revoke(port, result.lease, ttl_s)
 
 
-class Granting(Generic[L]):
-    """A lease, a lock or a leadership that is not held yet: use ``await`` or ``async with``."""
+class Granting(Coroutine[Any, Any, L]):
+    """A coroutine that returns a lease or a leadership. It also works with ``async with``."""
 
-    def __init__(self, acquire: Callable[[], Awaitable[L]]) -> None:
-        self._acquire = acquire
+    def __init__(self, acquiring: Coroutine[Any, Any, L]) -> None:
+        self._acquiring = acquiring
         self._lease: L | None = None
 
     def __await__(self) -> Generator[Any, None, L]:
-        return self._acquire().__await__()
+        return self._acquiring.__await__()
+
+    def send(self, value: Any, /) -> Any:
+        return self._acquiring.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._acquiring.throw(*error)
+
+    def close(self) -> None:
+        self._acquiring.close()
 
     async def __aenter__(self) -> L:
-        self._lease = await self._acquire()
+        self._lease = await self._acquiring
         return await self._lease.__aenter__()
 
     async def __aexit__(self, kind: type[BaseException] | None, *error: object) -> None:

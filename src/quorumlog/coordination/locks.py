@@ -22,7 +22,7 @@ class AsyncHeldLock(AsyncLease):
     raises ``LockLost``.
     """
 
-    _ENDED = LockLost
+    ENDED = LockLost
 
     @property
     def token(self) -> int:

@@ -22,8 +22,16 @@ class TablePort(Protocol):
     @property
     def timeout_s(self) -> float: ...
 
-    async def open(self) -> int:
-        """Create the table unless it exists. Returns the id that a part names it by."""
+    @property
+    def owner(self) -> object:
+        """The same object for all tables of one client."""
+        ...
+
+    async def open(self, *, is_cached: bool = True) -> int:
+        """Create the table unless it exists. Returns the id that a part names it by.
+
+        An id from the cache may be that of a deleted table.
+        """
         ...
 
     async def get(self, request: pb.GetRequest) -> pb.GetResponse:

@@ -44,12 +44,18 @@ class Watch(Generic[V]):
         """
         return self._changes[0].revision if self._changes else self._watch.next_revision
 
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        """There is nothing to release."""
+
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Change[V]:
         while not self._changes:
-            self._changes.extend(self.poll(HOLD_S))
+            self._changes = deque(self.poll(HOLD_S))
         return self._changes.popleft()
 
     def poll(self, timeout_s: float = 0.0) -> list[Change[V]]:

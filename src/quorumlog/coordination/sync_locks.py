@@ -17,7 +17,7 @@ from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.locks import AsyncHeldLock, AsyncLock, exiting, not_reentrant
 from quorumlog.coordination.models import Holder
 from quorumlog.coordination.sync_transaction import Transaction
-from quorumlog.errors import Closed, LeaseEnded, LockBusy, LockLost
+from quorumlog.errors import Closed, LockBusy, LockLost
 
 T = TypeVar("T")
 A = TypeVar("A", bound=AsyncLease)
@@ -29,6 +29,7 @@ class _Kept(Generic[A]):
         self.id = lease.id
         self.ttl_s = lease.ttl_s
         self.lost = threading.Event()
+        self.port = lease.port
         self._lease = lease
         self._background = background
         self._is_revoked = False
@@ -52,13 +53,16 @@ class _Kept(Generic[A]):
             self._background.run(self._lease.revoke())
 
     def __enter__(self) -> Self:
+        if not self.is_valid:
+            self.revoke()
+            raise self._lease.ENDED(self.id)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
         is_lost = not (self._is_revoked or self.is_valid)
         self.revoke()
         if is_lost and kind is None:
-            raise (LeaseEnded if isinstance(self, Lease) else LockLost)(self.id)
+            raise self._lease.ENDED(self.id)
 
 
 K = TypeVar("K", bound=_Kept)  # type: ignore[type-arg]
@@ -103,8 +107,8 @@ class _Held(_Kept[H]):
 
     def transaction(self) -> Transaction[bytes]:
         """Begin a transaction in the lock's table that is committed only while the lock is held."""
-        port = self._lease.port
-        return Transaction(port, Values(port.name, None), None, self._background).if_held(self)
+        values: Values[bytes] = Values(self.port.name, None)
+        return Transaction(self.port, values, None, self._background).if_held(self)
 
 
 class HeldLock(_Held[AsyncHeldLock]):
@@ -165,7 +169,7 @@ class Lock:
     def __enter__(self) -> HeldLock:
         if threading.get_ident() in self._entered:
             raise not_reentrant(self.name)
-        held = self._entered[threading.get_ident()] = self.acquire()
+        held = self._entered[threading.get_ident()] = self.acquire().__enter__()
         return held
 
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:

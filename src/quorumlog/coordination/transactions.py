@@ -12,8 +12,8 @@ from quorumlog.errors import (
     ComparisonFailed,
     FailedComparison,
     InvalidArgument,
+    NotFound,
     QuorumlogError,
-    TopicRecreated,
 )
 from quorumlog.partitioning import partition_of_key
 from quorumlog.tables import limits
@@ -66,7 +66,7 @@ class TransactionBuilder(Generic[V]):
     def if_held(self, held: HasId | int) -> Self:
         """Require that a lock or a lease of this table is still held."""
         self._check_not_sent()
-        self._own.held.append(arguments.lease_id(held))
+        self._own.held.append(arguments.lease_id(held, self._port.name))
         return self
 
     def _compare(self, key: str, **expected: Any) -> Self:
@@ -78,47 +78,43 @@ class TransactionBuilder(Generic[V]):
         self, key: str, value: V, *, ttl_s: float | None = None, lease: HasId | int | None = None
     ) -> Self:
         """Set ``key`` in this table. The arguments are those of the table's ``put``."""
-        self._check_not_sent()
-        self._own.changes.add(
-            key=arguments.checked_key(key),
-            value=self._values.encode(value),
-            ttl_ms=None if ttl_s is None else arguments.ttl_ms(ttl_s),
-            lease=None if lease is None else arguments.lease_id(lease),
-        )
-        return self
+        change = _put(key, self._values.encode(value), ttl_s)
+        if lease is not None:
+            change.lease = arguments.lease_id(lease, self._port.name)
+        return self._change(self._port, change)
 
     def delete(self, key: str) -> Self:
         """Delete ``key`` from this table, if it exists."""
-        self._check_not_sent()
-        self._own.changes.add(key=arguments.checked_key(key))
-        return self
+        return self._change(self._port, pb.Change(key=arguments.checked_key(key)))
 
     def put_in(self, table: AnyTable[W], key: str, value: W, *, ttl_s: float | None = None) -> Self:
         """Set ``key`` in another table of the same client."""
-        changes = self._changes_of(table)
-        changes.append(
-            pb.Change(
-                key=arguments.checked_key(key),
-                value=table.values.encode(value),
-                ttl_ms=None if ttl_s is None else arguments.ttl_ms(ttl_s),
-            )
-        )
-        return self
+        port = self._port_of(table)
+        return self._change(port, _put(key, table.values.encode(value), ttl_s))
 
     def delete_in(self, table: AnyTable[Any], key: str) -> Self:
         """Delete ``key`` from another table of the same client, if it exists."""
-        self._changes_of(table).append(pb.Change(key=arguments.checked_key(key)))
-        return self
+        return self._change(self._port_of(table), pb.Change(key=arguments.checked_key(key)))
 
-    def _changes_of(self, table: AnyTable[Any]) -> Any:
-        self._check_not_sent()
-        if not hasattr(table, "port"):
+    def _port_of(self, table: AnyTable[Any]) -> TablePort:
+        if not (hasattr(table, "port") and hasattr(table, "values")):
             raise InvalidArgument(
                 f"table must be what `client.table(name)` returns, not {type(table).__name__}"
             )
-        if table.port.name == self._port.name:
-            return self._own.changes
-        return self._tables.setdefault(table.port.name, (table.port, []))[1]
+        if table.port.owner is not self._port.owner:
+            raise InvalidArgument(
+                f"table {table.port.name!r} belongs to another client: get all tables of a "
+                "transaction from one client"
+            )
+        return table.port
+
+    def _change(self, port: TablePort, change: pb.Change) -> Self:
+        self._check_not_sent()
+        if port.name == self._port.name:
+            self._own.changes.append(change)
+        else:
+            self._tables.setdefault(port.name, (port, []))[1].append(change)
+        return self
 
     def append(
         self,
@@ -158,11 +154,14 @@ class TransactionBuilder(Generic[V]):
         self._is_sent = True
         try:
             result = await self._send(is_cached=True)
-        except TopicRecreated as error:
-            if all(error.topic != topic for topic, _, _ in self._records):
+        except NotFound:
+            if not self._own.parts:
                 raise
+            # The client may know a target that was deleted since, or created again.
             result = await self._send(is_cached=False)
         if result.failed:
+            # The leader would repeat this result for the same id.
+            self._command.request_id = uuid.uuid4().bytes
             comparisons = self._own.comparisons
             raise ComparisonFailed([_failed(comparisons[f.number], f) for f in result.failed])
         if result.has_pending_parts:
@@ -179,7 +178,9 @@ class TransactionBuilder(Generic[V]):
 
     async def _parts(self, is_cached: bool) -> list[pb.Part]:
         parts = {
-            (name, 0): pb.Part(topic=name, topic_id=await port.open(), changes=changes)
+            (name, 0): pb.Part(
+                topic=name, topic_id=await port.open(is_cached=is_cached), changes=changes
+            )
             for name, (port, changes) in self._tables.items()
         }
         names = dict.fromkeys(topic for topic, _, _ in self._records)
@@ -224,6 +225,11 @@ class AsyncTransaction(TransactionBuilder[V]):
                 transaction takes effect once.
         """
         return await self._commit()
+
+
+def _put(key: str, value: bytes, ttl_s: float | None) -> pb.Change:
+    ttl_ms = None if ttl_s is None else arguments.ttl_ms(ttl_s)
+    return pb.Change(key=arguments.checked_key(key), value=value, ttl_ms=ttl_ms)
 
 
 def _failed(comparison: pb.Comparison, failed: pb.FailedComparison) -> FailedComparison:

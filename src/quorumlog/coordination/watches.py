@@ -1,5 +1,6 @@
 """Follows the changes of a table."""
 
+import math
 from collections import deque
 from typing import Final, Generic, Self
 
@@ -63,12 +64,15 @@ class AsyncWatch(Generic[V]):
             Unavailable: the table had no leader within the time limit of the client.
         """
         deadline_s = self._port.now_s() + arguments.seconds("timeout_s", timeout_s)
+        last_revision = None
         while not self._events:
-            before = self._request.start_revision
             remaining_s = max(deadline_s - self._port.now_s(), 0.0)
-            await self._fetch(min(remaining_s, HOLD_S))
-            if not remaining_s and before == self._request.start_revision:
-                break
+            revision = await self._fetch(min(remaining_s, HOLD_S))
+            if self._port.now_s() >= deadline_s:
+                # Read up to the present revision only, because other keys may change all the time.
+                last_revision = revision if last_revision is None else last_revision
+                if self._request.start_revision > last_revision:
+                    break
         changes: list[Change[V]] = []
         while self._events:
             try:
@@ -81,12 +85,13 @@ class AsyncWatch(Generic[V]):
             self._events.popleft()
         return changes
 
-    async def _fetch(self, wait_s: float) -> None:
+    async def _fetch(self, wait_s: float) -> int:
+        """Returns the revision of the table."""
         if self._is_polling:
             raise WrongContext("another task or thread is reading this watch: give each its own")
         request = self._request
         # The first call only finds the revision. A retry of a longer one could miss changes.
-        request.wait_ms = int(wait_s * 1000) if request.start_revision else 0
+        request.wait_ms = math.ceil(wait_s * 1000) if request.start_revision else 0
         self._is_polling = True
         try:
             response = await self._port.watch(request)
@@ -94,3 +99,4 @@ class AsyncWatch(Generic[V]):
             self._is_polling = False
         request.start_revision = response.next_revision
         self._events.extend(response.events)
+        return response.revision

@@ -36,7 +36,7 @@ class Events:
             for each in rows
             if (each.key == prefix if exact else each.key.startswith(prefix))
         ]
-        return pb.WatchResponse(events=events, next_revision=end + 1)
+        return pb.WatchResponse(events=events, next_revision=end + 1, revision=self._log.end)
 
     def _read(self, revision: int) -> tuple[Sequence[StoredRow], int]:
         offset = revision - 1

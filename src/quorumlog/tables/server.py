@@ -164,7 +164,7 @@ class TableServer:
                 revision = response.next_revision
                 await asyncio.sleep(0)
             if (remaining_s := deadline_s - loop.time()) <= 0:
-                return pb.WatchResponse(next_revision=revision)
+                return pb.WatchResponse(next_revision=revision, revision=log.end)
             await log.wait_above(revision - 1, remaining_s)
 
     async def read_lock(self, request: pb.ReadLockRequest) -> pb.ReadLockResponse:

@@ -135,14 +135,16 @@ class WatchRequest(_message.Message):
     def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., prefix: _Optional[str] = ..., exact: bool = ..., start_revision: _Optional[int] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class WatchResponse(_message.Message):
-    __slots__ = ("topic_id", "events", "next_revision")
+    __slots__ = ("topic_id", "events", "next_revision", "revision")
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     NEXT_REVISION_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
     topic_id: int
     events: _containers.RepeatedCompositeFieldContainer[Event]
     next_revision: int
-    def __init__(self, topic_id: _Optional[int] = ..., events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., next_revision: _Optional[int] = ...) -> None: ...
+    revision: int
+    def __init__(self, topic_id: _Optional[int] = ..., events: _Optional[_Iterable[_Union[Event, _Mapping]]] = ..., next_revision: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class ReadLockRequest(_message.Message):
     __slots__ = ("table", "topic_id", "direct", "lock", "lease", "known_revision", "wait_ms")
