@@ -192,7 +192,7 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
     async def _set_checkpoint(
         self, request: quorumlog_pb2.SetCheckpointRequest
     ) -> quorumlog_pb2.SetCheckpointResponse:
-        offset = await self._broker.set_checkpoint(
+        ack = await self._broker.set_checkpoint(
             request.topic,
             request.partition,
             request.name,
@@ -200,8 +200,11 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             request.rewind,
             TopicId(request.topic_id),
             request.fencing_token,
+            request.consumer_id,
         )
-        return quorumlog_pb2.SetCheckpointResponse(offset=offset)
+        return quorumlog_pb2.SetCheckpointResponse(
+            offset=ack.offset, previous_consumer_id=ack.previous_consumer_id
+        )
 
     @aborting
     async def ForgetCheckpoint(

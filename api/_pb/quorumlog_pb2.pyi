@@ -381,7 +381,7 @@ class FenceResponse(_message.Message):
     def __init__(self, token: _Optional[int] = ...) -> None: ...
 
 class SetCheckpointRequest(_message.Message):
-    __slots__ = ("topic", "partition", "name", "offset", "rewind", "topic_id", "fencing_token")
+    __slots__ = ("topic", "partition", "name", "offset", "rewind", "topic_id", "fencing_token", "consumer_id")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -389,6 +389,7 @@ class SetCheckpointRequest(_message.Message):
     REWIND_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     FENCING_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_ID_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     name: str
@@ -396,13 +397,16 @@ class SetCheckpointRequest(_message.Message):
     rewind: bool
     topic_id: int
     fencing_token: int
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., name: _Optional[str] = ..., offset: _Optional[int] = ..., rewind: bool = ..., topic_id: _Optional[int] = ..., fencing_token: _Optional[int] = ...) -> None: ...
+    consumer_id: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., name: _Optional[str] = ..., offset: _Optional[int] = ..., rewind: bool = ..., topic_id: _Optional[int] = ..., fencing_token: _Optional[int] = ..., consumer_id: _Optional[int] = ...) -> None: ...
 
 class SetCheckpointResponse(_message.Message):
-    __slots__ = ("offset",)
+    __slots__ = ("offset", "previous_consumer_id")
     OFFSET_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_CONSUMER_ID_FIELD_NUMBER: _ClassVar[int]
     offset: int
-    def __init__(self, offset: _Optional[int] = ...) -> None: ...
+    previous_consumer_id: int
+    def __init__(self, offset: _Optional[int] = ..., previous_consumer_id: _Optional[int] = ...) -> None: ...
 
 class ForgetCheckpointRequest(_message.Message):
     __slots__ = ("topic", "partition", "name", "topic_id")

@@ -171,8 +171,8 @@ async def test_client_state_survives_a_change_of_leader_and_a_restart_of_all_nod
     led = await cluster.led()
     await led.append(draft(b"a record"))
     await handler.fence("t", 0, 3)
-    assert await handler.set_checkpoint("t", 0, "billing", 1, rewind=False) == 1
-    assert await handler.set_checkpoint("t", 0, "billing", 0, rewind=False) == 1
+    assert (await handler.set_checkpoint("t", 0, "billing", 1, rewind=False)).offset == 1
+    assert (await handler.set_checkpoint("t", 0, "billing", 0, rewind=False)).offset == 1
     await handler.set_checkpoint("t", 0, "mail", 0, rewind=False)
     await handler.forget_checkpoint("t", 0, "mail")
     expected = ClientState(3, {"billing": Offset(1)})

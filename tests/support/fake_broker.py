@@ -20,6 +20,7 @@ from quorumlog.broker.partition.producers import (
 from quorumlog.broker.peer_calls import Unreachable
 from quorumlog.broker.port import (
     At,
+    CheckpointAck,
     ClusterView,
     Earliest,
     Fetch,
@@ -421,12 +422,13 @@ class FakeBroker:
         rewind: bool = False,
         topic_id: TopicId = ANY_TOPIC,
         fencing_token: int = 0,
-    ) -> int:
+        consumer_id: int = 0,
+    ) -> CheckpointAck:
         log = self._led(topic, partition, topic_id)
         if fencing_token:
             self._fence(log, fencing_token)
         log.client_state = SetCheckpoint(name, Offset(offset), rewind).applied_to(log.client_state)
-        return log.client_state.checkpoints[name]
+        return CheckpointAck(log.client_state.checkpoints[name])
 
     async def forget_checkpoint(
         self, topic: str, partition: int, name: str, topic_id: TopicId = ANY_TOPIC

@@ -16,6 +16,7 @@ from quorumlog.broker.partition.leader import ClientStateHandler, LedPartition
 from quorumlog.broker.partition.producers import Duplicate, InFlight
 from quorumlog.broker.port import (
     At,
+    CheckpointAck,
     ClusterView,
     Earliest,
     Fetch,
@@ -406,10 +407,11 @@ class Broker:
         rewind: bool = False,
         topic_id: TopicId = ANY_TOPIC,
         fencing_token: int = 0,
-    ) -> int:
+        consumer_id: int = 0,
+    ) -> CheckpointAck:
         """Store how far ``name`` has read; see :class:`BrokerPort`."""
         return await self._client_state.set_checkpoint(
-            topic, partition, name, offset, rewind, topic_id, fencing_token
+            topic, partition, name, offset, rewind, topic_id, fencing_token, consumer_id
         )
 
     async def forget_checkpoint(

@@ -62,6 +62,15 @@ class ProduceAck:
 
 
 @dataclass(frozen=True, slots=True)
+class CheckpointAck:
+    """The stored offset of a checkpoint, and the consumer that committed it before. 0: the leader
+    knows of none."""
+
+    offset: int
+    previous_consumer_id: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class KeyedAck:
     """As :class:`ProduceAck`, with the version of each record that has a key. ``is_duplicate``: the
     records were appended by an earlier request."""
@@ -353,11 +362,13 @@ class BrokerPort(Protocol):
         rewind: bool = False,
         topic_id: TopicId = ANY_TOPIC,
         fencing_token: int = 0,
-    ) -> int:
-        """Store ``offset`` as the next record that ``name`` reads; return the stored offset.
+        consumer_id: int = 0,
+    ) -> CheckpointAck:
+        """Store ``offset`` as the next record that ``name`` reads.
 
         The checkpoint moves back only with ``rewind``, so a delayed request cannot undo a later
-        one. ``fencing_token`` is checked and stored as in :meth:`produce`.
+        one. ``fencing_token`` is checked and stored as in :meth:`produce`. The leader remembers
+        ``consumer_id``, unless it is 0, and returns it to the next consumer that commits.
 
         Raises:
             UnknownTopic, PartitionOutOfRange, NotLeader.

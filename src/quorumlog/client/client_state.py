@@ -2,6 +2,8 @@
 each partition stores."""
 
 import asyncio
+import uuid
+import warnings
 from collections.abc import Iterable, Mapping
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
@@ -11,6 +13,29 @@ from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import InvalidArgument, ProtocolError
+
+
+class Committer:
+    """One consumer as the leaders know it. It warns once if another consumer commits the same
+    checkpoint between two of its own commits."""
+
+    def __init__(self) -> None:
+        # Not from the client's generator: two clients may have the same seed.
+        self.id = uuid.uuid4().int >> 64
+        self.partitions: set[int] = set()
+        """Where a commit has succeeded. Before that, another consumer may be its predecessor."""
+        self._has_warned = False
+
+    def warn(self, topic: str, partition: int, name: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            warnings.warn(
+                f"another consumer commits checkpoint {name!r} of {topic}/{partition} at the same "
+                "time, so both process the same records: to share the partitions, pass `group=` "
+                "instead of `checkpoint=`; to read independently, use different names",
+                RuntimeWarning,
+                stacklevel=2,
+            )
 
 
 class ClientStateCalls:
@@ -56,16 +81,26 @@ class ClientStateCalls:
         positions: Mapping[int, int],
         rewind: bool,
         fencing_token: int | None,
+        committer: Committer | None = None,
     ) -> dict[int, int]:
         """Like :meth:`commit`, for positions in the topic with ``topic_id``."""
         token = token_field(fencing_token)
-        committed = await asyncio.gather(
+        own_id = committer.id if committer else 0
+        # A copy, because a concurrent first commit may end before this one.
+        committed_before = set(committer.partitions if committer else ())
+        responses = await asyncio.gather(
             *(
-                self._set(topic_id, topic, partition, name, offset, rewind, token)
+                self._set(topic_id, topic, partition, name, offset, rewind, token, own_id)
                 for partition, offset in positions.items()
             )
         )
-        return dict(zip(positions, committed, strict=True))
+        by_partition = dict(zip(positions, responses, strict=True))
+        if committer:
+            committer.partitions.update(positions)
+            for partition in committed_before & by_partition.keys():
+                if by_partition[partition].previous_consumer_id not in (0, own_id):
+                    committer.warn(topic, partition, name)
+        return {partition: response.offset for partition, response in by_partition.items()}
 
     async def _set(
         self,
@@ -76,7 +111,8 @@ class ClientStateCalls:
         offset: int,
         rewind: bool,
         fencing_token: int,
-    ) -> int:
+        consumer_id: int,
+    ) -> pb.SetCheckpointResponse:
         request = pb.SetCheckpointRequest(
             topic=topic,
             partition=count_of(partition, "partition"),
@@ -84,11 +120,12 @@ class ClientStateCalls:
             offset=checked_offset(offset),
             rewind=rewind,
             fencing_token=fencing_token,
+            consumer_id=consumer_id,
         )
         # SetCheckpoint of release 0.1 would ignore the token and store a stale commit.
         method = "SetFencedCheckpoint" if fencing_token else "SetCheckpoint"
         try:
-            response = await self._leader_calls.call(
+            return await self._leader_calls.call(
                 topic,
                 partition,
                 LOG_SERVICE + method,
@@ -104,7 +141,6 @@ class ClientStateCalls:
                 f"a node of {topic}/{partition} did not accept a commit with a fencing token: "
                 f"{error}. Upgrade the nodes that run release 0.1"
             ) from error
-        return response.offset
 
     async def forget(self, topic: str, name: str) -> None:
         """Implement ``AsyncClient.forget_checkpoint``."""

@@ -10,7 +10,7 @@ from typing import Final, Generic
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.topic_id import ANY_TOPIC, text_of
 from quorumlog.client.arguments import checks_arguments, names_offset, start_message
-from quorumlog.client.client_state import ClientStateCalls, checked_token
+from quorumlog.client.client_state import ClientStateCalls, Committer, checked_token
 from quorumlog.client.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.reader import PartitionReader, ReaderOptions, ReaderServices
 from quorumlog.client.record_source import RecordSource, Wakeup
@@ -137,6 +137,7 @@ class Consumer(RecordSource[V]):
         self._client_state = ClientStateCalls(services.leader_calls, options.request_timeout_s)
         self._topic_id = ANY_TOPIC
         self._committed: dict[int, int] = {}
+        self._committer = Committer()
         self._readers: dict[int, PartitionReader] = {}
         self._reading: dict[int, asyncio.Task[None]] = {}
         self._rotation: list[int] = []
@@ -405,7 +406,8 @@ class Consumer(RecordSource[V]):
 
         The checkpoint is replicated and durable when this returns. The next consumer with this
         checkpoint begins there. Returns the new offsets of the partitions where it changed. It
-        moves back only with ``rewind``.
+        moves back only with ``rewind``. A ``RuntimeWarning`` says once if another consumer commits
+        the same checkpoint at the same time.
 
         Raises:
             InvalidArgument: the consumer has no checkpoint.
@@ -434,8 +436,9 @@ class Consumer(RecordSource[V]):
             for partition, position in positions.items()
             if position != self._committed.get(partition)
         }
+        token = self._options.fencing_token
         committed = await self._client_state.commit_in(
-            self._topic_id, self.topic, name, moved, rewind, self._options.fencing_token
+            self._topic_id, self.topic, name, moved, rewind, token, self._committer
         )
         self._committed.update(committed)
         return committed

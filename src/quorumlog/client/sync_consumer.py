@@ -158,7 +158,8 @@ class SyncConsumer(SyncRecordSource[V]):
 
         The checkpoint is replicated and durable when this returns. The next consumer with this
         checkpoint begins there. Returns the new offsets of the partitions where it changed. It
-        moves back only with ``rewind``.
+        moves back only with ``rewind``. A ``RuntimeWarning`` says once if another consumer commits
+        the same checkpoint at the same time.
 
         Raises:
             InvalidArgument: the consumer has no checkpoint.

@@ -20,6 +20,7 @@ from quorumlog.broker.partition.client_state_commands import (
     client_state_draft,
 )
 from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.broker.port import CheckpointAck
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.errors import (
     FailedOffset,
@@ -156,8 +157,9 @@ class ClientStateHandler:
         rewind: bool,
         topic_id: TopicId = ANY_TOPIC,
         fencing_token: int = 0,
-    ) -> int:
-        """Store a checkpoint, and return the stored offset."""
+        consumer_id: int = 0,
+    ) -> CheckpointAck:
+        """Implement :meth:`BrokerPort.set_checkpoint`."""
         check_checkpoint_name(name)
         led = self._lead(topic, partition, topic_id)
         if offset > led.readable[1]:
@@ -170,8 +172,13 @@ class ClientStateHandler:
         if fencing_token:
             self.admit(led, fencing_token)
         command = SetCheckpoint(name, Offset(offset), rewind)
-        client_state = await self._committed(self._propose(led, command))
-        return client_state.checkpoints[name]
+        outcome = self._propose(led, command)
+        previous_id = 0
+        if consumer_id:
+            previous_id = led.machine.last_consumers.get(name, 0)
+            led.machine.last_consumers[name] = consumer_id
+        client_state = await self._committed(outcome)
+        return CheckpointAck(client_state.checkpoints[name], previous_id)
 
     async def forget_checkpoint(
         self, topic: str, partition: int, name: str, topic_id: TopicId = ANY_TOPIC
@@ -179,7 +186,9 @@ class ClientStateHandler:
         """Delete a checkpoint, if it exists."""
         check_checkpoint_name(name)
         led = self._lead(topic, partition, topic_id)
-        await self._committed(self._propose(led, ForgetCheckpoint(name)))
+        outcome = self._propose(led, ForgetCheckpoint(name))
+        led.machine.last_consumers.pop(name, None)
+        await self._committed(outcome)
 
     async def client_state(
         self, topic: str, partition: int, topic_id: TopicId = ANY_TOPIC

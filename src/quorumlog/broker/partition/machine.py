@@ -34,6 +34,8 @@ class PartitionMachine:
         self.pending = PendingProducers(self.producers)
         self.client_state = EMPTY
         self.compaction = NOT_COMPACTED
+        self.last_consumers: dict[str, int] = {}
+        """At the leader: by checkpoint, the id of the consumer that committed last in this term."""
         self._start = WHOLE_LOG
         self._staged: ClientStateCommand | None = None
         self._appended_client_state: ClientState | None = None
@@ -165,4 +167,5 @@ class PartitionMachine:
 
     def leadership_lost(self) -> None:
         self.pending.clear()
+        self.last_consumers.clear()
         self._appended_client_state = None
