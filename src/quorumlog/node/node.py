@@ -22,7 +22,7 @@ from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.capacity import CAPACITY_TAG, PartitionCapacity
 from quorumlog.broker.metadata.model import MAX_PARTITIONS, UNSET, TopicConfig
 from quorumlog.broker.reconcilers.gossip_view import RUNNING, claims_of
-from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
+from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
 from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.discovery.gossip import Gossip
@@ -42,7 +42,7 @@ from quorumlog.node.peer_port import NodePeerPort
 from quorumlog.node.scrubbing import Scrubbing
 from quorumlog.node.server import Health, bind_server
 from quorumlog.node.storage import hold_directory, unusable
-from quorumlog.ports import Member
+from quorumlog.ports import Disk, Member
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members
@@ -138,7 +138,7 @@ class Node:
             self._keys = await worker.run(lambda: KeyRing.load(config.keys))
             check_library()
         gossip_keys = await worker.run(lambda: load_gossip_keys(config))
-        disk = SystemDisk()
+        disk = self._new_disk()
         self._data = await hold_directory(stack, disk, (worker, hard_state_worker), config.data_dir)
         identity = self._data.identity
         self.node_id = identity.node_id
@@ -207,7 +207,7 @@ class Node:
             on_failure=self._fail,
             capacity=self._capacity,
             can_accept=has_free_descriptor,
-            key_stores=SqliteKeyStores(f"{parent_of(self._data.groups)}/{KEY_INDEXES}"),
+            key_stores=self._new_key_stores(),
             index_worker=index_worker,
             compaction_worker=compaction_worker,
         )
@@ -472,6 +472,12 @@ class Node:
             await asyncio.sleep(0.02)
 
     # -- settings of the parts -----------------------------------------------------------------
+
+    def _new_disk(self) -> Disk:
+        return SystemDisk()
+
+    def _new_key_stores(self) -> KeyStores:
+        return SqliteKeyStores(f"{parent_of(self._data.groups)}/{KEY_INDEXES}")
 
     def _replication_config(self) -> ReplicationConfig:
         return ReplicationConfig(

@@ -1,4 +1,5 @@
-"""For the tests of programs that use quorumlog: clusters whose nodes and network can fail.
+"""For the tests of programs that use quorumlog: a node in memory, and clusters whose nodes and
+network can fail.
 
 :mod:`quorumlog.testing.plugin` has fixtures for pytest. pytest imports it wherever quorumlog is
 installed, so this package imports its modules only when they are used.
@@ -9,11 +10,18 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from quorumlog.testing.cluster import Cluster
+    from quorumlog.testing.memory import MemoryNode, memory_client
     from quorumlog.testing.node import ClusterNode, NodeFailed
 
-__all__ = ["Cluster", "ClusterNode", "NodeFailed"]
+__all__ = ["Cluster", "ClusterNode", "MemoryNode", "NodeFailed", "memory_client"]
 
-_MODULES = {"Cluster": "cluster", "ClusterNode": "node", "NodeFailed": "node"}
+_MODULES = {
+    "Cluster": "cluster",
+    "ClusterNode": "node",
+    "MemoryNode": "memory",
+    "NodeFailed": "node",
+    "memory_client": "memory",
+}
 
 
 def __getattr__(name: str) -> Any:
