@@ -1,6 +1,7 @@
 """The common options of all commands that connect to a cluster, their client and event loop."""
 
 import asyncio
+import math
 import os
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
@@ -21,16 +22,36 @@ DEFAULT_SERVER: Final = "127.0.0.1:7400"
 
 @dataclass(slots=True)
 class CliContext:
-    """The values of the common options."""
+    """The values of the common options.
+
+    Attributes:
+        environment: that of the user, without the variables that this process sets for itself.
+    """
 
     json: bool = False
     servers: list[str] = field(default_factory=list)
     timeout_s: float = 30.0
     connector: "Connector | None" = None
+    environment: dict[str, str] = field(default_factory=lambda: dict(os.environ))
 
 
 class Interrupted(Exception):
     """Raised after Ctrl-C instead of KeyboardInterrupt, for which click would print a line."""
+
+
+class Seconds(click.FloatRange):
+    """The type of an option with a finite time of at least ``lowest_s``."""
+
+    name = "seconds"
+
+    def __init__(self, lowest_s: float) -> None:
+        super().__init__(min=lowest_s)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        seconds = super().convert(value, param, ctx)
+        if not math.isfinite(seconds):
+            self.fail(f"{value!r} is not a number of seconds", param, ctx)
+        return seconds
 
 
 pass_context = click.make_pass_decorator(CliContext)
@@ -63,37 +84,41 @@ def record_options(command: Command) -> Command:
     return _with_options(command, 120.0)
 
 
+def server_options(command: Command) -> Command:
+    """Add ``--server`` and ``--json``, for a command whose ``--timeout`` has another meaning."""
+    return _server_option(_json_option(command))
+
+
 def _with_options(command: Command, timeout_s: float) -> Command:
-    for option in (
-        click.option(
-            "--json",
-            is_flag=True,
-            expose_value=False,
-            callback=_store("json"),
-            help="Print JSON.",
-        ),
-        click.option(
-            "--timeout",
-            type=click.FloatRange(min=0.1),
-            default=timeout_s,
-            show_default=True,
-            metavar="SECONDS",
-            expose_value=False,
-            callback=_store("timeout_s"),
-            help="Give up after this time.",
-        ),
-        click.option(
-            "--server",
-            multiple=True,
-            metavar="HOST:PORT",
-            expose_value=False,
-            callback=_store("servers"),
-            help="Address of any running node of the cluster. Repeatable. [default: "
-            f"${SERVER_VARIABLE} (separated by commas), or {DEFAULT_SERVER}]",
-        ),
-    ):
-        command = option(command)
-    return command
+    timeout_option = click.option(
+        "--timeout",
+        type=click.FloatRange(min=0.1),
+        default=timeout_s,
+        show_default=True,
+        metavar="SECONDS",
+        expose_value=False,
+        callback=_store("timeout_s"),
+        help="Give up after this time.",
+    )
+    return _server_option(timeout_option(_json_option(command)))
+
+
+def _json_option(command: Command) -> Command:
+    return click.option(
+        "--json", is_flag=True, expose_value=False, callback=_store("json"), help="Print JSON."
+    )(command)
+
+
+def _server_option(command: Command) -> Command:
+    return click.option(
+        "--server",
+        multiple=True,
+        metavar="HOST:PORT",
+        expose_value=False,
+        callback=_store("servers"),
+        help="Address of any running node of the cluster. Repeatable. [default: "
+        f"${SERVER_VARIABLE} (separated by commas), or {DEFAULT_SERVER}]",
+    )(command)
 
 
 def _store(name: str) -> Callable[[click.Context, click.Parameter, Any], None]:

@@ -17,6 +17,8 @@ from quorumlog.cli.cluster import cluster
 from quorumlog.cli.connect import CliContext, Interrupted
 from quorumlog.cli.consume import consume
 from quorumlog.cli.dev import dev
+from quorumlog.cli.kv import kv
+from quorumlog.cli.lock import elect, lock
 from quorumlog.cli.log_commands import log
 from quorumlog.cli.log_import import import_
 from quorumlog.cli.output import print_error, take_any_text
@@ -51,6 +53,9 @@ for command in (
     produce,
     consume,
     checkpoint,
+    kv,
+    lock,
+    elect,
     cluster,
     log,
     backup,
@@ -72,11 +77,11 @@ def run(arguments: Sequence[str], context: CliContext | None = None) -> int:
     Args:
         context: tests pass one with their own transport.
     """
+    context = context or CliContext()
     # Disable the log output of gRPC's C core, which would be mixed with the output of commands and
     # nodes. This must be set before gRPC is imported.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "false")
-    context = context or CliContext()
     take_any_text()
     try:
         outcome = cli.main(

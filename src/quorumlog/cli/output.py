@@ -60,6 +60,15 @@ def _printable(text: str) -> str:
     return text if text.isprintable() else text.encode("unicode_escape").decode("ascii")
 
 
+def escaped(data: str | bytes, keep: str = "") -> str:
+    """Return ``data`` as text that is safe on a terminal: with escapes for bytes that are not
+    UTF-8, and for control characters except those in ``keep``."""
+    text = data if isinstance(data, str) else data.decode(errors="backslashreplace")
+    if text.isprintable():
+        return text
+    return "".join(each if each in keep else _printable(each) for each in text)
+
+
 def text_or_base64(name: str, data: bytes | None) -> dict[str, str | None]:
     """Return ``data`` as a JSON member: as text if it is UTF-8, otherwise as ``NAME_base64``."""
     if data is None:

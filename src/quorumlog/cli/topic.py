@@ -416,7 +416,9 @@ def _shown(value: str | int) -> str | int:
 
 
 def _retention(item: "TopicInfo") -> str | None:
-    """Format the retention limits of ``item``. None: there are none."""
+    """Format the retention limits of ``item``, or say that it is a table. None: there are none."""
+    if item.config.table:
+        return "table"
     limits = (
         (item.retention_ms, "ms"),
         (item.retention_bytes, "bytes"),

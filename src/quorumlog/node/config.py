@@ -28,7 +28,7 @@ else:
     PathSetting = str
 
 PREFIX = "QUORUMLOG_"
-_CLIENT_VARIABLES = {"QUORUMLOG_SERVER"}
+_CLIENT_VARIABLES = {"QUORUMLOG_SERVER", "QUORUMLOG_FENCING_TOKEN"}
 _PATHS = ("data_dir", "gossip_keys", "keys")
 
 
