@@ -45,6 +45,11 @@ test: check ## Everything: check, then all tests (JOBS=2 cores)
 	@# One worker more than cores: the one with the tests that start nodes mostly waits.
 	$(BIN)/python -m pytest -n $$(($(JOBS) + 1)) --dist worksteal -q
 
+.PHONY: thorough
+thorough: setup ## The tests that have more seeds and points of failure than `test` tries, with all of them
+	THOROUGH=1 $(BIN)/python -m pytest -n $(JOBS) --dist worksteal -q --timeout 600 \
+		$$(grep -rl --include='test_*.py' support.thorough tests)
+
 .PHONY: quick
 quick: setup ## The tests of one area without those that start nodes: AREA=client
 	$(BIN)/python -m pytest -q -n $(JOBS) -m "not cluster" tests/$(AREA)

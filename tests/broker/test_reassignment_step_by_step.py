@@ -19,6 +19,7 @@ from quorumlog.log.batch import Kind
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 from sim.node import SimNode
 from support.moving_cluster import MovingCluster
+from support.thorough import share
 
 AWAY_S = 1.0
 
@@ -96,10 +97,12 @@ def strike_at_each_step(
     strike: Strike,
     goal: Callable[[MovingCluster], None],
     mend: Order | None = None,
+    first: int = 0,
 ) -> None:
-    """``goal`` is the end of a run without a fault, ``mend`` the reaction to a fault."""
+    """``goal`` is the end of a run without a fault, ``mend`` the reaction to a fault. A normal
+    run strikes at every third step, from ``first`` on."""
     steps = count_steps(order, is_drained if order is drain else is_moved)
-    for number in range(1, steps + 1):
+    for number in share(range(1, steps + 1), every=3, first=first):
 
         async def scenario(cluster: MovingCluster, number: int = number) -> None:
             await cluster.start("n1", "n2", "n3")
@@ -192,12 +195,12 @@ def is_drained(cluster: MovingCluster) -> None:
 
 @pytest.mark.parametrize("strike", STRIKES)
 def test_a_reassignment_completes_if_a_node_fails_at_any_step(strike: Strike) -> None:
-    strike_at_each_step(move, strike, is_moved)
+    strike_at_each_step(move, strike, is_moved, first=STRIKES.index(strike))
 
 
 @pytest.mark.parametrize("strike", STRIKES[:2])
 def test_a_drain_completes_if_a_leader_fails_at_any_step(strike: Strike) -> None:
-    strike_at_each_step(drain, strike, is_drained)
+    strike_at_each_step(drain, strike, is_drained, first=STRIKES.index(strike))
 
 
 # -- other commands before the end -----------------------------------------------------------------
@@ -232,11 +235,11 @@ def is_elsewhere(cluster: MovingCluster) -> None:
 
 
 def test_a_drain_undone_at_any_step_leaves_a_complete_group() -> None:
-    strike_at_each_step(drain, give(undo_drain), is_undone)
+    strike_at_each_step(drain, give(undo_drain), is_undone, first=2)
 
 
 def test_another_reassignment_at_any_step_is_carried_out() -> None:
-    strike_at_each_step(move, give(move_elsewhere), is_elsewhere)
+    strike_at_each_step(move, give(move_elsewhere), is_elsewhere, first=1)
 
 
 def test_a_failed_target_can_be_replaced_at_any_step() -> None:

@@ -11,6 +11,7 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.client.producer import Producer
 from quorumlog.errors import OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from support.fake_cluster import FakeCluster
+from support.thorough import times
 from support.virtual_time import run
 
 FAULTS = (
@@ -140,14 +141,14 @@ async def check_consumed(consumer: object, cluster: FakeCluster) -> None:
         assert seen.get(fake.number, []) == fake.values()
 
 
-@settings(max_examples=25)
+@settings(max_examples=times(10, 25))
 @given(seed=st.integers(0, 2**32))
 @example(seed=1)
 def test_with_a_long_timeout_every_record_is_appended_exactly_once_and_in_order(seed: int) -> None:
     run(produce_during_faults(seed, delivery_timeout_s=600.0))
 
 
-@settings(max_examples=25)
+@settings(max_examples=times(10, 25))
 @given(seed=st.integers(0, 2**32))
 @example(seed=3242)
 def test_with_a_short_timeout_failed_records_are_absent_or_outcome_unknown(seed: int) -> None:

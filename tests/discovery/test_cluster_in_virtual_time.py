@@ -61,7 +61,7 @@ def test_killed_member_fails_at_all_others_within_bound(
     assert network.all_know(node_names(count) - {"n001"})
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(times(1, 3)))
 def test_healthy_members_with_10_percent_loss_do_not_fail(
     make_network: MakeNetwork, seed: int
 ) -> None:

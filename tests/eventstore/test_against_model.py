@@ -11,6 +11,7 @@ import pytest
 from quorumlog import ABSENT, PRESENT, WrongExpectedVersion
 from quorumlog.eventstore import STREAM_DELETED, CaughtUp, NewEvent
 from quorumlog.types import KeyState
+from support.thorough import times
 
 
 @dataclass
@@ -89,7 +90,7 @@ class Model:
         ]
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(times(2, 6)))
 def test_a_store_behaves_as_its_model(
     seed: int, open_store: Callable[..., Any], tmp_path: Path
 ) -> None:

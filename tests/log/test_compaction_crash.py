@@ -15,9 +15,10 @@ from quorumlog.log.cleaning.retention import Retention
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import DIRECTORY
 from sim.storage.keyed import KeyedLog, Model
+from support.thorough import share, times
 
 SETTINGS = Compaction(min_dirty_ratio=0.0, tombstone_delay_s=100.0, map_bytes=4096)
-OUTCOMES = 2
+OUTCOMES = times(1, 2)
 """How many different power cuts are tried at each place."""
 
 
@@ -146,8 +147,10 @@ CASES = [
 ]
 
 
-def crashes(start: Prepared, seeds: int) -> Iterator[tuple[int, int, KeyedLog, SimDisk]]:
-    for place in range(1, places(start) + 1):
+def crashes(
+    start: Prepared, seeds: int, every: int = 1, first: int = 0
+) -> Iterator[tuple[int, int, KeyedLog, SimDisk]]:
+    for place in share(range(1, places(start) + 1), every=every, first=first):
         for seed in range(seeds):
             keyed = start.opened(seed)
             disk = keyed.disk
@@ -172,7 +175,7 @@ def test_a_kill_at_any_call_loses_no_record_and_the_reopened_log_is_durable(
     prepare: Prepare, retention: Retention
 ) -> None:
     start = prepared(prepare, retention)
-    for place, _, keyed, disk in crashes(start, 1):
+    for place, _, keyed, disk in crashes(start, 1, every=2, first=retention == Retention()):
         disk.crash_before(place)
         with pytest.raises(SimulatedCrash):
             maintenance_of(keyed, retention).run_once()
@@ -231,8 +234,9 @@ def test_an_error_at_any_call_is_reported_and_loses_no_record(
     prepare: Prepare, retention: Retention, code: int
 ) -> None:
     start = prepared(prepare, retention)
-    told = 0
-    for place, _, keyed, disk in crashes(start, 1):
+    tried = told = 0
+    for place, _, keyed, disk in crashes(start, 1, every=2, first=code == errno.EIO):
+        tried += 1
         disk.fail_at(place, code)
         try:
             report = maintenance_of(keyed, retention).run_once()
@@ -249,7 +253,7 @@ def test_an_error_at_any_call_is_reported_and_loses_no_record(
         disk.crash()
         finish_reopened(disk, keyed.model, keyed.clock.now_s, retention)
     # Index files and the removal of an attempt may fail unnoticed, nothing else.
-    assert told > places(start) * 2 // 3
+    assert told > tried * 2 // 3
 
 
 def test_a_pass_without_disk_space_changes_nothing() -> None:

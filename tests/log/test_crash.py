@@ -23,8 +23,9 @@ from sim.storage.interruptions import (
 )
 from sim.storage.scenarios import SCENARIOS, Scenario
 from sim.storage.tracked import TrackedLog, check_found, check_usable
+from support.thorough import share, times
 
-OUTCOMES = 2
+OUTCOMES = times(1, 2)
 """The number of different power cuts at each call. `make storage` tries more."""
 
 ALL = [pytest.param(scenario, id=scenario.name) for scenario in SCENARIOS]
@@ -47,7 +48,7 @@ def test_a_power_cut_at_any_call_loses_no_flushed_batch_and_adds_none(
 def test_a_log_opened_after_a_kill_is_complete_and_durable(
     scenario: Scenario,
 ) -> None:
-    for call in calls_of(scenario):
+    for call in share(calls_of(scenario), every=3, first=1):
         killed(scenario, call)
 
 
@@ -61,7 +62,7 @@ def test_a_power_cut_or_an_error_during_recovery_loses_no_flushed_batch(scenario
 
 @pytest.mark.parametrize("scenario", ALL)
 def test_an_io_error_at_any_call_fences_the_log_or_has_no_effect(scenario: Scenario) -> None:
-    calls = calls_of(scenario)
+    calls = share(calls_of(scenario), every=3)
     fenced = 0
     for call in calls:
         fenced += io_error(scenario, call, 0, cut=call % 2 == 0)
@@ -74,7 +75,7 @@ def test_after_a_full_disk_or_too_many_open_files_the_log_continues(
     scenario: Scenario, code: int
 ) -> None:
     full = 0
-    for call in calls_of(scenario):
+    for call in share(calls_of(scenario), every=2, first=code == errno.EMFILE):
         full += full_at_call(scenario, call, call, code)
     assert full > 2
 

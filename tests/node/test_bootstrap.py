@@ -16,6 +16,7 @@ from quorumlog.node.bootstrap import Bootstrap
 from quorumlog.node.identity import Identity, Proposal, Seat
 from quorumlog.ports import Member, MemberState
 from quorumlog.types import NodeId
+from support.thorough import times
 from support.virtual_time import run, simulated
 
 T = TypeVar("T")
@@ -187,7 +188,7 @@ async def form(seed: int, expects: list[int], loss: float, rounds: int) -> World
     return world
 
 
-@pytest.mark.parametrize("seed", range(600))
+@pytest.mark.parametrize("seed", range(times(200, 600)))
 def test_nodes_form_exactly_one_cluster_despite_crashes_partitions_and_loss(seed: int) -> None:
     rng = random.Random(seed)
     expect = rng.choice([1, 2, 3, 3, 3, 5])

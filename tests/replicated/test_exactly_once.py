@@ -20,6 +20,7 @@ from quorumlog.replication.core.members import Members
 from quorumlog.replication.replica import Replica
 from support.replicated_faults import run_with_power_failures
 from support.replicated_group import VirtualGroup
+from support.thorough import times
 from support.virtual_time import simulated
 
 
@@ -134,7 +135,7 @@ def _broken(command: Command) -> bytes:
     raise KeyError("a bug")
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(times(4, 12)))
 def test_acknowledged_commands_are_applied_once_if_nodes_fail(seed: int) -> None:
     simulated(lambda: run_with_power_failures(seed))()
 

@@ -19,6 +19,7 @@ from sim.clock import SimClock
 from support.replica_cluster import GROUP
 from support.replicated_faults import run_with_power_failures
 from support.replicated_group import VirtualGroup, group_machine_of
+from support.thorough import times
 from support.virtual_time import simulated
 
 _SEGMENT_BYTES = 4096
@@ -148,7 +149,7 @@ async def test_the_log_is_kept_from_the_second_newest_snapshot_on() -> None:
     assert group_machine_of(replica).index >= replica.log.start_index - 1
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(times(2, 6)))
 def test_commands_are_applied_once_while_files_are_deleted_and_nodes_fail(seed: int) -> None:
     async def trim(group: VirtualGroup) -> None:
         for node in sorted(group.requests):

@@ -8,8 +8,9 @@ import pytest
 
 from sim.raft.conditions import draw_lease_conditions, draw_slow_disk_conditions
 from sim.raft.lockstep import run_seed
+from support.thorough import times
 
-SEEDS = int(os.environ.get("RAFT_SEEDS", "90"))
+SEEDS = int(os.environ.get("RAFT_SEEDS", times(30, 90)))
 CHUNKS = 30
 
 
@@ -20,13 +21,13 @@ def test_random_groups_stay_safe_and_recover(chunk: int) -> None:
 
 
 def test_random_groups_on_slow_disks_stay_safe_and_recover() -> None:
-    for seed in range(max(1, SEEDS // 10)):
+    for seed in range(max(9, SEEDS // 10)):
         run_seed(seed, draw_slow_disk_conditions)
 
 
 def test_leases_are_safe_if_clocks_drift_and_the_leader_is_cut_off() -> None:
     answered = 0
-    for seed in range(max(1, SEEDS // 20)):
+    for seed in range(max(4, SEEDS // 20)):
         answered += run_seed(seed, draw_lease_conditions).reads_answered
     assert answered > 100
 

@@ -10,8 +10,9 @@ from sim.determinism import outputs_of
 from sim.simulation import Simulation, run
 from sim.swarm import Swarm
 from support.moving_cluster import TOPIC, MovingCluster
+from support.thorough import times
 
-SEEDS = 30
+SEEDS = times(5, 30)
 
 
 def drawn(keep: Callable[[Swarm], bool], count: int) -> list[Swarm]:
@@ -22,7 +23,7 @@ def drawn(keep: Callable[[Swarm], bool], count: int) -> list[Swarm]:
 CHURNING = drawn(lambda swarm: swarm.churns, 3)
 DELETING = drawn(lambda swarm: swarm.deletes and not swarm.churns, 7)
 CRASHING = drawn(lambda swarm: swarm.fsync == "interval" and "crash_at_message" in swarm.faults, 2)
-ONCE = {swarm.seed for swarm in (*CHURNING, *DELETING, *CRASHING)}
+ONCE = {8, *(swarm.seed for swarm in (*CHURNING, *DELETING, *CRASHING))}
 """Seeds that other tests run."""
 
 

@@ -8,8 +8,9 @@ from sim.forming.mutants import MUTANTS
 from sim.forming.scenario import FAULTS, MAX_MACHINES, Scenario
 from sim.forming.simulation import Formation, run
 from sim.mutant import Mutant, find_failing_seed
+from support.thorough import times
 
-SEEDS = 80
+SEEDS = times(36, 80)
 COUNTED = 25
 """The number of seeds whose results are also counted."""
 CHUNK = 11
