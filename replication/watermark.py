@@ -10,7 +10,7 @@ class Watermark:
 
     def __init__(self, value: Offset) -> None:
         self.value = value
-        self._waiting: list[asyncio.Future[None]] = []
+        self._waiting: dict[asyncio.Future[None], None] = {}
         self._closed: Exception | None = None
 
     def advance(self, value: Offset) -> None:
@@ -35,18 +35,17 @@ class Watermark:
             if remaining_s <= 0:
                 return False
             changed = loop.create_future()
-            self._waiting.append(changed)
+            self._waiting[changed] = None
             timer = loop.call_later(remaining_s, _resolve, changed)
             try:
                 await changed
             finally:
                 timer.cancel()
-                if changed in self._waiting:
-                    self._waiting.remove(changed)
+                self._waiting.pop(changed, None)
         return True
 
     def _wake(self) -> None:
-        waiting, self._waiting = self._waiting, []
+        waiting, self._waiting = self._waiting, {}
         for changed in waiting:
             _resolve(changed)
 

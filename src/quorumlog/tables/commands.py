@@ -32,7 +32,7 @@ from quorumlog.tables.rows import (
     number_in,
     numbered,
 )
-from quorumlog.tables.state import ROW_BYTES, TableState
+from quorumlog.tables.state import TableState, size_of
 
 TOKENS_PER_TABLE: Final = 10**13
 """The tokens of a table begin at this number times its Raft group. At 10,000 records per second,
@@ -127,18 +127,18 @@ class Commands:
                 "partitions, which is the limit: check that those have leaders"
             )
         if state.size_bytes > limits.MAX_TABLE_BYTES and (
-            transaction.parts or sum(_growth(state, each) for each in transaction.changes) > 0
+            transaction.parts or _growth(state, transaction) > 0
         ):
             raise TableFull(self._name, limits.MAX_TABLE_BYTES)
 
     # -- leases --------------------------------------------------------------------------------
 
     def _grant(self, changes: Changes, grant: pb.Grant) -> None:
-        state = changes.state
+        state, queue = changes.state, changes.state.queue(grant.lock)
         max_holders = grant.max_holders if grant.HasField("max_holders") else 1
-        if grant.only_if_free and not state.is_free(grant.lock, max_holders):
+        if grant.only_if_free and not queue.is_free(max_holders):
             return
-        if len(state.queues.get(grant.lock, ())) >= limits.MAX_LOCK_QUEUE:
+        if len(queue.leases) >= limits.MAX_LOCK_QUEUE:
             raise Overloaded(
                 f"{limits.MAX_LOCK_QUEUE} leases hold or wait for lock {grant.lock!r}, which is "
                 "the limit: try again later"
@@ -239,11 +239,17 @@ def _is_met(comparison: pb.Comparison, row: Row | None) -> bool:
             return row is not None and row.value == comparison.value
 
 
-def _growth(state: TableState, change: pb.Change) -> int:
-    key = change.key.encode()
-    row = state.rows.get(key)
-    before = 0 if row is None else ROW_BYTES + len(key) + len(row.value or b"")
-    return (ROW_BYTES + len(key) + len(change.value) if change.HasField("value") else 0) - before
+def _growth(state: TableState, transaction: pb.Transaction) -> int:
+    growth = 0
+    for change in transaction.changes:
+        key = change.key.encode()
+        if (row := state.rows.get(key)) is not None:
+            growth -= size_of(key, row.value)
+        if change.HasField("value"):
+            growth += size_of(key, change.value)
+        elif row is None and transaction.fencing_token:
+            growth += size_of(FENCE + key, b"")
+    return growth
 
 
 def _fencing_token(state: TableState, key: bytes) -> int:

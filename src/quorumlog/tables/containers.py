@@ -1,12 +1,14 @@
 """Containers for the state of a table."""
 
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left, insort
+from collections.abc import Iterator
+from itertools import islice, takewhile
 from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
+S = TypeVar("S", bytes, tuple[int, bytes])
 
-_FEW: Final = 200
-"""Up to this number of changes, moving the rest of the list for each is faster than sorting."""
+CHUNK_ITEMS: Final = 1024
 
 
 class Recent(Generic[T]):
@@ -31,45 +33,53 @@ class Recent(Generic[T]):
         self._old.pop(key, None)
 
 
-class SortedKeys:
-    """A set that is sorted only when it is read, because most writes are never listed."""
+class SortedSet(Generic[S]):
+    """A sorted list in chunks. So no change moves or sorts all items, which would block the event
+    loop of a node with a large table."""
 
     def __init__(self) -> None:
-        self._sorted: list[bytes] = []
-        self._added: set[bytes] = set()
-        self._removed: set[bytes] = set()
+        self._chunks: list[list[S]] = []
+        self._lasts: list[S] = []
+        """The last item of each chunk."""
 
-    def add(self, key: bytes) -> None:
-        """``key`` must not be in the set."""
-        if key in self._removed:
-            self._removed.remove(key)
+    def add(self, item: S) -> None:
+        """``item`` must not be in the set."""
+        chunks, lasts = self._chunks, self._lasts
+        if not chunks:
+            chunks.append([item])
+            lasts.append(item)
+            return
+        number = bisect_left(lasts, item, hi=len(lasts) - 1)
+        chunk = chunks[number]
+        insort(chunk, item)
+        lasts[number] = chunk[-1]
+        if len(chunk) > CHUNK_ITEMS:
+            half = len(chunk) // 2
+            chunks[number : number + 1] = chunk[:half], chunk[half:]
+            lasts.insert(number, chunk[half - 1])
+
+    def remove(self, item: S) -> None:
+        """``item`` must be in the set."""
+        number = bisect_left(self._lasts, item)
+        chunk = self._chunks[number]
+        del chunk[bisect_left(chunk, item)]
+        if chunk:
+            self._lasts[number] = chunk[-1]
         else:
-            self._added.add(key)
+            del self._chunks[number], self._lasts[number]
 
-    def remove(self, key: bytes) -> None:
-        """``key`` must be in the set."""
-        if key in self._added:
-            self._added.remove(key)
-        else:
-            self._removed.add(key)
+    def first(self) -> S | None:
+        return self._chunks[0][0] if self._chunks else None
 
+    def starting_at(self, item: S) -> Iterator[S]:
+        """The items that are not less than ``item``. The set must not change meanwhile."""
+        for number in range(bisect_left(self._lasts, item), len(self._chunks)):
+            chunk = self._chunks[number]
+            yield from chunk[bisect_left(chunk, item) :]
+
+
+class SortedKeys(SortedSet[bytes]):
     def page(self, prefix: bytes, after: bytes, limit: int) -> list[bytes]:
         """Up to ``limit`` keys that begin with ``prefix`` and come after ``after``."""
-        keys = self._current()
-        first = max(bisect_left(keys, prefix), bisect_right(keys, after))
-        # UTF-8 does not have this byte.
-        return keys[first : min(first + limit, bisect_left(keys, prefix + b"\xff"))]
-
-    def _current(self) -> list[bytes]:
-        keys, added, removed = self._sorted, self._added, self._removed
-        if len(added) + len(removed) <= _FEW:
-            for key in removed:
-                del keys[bisect_left(keys, key)]
-            for key in added:
-                insort(keys, key)
-        else:
-            keys[:] = [key for key in keys if key not in removed]
-            keys.extend(added)
-            keys.sort()
-        self._added, self._removed = set(), set()
-        return keys
+        keys = self.starting_at(max(prefix, after + b"\0"))
+        return list(islice(takewhile(lambda key: key.startswith(prefix), keys), limit))

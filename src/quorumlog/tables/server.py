@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from itertools import islice
 from typing import Final
 
 from quorumlog.errors import (
@@ -28,9 +27,10 @@ from quorumlog.tables.changes import Changes
 from quorumlog.tables.clock import TICK_MS
 from quorumlog.tables.containers import Recent
 from quorumlog.tables.events import Events
+from quorumlog.tables.lock_waiters import LockWaiters
 from quorumlog.tables.ports import TableLog, Targets
 from quorumlog.tables.replica import TableReplica
-from quorumlog.tables.rows import LEASE, Row, numbered
+from quorumlog.tables.rows import Row
 
 _log = get_logger(__name__)
 
@@ -82,8 +82,7 @@ class TableServer:
         self._replica = TableReplica(name, group, log, targets, clock, self._wake_waiters)
         self._commands = commands.Commands(name, group)
         self._events = Events(log)
-        self._waiters: dict[str, dict[asyncio.Event, int]] = {}
-        """By lock: the calls that wait, each with the revision of its lease, or 0."""
+        self._waiters = LockWaiters()
         self._refusals: Recent[pb.Result] = Recent(_REMEMBERED_REFUSALS)
         """The results of commands that changed nothing, by request id. An attempt that arrives
         after its repetition must not succeed."""
@@ -185,44 +184,28 @@ class TableServer:
             if revision != (0 if number else request.known_revision) or remaining_s <= 0:
                 await self._read_is_committed()
                 return response
-            await self._wait_for_lock(request.lock, number, remaining_s)
+            await self._waiters.wait(self._replica.state, request.lock, number, remaining_s)
 
     def _holders(self, lock: str, only: int) -> pb.ReadLockResponse:
         state = self._replica.state
-        holders = [*state.holders(lock)]
-        response = pb.ReadLockResponse(waiting=len(state.queues.get(lock, ())) - len(holders))
-        for number in islice((n for n in holders if only in (0, n)), limits.MAX_OPERATIONS):
+        queue = state.queue(lock)
+        response = pb.ReadLockResponse(waiting=len(queue.leases) - queue.holders)
+        if only:
+            holders = [only] if queue.is_holder(only) else []
+        else:
+            holders = queue.leases[: min(queue.holders, limits.MAX_OPERATIONS)]
+        for number in holders:
             lease, token = state.leases[number], self._commands.first_token + number
             response.holders.add(token=token, value=lease.value, revision=lease.value_revision)
         return response
 
-    async def _wait_for_lock(self, lock: str, number: int, timeout_s: float) -> None:
-        changed = asyncio.Event()
-        waiters = self._waiters.setdefault(lock, {})
-        waiters[changed] = number
-        try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_s):
-                    await changed.wait()
-        finally:
-            del waiters[changed]
-            if not waiters:
-                del self._waiters[lock]
-
     def _wake_waiters(self) -> None:
-        """Wake only the next in the queue, so that a handover does not cost a call per waiter."""
-        state, is_leader = self._replica.state, bool(self._replica.term)
-        for lock in state.changed_locks if is_leader else self._waiters:
-            if waiters := self._waiters.get(lock):
-                holders = set(state.holders(lock))
-                for changed, number in waiters.items():
-                    if (
-                        not is_leader
-                        or number in holders
-                        or numbered(LEASE, number) not in state.rows
-                    ):
-                        changed.set()
-        state.changed_locks.clear()
+        state = self._replica.state
+        if self._replica.term:
+            self._waiters.wake(state)
+        else:
+            self._waiters.wake_all()
+        state.changed_leases.clear()
 
     async def _before_read(self, local: bool = False) -> None:
         if local:

@@ -1,20 +1,18 @@
 """The state of a table: its newest rows, and what is derived from them. It does no I/O."""
 
-import heapq
-from bisect import bisect_left, insort
-from collections.abc import Iterator
 from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
 from quorumlog.errors import ProtocolError
 from quorumlog.tables._pb import stored_pb2 as stored
-from quorumlog.tables.containers import Recent, SortedKeys
+from quorumlog.tables.containers import Recent, SortedKeys, SortedSet
+from quorumlog.tables.lock_queue import LockQueue
 from quorumlog.tables.rows import LEASE, OWN, PARTS, Row, number_in
 
 M = TypeVar("M", bound=Message)
 
-ROW_BYTES: Final = 300
+_ROW_BYTES: Final = 300
 """About the memory that a row takes beside its key and value."""
 
 REMEMBERED_REQUESTS: Final = 250_000
@@ -41,19 +39,20 @@ class TableState:
         """The revision of each command, by its request id."""
         self.leases: dict[int, stored.Lease] = {}
         self.lease_keys: dict[int, set[bytes]] = {}
-        self.queues: dict[str, list[int]] = {}
-        """The leases of each lock, oldest first."""
-        self.changed_locks: dict[str, None] = {}
-        """The locks whose queue or values have changed. The owner clears this."""
+        self.queues: dict[str, LockQueue] = {}
+        self.changed_leases: dict[str, list[int]] = {}
+        """By lock: the leases that have begun, ended or got a value. The owner clears this."""
         self.parts: dict[int, stored.Parts] = {}
         self._deleted: Recent[Row] = Recent(REMEMBERED_DELETIONS)
-        self._deadlines: list[tuple[int, bytes]] = []
-        """A heap. It also has deadlines that were replaced."""
-        self._expiring = 0
+        self._deadlines: SortedSet[tuple[int, bytes]] = SortedSet()
 
     def newest(self, key: bytes) -> Row | None:
         """The newest row of ``key``, which may be a recent tombstone."""
         return self.rows.get(key) or self._deleted.get(key)
+
+    def next_deadline(self) -> tuple[int, bytes] | None:
+        """The earliest time at which a row expires, and its key."""
+        return self._deadlines.first()
 
     def set(self, key: bytes, row: Row | None) -> None:
         """Make ``row`` the newest one of ``key``. None: the key never had one.
@@ -68,19 +67,16 @@ class TableState:
         else:
             self._set_key(key, before, row)
         if before is not None:
-            self._count(key, before, -1)
+            self.size_bytes -= size_of(key, before.value)
+            if before.expires_at_ms:
+                self._deadlines.remove((before.expires_at_ms, key))
         if after is None:
             self.rows.pop(key, None)
         else:
             self.rows[key] = after
-            self._count(key, after, 1)
+            self.size_bytes += size_of(key, after.value)
             if after.expires_at_ms:
-                self._add_deadline(key, after)
-
-    def _count(self, key: bytes, row: Row, sign: int) -> None:
-        self.size_bytes += sign * (ROW_BYTES + len(key) + len(row.value or b""))
-        if row.expires_at_ms:
-            self._expiring += sign
+                self._deadlines.add((after.expires_at_ms, key))
 
     def _set_key(self, key: bytes, before: Row | None, row: Row | None) -> None:
         if before is not None and before.lease:
@@ -121,56 +117,28 @@ class TableState:
         before = self.leases.pop(number, None)
         if before is not None and before.lock:
             queue = self.queues[before.lock]
-            del queue[bisect_left(queue, number)]
-            if not queue:
+            queue.remove(number, before.max_holders)
+            if not queue.leases:
                 del self.queues[before.lock]
-            self.changed_locks[before.lock] = None
+            self.changed_leases.setdefault(before.lock, []).append(number)
         if lease is not None:
             self.leases[number] = lease
             if lease.lock:
-                # A compacted log has the leases in the order of their last renewals.
-                insort(self.queues.setdefault(lease.lock, []), number)
-                self.changed_locks[lease.lock] = None
+                self.queues.setdefault(lease.lock, LockQueue()).add(number, lease.max_holders)
+                self.changed_leases.setdefault(lease.lock, []).append(number)
 
-    def holders(self, lock: str) -> Iterator[int]:
-        """The leases that hold ``lock``: the longest beginning of its queue that all of them
-        tolerate. So no lease overtakes another, and a holder remains one until it ends."""
-        queue = self.queues.get(lock, ())
-        limit = len(queue)
-        for count, number in enumerate(queue, 1):
-            limit = min(limit, self.leases[number].max_holders or limit)
-            if count > limit:
-                return
-            yield number
+    def queue(self, lock: str) -> LockQueue:
+        return self.queues.get(lock) or LockQueue()
 
     def is_holder(self, number: int) -> bool:
         """Whether the lease exists, and holds its lock if it has one."""
         lease = self.leases.get(number)
-        return lease is not None and (not lease.lock or number in self.holders(lease.lock))
+        return lease is not None and (not lease.lock or self.queue(lease.lock).is_holder(number))
 
-    def is_free(self, lock: str, max_holders: int) -> bool:
-        """Whether a new lease would hold ``lock`` at once."""
-        queue = self.queues.get(lock, ())
-        limits = [max_holders, *(self.leases[number].max_holders for number in queue)]
-        return all(limit == 0 or limit > len(queue) for limit in limits)
 
-    # -- deadlines -----------------------------------------------------------------------------
-
-    def _add_deadline(self, key: bytes, row: Row) -> None:
-        heapq.heappush(self._deadlines, (row.expires_at_ms, key))
-        if len(self._deadlines) > 2 * self._expiring + 1000:
-            self._deadlines = sorted({each for each in self._deadlines if self._is_valid(*each)})
-
-    def _is_valid(self, expires_at_ms: int, key: bytes) -> bool:
-        row = self.rows.get(key)
-        return row is not None and row.expires_at_ms == expires_at_ms
-
-    def next_deadline(self) -> tuple[int, bytes] | None:
-        """The earliest time at which a row expires, and its key."""
-        deadlines = self._deadlines
-        while deadlines and not self._is_valid(*deadlines[0]):
-            heapq.heappop(deadlines)
-        return deadlines[0] if deadlines else None
+def size_of(key: bytes, value: bytes | None) -> int:
+    """About the memory that a row takes, in bytes."""
+    return 0 if value is None else _ROW_BYTES + len(key) + len(value)
 
 
 def _parse(kind: type[M], value: bytes) -> M:
