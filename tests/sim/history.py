@@ -1,6 +1,7 @@
 """The history of a Raft group over all its nodes, and the checks of it."""
 
 from bisect import bisect_left
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from operator import attrgetter
 
@@ -12,6 +13,7 @@ from quorumlog.log.batch import SPARSE, Batch, Kind
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.records import decode_records
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
+from quorumlog.tables.rows import HEADER
 from quorumlog.types import METADATA_GROUP, Index
 from sim.loop import SimulationError
 
@@ -39,6 +41,10 @@ class GroupHistory:
     """The start of the log after each number of applied batches."""
     compaction: CompactionState = NOT_COMPACTED
     """After the last committed batch."""
+    on_append: Callable[[Batch], None] = lambda batch: None
+    """Called whenever a node has appended a batch."""
+    on_commit: Callable[[Batch], None] = lambda batch: None
+    """Called once for each committed batch."""
     _seen: dict[tuple[int, int], tuple[bytes, int]] = field(default_factory=dict)
     _offset_of: dict[bytes, int] = field(default_factory=dict)
     _last_number: dict[bytes, int] = field(default_factory=dict)
@@ -71,6 +77,7 @@ class GroupHistory:
                 f"group {self.group}: batch {header.index} of term {header.term} on {node} differs "
                 f"from that of other nodes: {header}, after a batch of term {prev_term}"
             )
+        self.on_append(batch)
 
     def originals(self, node: str, batch: Batch) -> list[Batch] | None:
         """Return the committed batches that a compacted batch replaces. None: it is not compacted.
@@ -114,7 +121,10 @@ class GroupHistory:
         self.starts.append(self._start_after(node, batch))
         if header.kind is Kind.RECORDS:
             for record in decode_records(header, batch.body):
-                self._add_record(record.offset, record.value or b"none at %d" % record.offset)
+                # The values in a table repeat, for instance with each renewal of a lease.
+                value = None if HEADER in record.headers else record.value
+                self._add_record(record.offset, value or b"none at %d" % record.offset)
+        self.on_commit(batch)
 
     def _start_after(self, node: str, batch: Batch) -> LogStart:
         """Return the start of the log after ``batch``.

@@ -235,6 +235,8 @@ class SimLoop(asyncio.BaseEventLoop):
         name: str | None = None,
         context: Context | None = None,
     ) -> SimTask:
+        if self._disposing:
+            coro.close()  # a finally block starts it, and it would never be awaited
         self._task_count += 1
         number = self._task_count
         return SimTask(coro, number, loop=self, name=name or f"task-{number}", context=context)

@@ -19,7 +19,9 @@ from google.protobuf.message_factory import GetMessageClass
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.transport import Connection, MessageT
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
+from quorumlog.ports import Clock
 from quorumlog.rpc_status import error_from_rpc
+from sim.clock import SimClock
 from sim.network import SimNetwork
 from sim.pipe import Pipe
 from sim.process import Process
@@ -61,7 +63,12 @@ class RpcFabric:
         return SimConnector(self, process)
 
     def new_client(
-        self, addresses: Sequence[str], process: Process, rng: random.Random, timeout_s: float
+        self,
+        addresses: Sequence[str],
+        process: Process,
+        rng: random.Random,
+        timeout_s: float,
+        clock: Clock | None = None,
     ) -> AsyncClient:
         """Return a client in ``process`` that tries ``addresses`` in random order. ``timeout_s`` is
         the limit of its requests, and of the time until it is connected."""
@@ -73,6 +80,7 @@ class RpcFabric:
             request_timeout_s=timeout_s,
             connect_timeout_s=timeout_s,
             rng=rng,
+            clock=clock or SimClock(self.network.loop),
         )
 
     def open(self, client: Process, address: str, method: str) -> "Session":

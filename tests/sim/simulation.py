@@ -24,6 +24,7 @@ from sim.campaign import SeedFailed
 from sim.checkers import Checker
 from sim.churn import Churn
 from sim.compaction import COMPACTED_TOPIC, CompactedTopic, with_compaction
+from sim.coordination.workload import Coordination, with_coordination
 from sim.disk import SimulatedCrash
 from sim.faults import QUIET_LINK, Nemesis
 from sim.history import Violation
@@ -67,6 +68,7 @@ class Result:
     faults: int
     records: int
     elections: int
+    coordination: dict[str, int]
 
     def counts(self) -> dict[str, int]:
         return {
@@ -74,6 +76,7 @@ class Result:
             "faults": self.faults,
             "elections": self.elections,
             "records read": self.records,
+            **self.coordination,
         }
 
 
@@ -98,7 +101,13 @@ def run(seed: int, echo: Callable[[str], None] | None = None) -> Result:
     # When the garbage collector is enabled again, the simulation is no longer referenced. So the
     # collector does not scan it repeatedly.
     with garbage_collector_disabled():
-        return Simulation(with_compaction(with_machine_faults(Swarm.drawn(seed))), echo).run()
+        return Simulation(swarm_of(seed), echo).run()
+
+
+def swarm_of(seed: int) -> Swarm:
+    """Return the settings with which :func:`run` runs a seed."""
+    swarm = with_coordination(Swarm.drawn(seed))
+    return swarm if swarm.coordination else with_compaction(with_machine_faults(swarm))
 
 
 class Simulation:
@@ -171,6 +180,14 @@ class Simulation:
             lambda: self.checker.history(self._group_of(0, COMPACTED_TOPIC)),
             self.trace,
         )
+        self.coordination = Coordination(
+            swarm,
+            self.loop,
+            self._world.fabric,
+            self.machines,
+            lambda topic: self.checker.history(self._group_of(0, topic)),
+            self.trace,
+        )
         self.recreation = TopicRecreation(
             swarm,
             self.loop,
@@ -218,6 +235,7 @@ class Simulation:
                 *self.holders.names,
                 *self.keyed.names,
                 *self.compacted.names,
+                *self.coordination.names,
                 "operator",
                 "churn",
                 *self.recreation.names,
@@ -234,7 +252,8 @@ class Simulation:
         """Run the simulation. Can be called only once. Raises SimulationFailed."""
         with captured_logs(self.trace if self._verbose else None), garbage_collector_disabled():
             try:
-                self.loop.run_until_complete(self._phases())
+                with self.coordination.seeded_request_ids():
+                    self.loop.run_until_complete(self._phases())
             except (SimulationError, SimulatedCrash, Exception) as error:
                 raise SimulationFailed(self.swarm, error, self.trace, self._state()) from error
             finally:
@@ -248,6 +267,7 @@ class Simulation:
             faults=self.nemesis.injected,
             records=self.workload.consumed,
             elections=sum(len(each.leaders) for each in self.checker.histories.values()),
+            coordination=self.coordination.counts(),
         )
 
     async def _phases(self) -> None:
@@ -259,7 +279,7 @@ class Simulation:
             await asyncio.sleep(0.05)
         plain = (TOPIC, *self.survey.topics, *self.holders.topics, *self.recreation.topics)
         topics = {topic: {} for topic in plain} | self.keyed.topics | self.compacted.topics
-        for topic, config in topics.items():
+        for topic, config in (topics | self.coordination.topics).items():
             await self.workload.create_topic(topic, **config)
             while not all(node.metadata.has_topic(topic) for node in self.nodes.values()):
                 await asyncio.sleep(0.05)
@@ -272,6 +292,7 @@ class Simulation:
         self.holders.start()
         self.keyed.start()
         self.compacted.start()
+        self.coordination.start()
         self.recreation.start()
         if self.swarm.moves:
             self.operator.start()
@@ -291,6 +312,7 @@ class Simulation:
         await self.holders.finish()
         await self.keyed.finish()
         await self.compacted.finish()
+        await self.coordination.finish()
         await self.recreation.finish()
         while not (
             self.checker.converged()
@@ -304,6 +326,7 @@ class Simulation:
         self.checker.check_starts()
         self.keyed.check(self.nodes)
         self.compacted.check(self.nodes)
+        await self.coordination.check_replicas()
         self._check_all_read()
         if self.swarm.slow_disks:
             self.loop.end_s = self.loop.time() + 2 * LIVENESS_S
@@ -313,6 +336,7 @@ class Simulation:
         await self._lose_a_leader_at_rest()
         if not self.swarm.may_cut_power:
             await self._lose_all_power()
+        await self.coordination.check_replicas()
         self.checker.check_states()
 
     async def _wait_until_expired(self) -> None:

@@ -127,6 +127,8 @@ class Swarm:
     """The number of clients that append to keys with expected versions."""
     cleanup: str = ""
     """The setting of a compacted topic (:mod:`sim.compaction`). Empty: there is none."""
+    coordination: tuple[str, ...] = ()
+    """The kinds of the clients of tables and locks (:mod:`sim.coordination.workload`)."""
     disk_bytes: int = 0
     """The size of each disk (:mod:`sim.machine_faults`). 0: no limit."""
     wrong_clocks: bool = False
