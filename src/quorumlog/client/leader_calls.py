@@ -40,6 +40,7 @@ class LeaderCalls:
         timeout_s: float,
         held_s: float = 0.0,
         topic_id: TopicId = ANY_TOPIC,
+        repetition: Message | None = None,
     ) -> MessageT:
         """Return the leader's response.
 
@@ -48,6 +49,8 @@ class LeaderCalls:
             held_s: time that the leader may wait before it responds, in addition to the usual limit
                 of an attempt.
             topic_id: the topic that the caller needs. ``ANY_TOPIC``: the one that has the name.
+            repetition: the request of all attempts after the first, which the leader does not
+                hold. The remaining time may be too short to hold it again.
 
         Raises:
             UnknownTopic, PartitionOutOfRange: confirmed by the cluster's metadata.
@@ -58,7 +61,16 @@ class LeaderCalls:
         self._nodes.affinity.check_loop(asyncio.get_running_loop())
         with self._nodes.clock as clock:
             return await self._call(
-                clock, topic, partition, method, request, response_type, timeout_s, held_s, topic_id
+                clock,
+                topic,
+                partition,
+                method,
+                request,
+                response_type,
+                timeout_s,
+                held_s,
+                topic_id,
+                repetition,
             )
 
     async def _call(
@@ -72,6 +84,7 @@ class LeaderCalls:
         timeout_s: float,
         held_s: float,
         topic_id: TopicId,
+        repetition: Message | None,
     ) -> MessageT:
         addressed: Any = request
         start_s = clock.time()
@@ -92,13 +105,15 @@ class LeaderCalls:
                 try:
                     limit_s = attempt_limit_s(failures, deadline_s - clock.time(), held_s)
                     response = await self._nodes.call_once(
-                        address, method, request, response_type, limit_s
+                        address, method, addressed, response_type, limit_s
                     )
                     self._routes.was_used(topic, expected_id)
                     return response
                 except QuorumlogError as error:
                     await self.note_failure(topic, partition, address, error, topic_id)
                     failures += 1
+                    if repetition is not None:
+                        addressed, held_s = repetition, 0.0
                     if isinstance(error, NotLeader) and error.leader not in (None, address, avoid):
                         avoid = address
                         continue

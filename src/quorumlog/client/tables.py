@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from copy import copy
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
@@ -69,6 +70,11 @@ class TableCalls:
             if response is not None:
                 return response
         held_s = getattr(request, "wait_ms", 0) / 1000
+        repetition = None
+        if held_s:
+            # The caller gets a response without news, and waits with its next call.
+            repetition = copy(request)
+            repetition.wait_ms = 0
         return await self.leader_calls.call(
             table,
             0,
@@ -78,6 +84,7 @@ class TableCalls:
             self.timeout_s + held_s,
             held_s,
             topic_id,
+            repetition,
         )
 
     async def _from_any_replica(
