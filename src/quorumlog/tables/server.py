@@ -256,12 +256,23 @@ class TableServer:
             if command.await_parts or (outcome.revision and command.transaction.parts):
                 waiting.setdefault(command.await_parts or outcome.revision, []).append(outcome)
             elif not outcome.revision and command.request_id:
-                self._refusals.add(command.request_id, outcome)
+                self._remember_refusal(command.request_id, outcome)
         if waiting:
-            for revision in await courier.wait([*waiting], _PARTS_WAIT_S):
+            # A courier that has stopped may never have got the parts.
+            is_working = bool(replica.term) and replica.courier is courier
+            pending = await courier.wait([*waiting], _PARTS_WAIT_S) if is_working else waiting
+            for revision in pending:
                 for outcome in waiting[revision]:
                     outcome.has_pending_parts = True
         return outcomes
+
+    def _remember_refusal(self, request_id: bytes, refusal: pb.Result) -> None:
+        if self._replica.state.requests.get(request_id) is not None:
+            raise OutcomeUnknown(
+                "another attempt of a command was appended while this one was being refused: "
+                "repeat the command to get its result"
+            )
+        self._refusals.add(request_id, refusal)
 
     def _execute_all(self, requested: Sequence[pb.Command]) -> Sequence[Outcome]:
         replica = self._replica
