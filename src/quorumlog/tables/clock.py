@@ -13,6 +13,10 @@ TICK_MS: Final = 10_000
 """While anything can expire, the leader writes the time at this interval. So a replica that starts
 again loses no more than this, and the time for which no replica was running."""
 
+FIRST_TICK_MS: Final = 1000
+"""A new leader begins with this interval, and doubles it. Otherwise the clock would stand still
+while no node runs for longer than ``TICK_MS``, as in a crash loop."""
+
 
 class TableClock:
     """The times ``now_s`` are those of a monotonic clock."""
@@ -20,11 +24,19 @@ class TableClock:
     def __init__(self, now_s: float) -> None:
         self.written_ms = 0
         """The time in the newest record."""
+        self.led_since_ms = 0
+        """When this replica has last become the leader."""
         self._base_ms = 0
         self._base_s = now_s
 
     def now_ms(self, now_s: float) -> int:
         return self._base_ms + int((now_s - self._base_s) * 1000)
+
+    @property
+    def next_tick_ms(self) -> int:
+        """When the leader has to write the time, unless it writes another record before."""
+        led_ms = self.written_ms - self.led_since_ms
+        return self.written_ms + min(max(led_ms, FIRST_TICK_MS), TICK_MS)
 
     def continue_from(self, time_ms: int, now_s: float) -> None:
         """Note the time of a record that was read from the log.

@@ -138,6 +138,7 @@ class TableReplica:
 
     def _take_over(self, term: int) -> None:
         self.term = term
+        self.clock.led_since_ms = self.now_ms()
         self.courier = self._new_courier()
         for revision, stored in sorted(self.state.parts.items()):
             self.courier.add(revision, stored.parts)

@@ -24,7 +24,7 @@ from quorumlog.rate_limit import RateLimit
 from quorumlog.tables import commands, limits
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
-from quorumlog.tables.clock import TICK_MS
+from quorumlog.tables.clock import FIRST_TICK_MS
 from quorumlog.tables.containers import Recent
 from quorumlog.tables.events import Events
 from quorumlog.tables.lock_waiters import LockWaiters
@@ -363,7 +363,7 @@ class TableServer:
         while len(changes) < _EXPIRED_ROWS and changes.size_bytes < _BATCH_BYTES:
             if not commands.expire_next(changes):
                 break
-        is_silent = changes.now_ms >= replica.clock.written_ms + TICK_MS
+        is_silent = changes.now_ms >= replica.clock.next_tick_ms
         if is_silent and not changes and replica.state.next_deadline() is not None:
             commands.write_time(changes)
         replica.append(changes)
@@ -383,8 +383,11 @@ class TableServer:
         replica = self._replica
         deadline = replica.state.next_deadline()
         due_s = _POLL_S if replica.state.parts else _IDLE_S
-        if deadline is not None:
-            due_ms = min(deadline[0], replica.clock.written_ms + TICK_MS)
-            remaining_s = (due_ms - replica.now_ms()) / 1000
-            due_s = min(due_s, remaining_s if remaining_s > 0 or replica.term else _POLL_S)
-        return due_s
+        if deadline is None:
+            return due_s
+        now_ms = replica.now_ms()
+        if replica.term:
+            return min(due_s, (min(deadline[0], replica.clock.next_tick_ms) - now_ms) / 1000)
+        # An election does not wake this task, so it checks in time for a new leader's first tick.
+        remaining_ms = min(deadline[0] - now_ms, FIRST_TICK_MS)
+        return min(due_s, remaining_ms / 1000 if remaining_ms > 0 else _POLL_S)
