@@ -1,0 +1,282 @@
+"""Known bugs of tables, leases, locks and transactions, which the simulator must find."""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from quorumlog.broker.tables import NodeTables
+from quorumlog.coordination import leases
+from quorumlog.coordination.locks import AsyncHeldLock
+from quorumlog.errors import QuorumlogError, RevisionCompacted
+from quorumlog.tables import commands
+from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables.changes import Changes
+from quorumlog.tables.events import Events
+from quorumlog.tables.replica import TableReplica
+from quorumlog.tables.server import TableServer
+from quorumlog.tables.state import TableState
+from sim.coordination.workload import with_clients
+from sim.mutant import Mutant
+from sim.network import LinkQuality
+from sim.swarm import Swarm
+from sim.worker import WorkerSpeed
+
+_WITHIN: Final = 20
+
+
+def _with(clients: str, *faults: str, stream_break: float = 0.0) -> Callable[[Swarm], Swarm]:
+    """Use three nodes with these clients and faults, and little else."""
+
+    def shape(drawn: Swarm) -> Swarm:
+        return replace(
+            with_clients(drawn, *clients.split()),
+            nodes=3,
+            moves=False,
+            churns=False,
+            replaces=False,
+            slow_disks=False,
+            faults=faults,
+            fault_interval_s=0.5,
+            fault_duration_s=6.0,
+            link=LinkQuality(stream_break=stream_break),
+            worker=WorkerSpeed(),
+        )
+
+    return shape
+
+
+def _wall_clock(now_ms: Any) -> Any:
+    def mutant(self: TableReplica) -> int:
+        """Deadlines count by the wall clock of the leader."""
+        return self._clock.wall_ms()
+
+    return mutant
+
+
+def _token_does_not_grow(token: Any) -> Any:
+    """The token is a counter that wraps around."""
+    return property(lambda self: self.id % 32 + 1)
+
+
+def _renewed_in_memory(write: Any) -> Any:
+    async def mutant(self: Any, requested: Sequence[pb.Command]) -> Any:
+        """A node that has led the table confirms renewals that it cannot commit."""
+        try:
+            outcomes = await write(self, requested)
+        except QuorumlogError:
+            if hasattr(self, "has_led") and all(command.renew for command in requested):
+                return [pb.Result(revision=1) for _ in requested]
+            raise
+        self.has_led = True
+        return outcomes
+
+    return mutant
+
+
+def _leadership_not_confirmed(before_read: Any) -> Any:
+    async def mutant(self: TableServer, local: bool = False) -> None:
+        """A leader reads without asking whether it has a successor."""
+        await (before_read(self, local) if local else self._replica.lead())
+
+    return mutant
+
+
+def _commit_not_awaited(read_is_committed: Any) -> Any:
+    async def mutant(self: TableServer) -> None:
+        """A read returns rows that the leader has only appended."""
+
+    return mutant
+
+
+def _not_undone(undo: Any) -> Any:
+    def mutant(self: Changes) -> None:
+        """The state keeps rows that another leader replaces."""
+        self.state.end = self.start
+
+    return mutant
+
+
+def _delivered_again(receive: Any) -> Any:
+    async def mutant(self: NodeTables, request: pb.DeliverRequest) -> None:
+        """A target does not recognize the parts that it has."""
+        request.source = 1000 + self._clock.wall_ms() % 1_000_000
+        await receive(self, request)
+
+    return mutant
+
+
+def _delivered_before_commit(append: Any) -> Any:
+    def mutant(self: TableReplica, changes: Changes) -> None:
+        """The leader sends the parts as soon as it has appended the transaction."""
+        append(self, changes)
+        while changes.transactions:
+            revision = changes.transactions.pop(0)
+            self.courier.add(revision, self.state.parts[revision].parts)
+
+    return mutant
+
+
+def _parts_not_resumed(take_over: Any) -> Any:
+    def mutant(self: TableReplica, term: int) -> None:
+        """A new leader does not deliver the parts of its predecessor."""
+        parts, self.state.parts = self.state.parts, {}
+        take_over(self, term)
+        self.state.parts = parts
+
+    return mutant
+
+
+def _request_id_forgotten(begin: Any) -> Any:
+    return lambda self, request_id=b"": begin(self)
+
+
+def _one_holder_too_many(holders: Any) -> Any:
+    def mutant(self: TableState, lock: str) -> Iterator[int]:
+        """The comparison with the permits of a semaphore is off by one."""
+        count = len([*holders(self, lock)])
+        return iter(self.queues.get(lock, [])[: count + (count > 1)])
+
+    return mutant
+
+
+def _fence_deleted_with_key(fencing_token: Any) -> Any:
+    return lambda state, key: fencing_token(state, key) if key in state.rows else 0
+
+
+def _gap_skipped(read: Any) -> Any:
+    def mutant(self: Events, revision: int) -> Any:
+        """A watch continues after the changes that compaction has removed."""
+        try:
+            return read(self, revision)
+        except RevisionCompacted as error:
+            return [], error.resume_revision - 1
+
+    return mutant
+
+
+_REGISTERS: Final = "register register register register"
+_LOCKERS: Final = "locker locker locker"
+_TELLERS: Final = "teller teller teller"
+
+COORDINATION_MUTANTS: Final = (
+    Mutant(
+        "expiry by the wall clock",
+        TableReplica,
+        "now_ms",
+        _wall_clock,
+        _WITHIN,
+        shape=_with("tenant tenant", "clock_jump", "transfer"),
+    ),
+    Mutant(
+        "deadline without a margin for drift",
+        commands,
+        "deadline_ms",
+        lambda right: lambda now_ms, ttl_ms: now_ms + ttl_ms + 1,
+        _WITHIN,
+        shape=_with("tenant tenant", "transfer"),
+    ),
+    Mutant(
+        "token does not grow",
+        AsyncHeldLock,
+        "token",
+        _token_does_not_grow,
+        _WITHIN,
+        shape=_with(_LOCKERS, "kill"),
+    ),
+    Mutant(
+        "lease kept by a deposed leader",
+        TableServer,
+        "write",
+        _renewed_in_memory,
+        _WITHIN,
+        shape=_with(_LOCKERS, "isolate", "pause_leader"),
+    ),
+    Mutant(
+        "holder valid for longer than its lease",
+        leases,
+        "LOST_AFTER",
+        lambda right: 1.5,
+        _WITHIN,
+        shape=_with(_LOCKERS, "isolate"),
+    ),
+    Mutant(
+        "semaphore with one holder too many",
+        TableState,
+        "holders",
+        _one_holder_too_many,
+        _WITHIN,
+        shape=_with("sharer sharer sharer sharer", "kill"),
+    ),
+    Mutant(
+        "fencing token deleted with its key",
+        commands,
+        "_fencing_token",
+        _fence_deleted_with_key,
+        _WITHIN,
+        shape=_with(f"{_LOCKERS} {_LOCKERS}", "reset"),
+    ),
+    Mutant(
+        "table read without confirming the leadership",
+        TableServer,
+        "_before_read",
+        _leadership_not_confirmed,
+        _WITHIN,
+        shape=_with(f"{_REGISTERS} {_REGISTERS}", "pause_leader"),
+    ),
+    Mutant(
+        "uncommitted rows are read",
+        TableServer,
+        "_read_is_committed",
+        _commit_not_awaited,
+        _WITHIN,
+        shape=_with(f"{_REGISTERS} reader", "isolate"),
+    ),
+    Mutant(
+        "rows not undone when the leadership ends",
+        Changes,
+        "undo",
+        _not_undone,
+        _WITHIN,
+        shape=_with(_REGISTERS, "isolate"),
+    ),
+    Mutant(
+        "request id forgotten",
+        Changes,
+        "begin",
+        _request_id_forgotten,
+        _WITHIN,
+        shape=_with(_REGISTERS, "reset", stream_break=0.05),
+    ),
+    Mutant(
+        "watch skips compacted changes",
+        Events,
+        "_read",
+        _gap_skipped,
+        _WITHIN,
+        shape=_with("register register watcher", "reset"),
+    ),
+    Mutant(
+        "part delivered twice",
+        NodeTables,
+        "receive",
+        _delivered_again,
+        _WITHIN,
+        shape=_with(_TELLERS, "reset", "transfer", stream_break=0.05),
+    ),
+    Mutant(
+        "part delivered before the commit",
+        TableReplica,
+        "append",
+        _delivered_before_commit,
+        _WITHIN,
+        shape=_with(_TELLERS, "isolate"),
+    ),
+    Mutant(
+        "parts of an earlier leader not delivered",
+        TableReplica,
+        "_take_over",
+        _parts_not_resumed,
+        _WITHIN,
+        shape=_with(_TELLERS, "kill"),
+    ),
+)
