@@ -8,6 +8,7 @@ Executors, threads and sockets raise an error.
 
 import asyncio
 import heapq
+import warnings
 from asyncio import events
 from collections import deque
 from collections.abc import Callable, Coroutine
@@ -235,8 +236,6 @@ class SimLoop(asyncio.BaseEventLoop):
         name: str | None = None,
         context: Context | None = None,
     ) -> SimTask:
-        if self._disposing:
-            coro.close()  # a finally block starts it, and it would never be awaited
         self._task_count += 1
         number = self._task_count
         return SimTask(coro, number, loop=self, name=name or f"task-{number}", context=context)
@@ -284,7 +283,9 @@ class SimLoop(asyncio.BaseEventLoop):
         for task in sorted(pending, key=lambda each: each.number):
             task._log_destroy_pending = False
             try:
-                task.get_coro().close()
+                # A finally block may create a coroutine, which can no longer be started.
+                with warnings.catch_warnings(action="ignore", category=RuntimeWarning):
+                    task.get_coro().close()
             except BaseException:
                 # A finally block may await, or use objects that no longer work.
                 continue

@@ -1,6 +1,6 @@
 """Known bugs of tables, leases, locks and transactions, which the simulator must find."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -12,9 +12,9 @@ from quorumlog.tables import commands
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.events import Events
+from quorumlog.tables.lock_queue import LockQueue
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.server import TableServer
-from quorumlog.tables.state import TableState
 from sim.coordination.workload import with_clients
 from sim.mutant import Mutant
 from sim.network import LinkQuality
@@ -131,12 +131,12 @@ def _request_id_forgotten(begin: Any) -> Any:
 
 
 def _one_holder_too_many(holders: Any) -> Any:
-    def mutant(self: TableState, lock: str) -> Iterator[int]:
+    def mutant(self: LockQueue) -> int:
         """The comparison with the permits of a semaphore is off by one."""
-        count = len([*holders(self, lock)])
-        return iter(self.queues.get(lock, [])[: count + (count > 1)])
+        count = holders.fget(self)
+        return min(count + (count > 1), len(self.leases))
 
-    return mutant
+    return property(mutant)
 
 
 def _fence_deleted_with_key(fencing_token: Any) -> Any:
@@ -201,7 +201,7 @@ COORDINATION_MUTANTS: Final = (
     ),
     Mutant(
         "semaphore with one holder too many",
-        TableState,
+        LockQueue,
         "holders",
         _one_holder_too_many,
         _WITHIN,

@@ -213,7 +213,7 @@ class Steps:
     async def _write_fenced(self, held: AsyncHeldLock) -> None:
         value, chance = self._unique(held.token), self._rng.random()
         if chance < 0.3:
-            await held.transaction().put(OWNER, value).commit()
+            await held.transaction().put(OWNER, self._unique(held.id)).commit()
         elif chance < 0.6:
             await self._tables[OTHER].put(GUARDED, value, fencing_token=held.token)
         elif chance < 0.7:
