@@ -9,7 +9,7 @@ from quorumlog.errors import DiskFull, QuorumlogError
 from quorumlog.log.config import FSYNC_ALWAYS, FSYNC_INTERVAL
 from quorumlog.log.disk_errors import SyncFailed, is_full, is_interruption, shortage_of
 from quorumlog.log.fast_dataclass import fast_dataclass
-from quorumlog.log.pending import Limits, RemakeWork, RollWork, TruncateWork
+from quorumlog.log.pending import Limits, RemakeWork, RollWork, TruncateWork, last_kept_by
 from quorumlog.log.segment_files import SegmentFiles
 from quorumlog.log.state import LogState
 from quorumlog.log.writer import SegmentWriter
@@ -101,6 +101,10 @@ class Flusher:
             with self._state.lock:
                 self._state.check_usable()
                 floor, start_offset = self._state.commit_floor, self._state.start_offset
+                kept = self._state.layout.last_kept()
+            if kept is not None:
+                floor = min(floor, kept.last_index)
+                start_offset = min(start_offset, kept.next_offset)
             limits = Limits(floor, min(start_offset, self._writer.next_offset))
             if self._writer.durable_start < limits.start_offset:
                 self._guarded(lambda: self._writer.sync_mark(limits))
@@ -154,7 +158,7 @@ class Flusher:
             self._do(limits)
         except OSError as error:
             if is_full(error):
-                self._sync_if_due(limits, sync)
+                self._sync_if_due(self._limits_for_files(limits), sync)
             raise
         self._sync_if_due(limits, sync)
         if self._writer.durable_start != limits.start_offset:
@@ -162,11 +166,12 @@ class Flusher:
 
     def _do(self, limits: Limits) -> None:
         work = self._state.layout.taken
+        for_files = self._limits_for_files(limits)
         while work:
             each = work[0]
             # It is already done if an interruption ended the last flush right after it.
             if each is not self._writer.done:
-                self._writer.perform(each, limits)
+                self._writer.perform(each, for_files)
             if isinstance(each, RollWork):
                 self._release_index(each)
             elif isinstance(each, TruncateWork):
@@ -175,6 +180,23 @@ class Flusher:
             elif isinstance(each, RemakeWork):
                 self._files.forget(each.segment.path)
             del work[0]
+            if isinstance(each, TruncateWork):
+                for_files = self._limits_for_files(limits)
+
+    def _limits_for_files(self, limits: Limits) -> Limits:
+        """``limits``, without the batches that the rest of the taken work truncates.
+
+        The owner may have committed the batches that replace them. With that floor in a mark, the
+        truncated batches would count as committed after a crash.
+        """
+        kept = last_kept_by(self._state.layout.taken)
+        if kept is None:
+            return limits
+        is_start_kept = limits.start_offset <= kept.next_offset
+        return Limits(
+            min(limits.commit_floor, kept.last_index),
+            limits.start_offset if is_start_kept else self._writer.durable_start,
+        )
 
     def _sync_if_due(self, limits: Limits, sync: bool) -> None:
         if self._writer.is_synced:

@@ -10,7 +10,7 @@ from quorumlog.log.batch import ENCRYPTED, Batch, BatchHeader, Kind
 from quorumlog.log.cipher import SegmentCipher, encrypted_size
 from quorumlog.log.config import LogConfig
 from quorumlog.log.paths import segment_name
-from quorumlog.log.pending import AppendWork, RemakeWork, RollWork, TruncateWork, Work
+from quorumlog.log.pending import AppendWork, RemakeWork, RollWork, TruncateWork, Work, last_kept_by
 from quorumlog.log.segment import DATA_START, Segment
 from quorumlog.log.segment_header import SegmentHeader
 from quorumlog.log.sparse_index import SparseIndex
@@ -88,6 +88,11 @@ class Layout:
         """The kinds of the batches that are not written yet. Reads each of them."""
         batches = self.tail.slice(self.written_index + 1, self.next_index - 1, self.unwritten_bytes)
         return {batch.header.kind for batch in batches}
+
+    def last_kept(self) -> BatchHeader | None:
+        """The last batch that the truncations keep which are not on disk yet, or None if there are
+        none."""
+        return last_kept_by(self.taken + self._work)
 
     def append(self, batches: Sequence[Batch], now_ms: int) -> None:
         """Append all ``batches``, or none if a signal handler raises an exception.

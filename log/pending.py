@@ -1,6 +1,7 @@
 """The pending disk work of a log. A flush performs it in order."""
 
 from bisect import bisect_left
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from quorumlog.log.batch import Batch, BatchHeader
@@ -80,6 +81,19 @@ class RemakeWork:
 
 
 Work = AppendWork | RollWork | TruncateWork | RemakeWork
+
+
+def last_kept_by(works: Iterable[Work]) -> BatchHeader | None:
+    """The last batch that all truncations in ``works`` keep, or None if there is no truncation.
+
+    Until they are done, the files have other batches after this one than the log in memory. So the
+    commit floor and the start offset of the log apply to the files only up to this batch.
+    """
+    kept = None
+    for work in works:
+        if isinstance(work, TruncateWork) and (kept is None or work.next_index < kept.next_index):
+            kept = work.before
+    return kept
 
 
 def _index_of(batch: Batch) -> int:

@@ -63,7 +63,13 @@ class SegmentListUpdater:
             save_durable_index(self._disk, self._state.directory, self._durable_index())
 
     def _durable_index(self) -> int:
-        return min(self._state.commit_floor, self._writer.synced_index)
+        """The last batch that is committed and on disk. A truncation that arrived during the flush
+        will still remove synced batches."""
+        with self._state.lock:
+            floor, kept = self._state.commit_floor, self._state.layout.last_kept()
+        if kept is not None:
+            floor = min(floor, kept.last_index)
+        return min(floor, self._writer.synced_index)
 
     def _save(self) -> bool:
         """Write the whole list, if it has entries. Return whether it was written.

@@ -193,6 +193,17 @@ def _cut_and_reuse(log: TrackedLog) -> None:
         log.truncate(2)
 
 
+def _replaced_and_committed(log: TrackedLog) -> None:
+    """Commit and delete the batches that replace others, before the truncation is flushed."""
+    log.append(12, values=[b"x" * 400])
+    log.flush()
+    log.truncate(3)
+    log.append(8, term=2)
+    log.commit(9)
+    log.delete_before(8)
+    log.flush()
+
+
 SCENARIOS: Final = (
     Scenario("sizes", _sizes),
     Scenario("group", _group),
@@ -206,6 +217,8 @@ SCENARIOS: Final = (
     Scenario("interval", _interval, INTERVAL),
     Scenario("never", _interval, NEVER),
     Scenario("cut and reuse", _cut_and_reuse, TINY),
+    Scenario("replaced and committed", _replaced_and_committed),
+    Scenario("replaced and committed, never", _replaced_and_committed, NEVER),
 )
 
 

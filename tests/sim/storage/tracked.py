@@ -177,6 +177,10 @@ def check_found(log: Log, tracked: TrackedLog, *, power_cut: bool) -> None:
         removed = decode_header(matching[0][first - 2][0])
         assert removed.next_offset <= log.start_offset
     assert log.commit_floor <= max(tracked.floor, first - 1)
+    # Truncated batches may be there again, but must not count as committed or deleted.
+    for header, batch in zip(log.headers(first), found, strict=True):
+        if header.index <= log.commit_floor or header.base_offset < log.start_offset:
+            assert batch == tracked.state[header.index - 1], f"{header.index} was truncated"
     assert [header.index for header in log.headers(first)] == list(range(first, first + len(found)))
 
 
