@@ -162,7 +162,7 @@ def test_a_command_gets_the_token_and_gives_its_exit_code(cli: Cli, client, monk
     with client.lock("codes", timeout_s=0) as held:
         assert (outcome.code, 0 < int(outcome.out) < held.token) == (7, True)
     assert unknown_variables({"QUORUMLOG_FENCING_TOKEN": outcome.out}) == []
-    assert cli("lock codes -- sh -c", "kill -USR1 $$").code == 128 + signal.SIGUSR1
+    assert cli("lock codes -- sh -c", "kill -PIPE $$").code == 128 + signal.SIGPIPE
     assert cli("lock codes -- ./missing").code == 127
     assert cli("elect codes -- /").code == 126
     assert cli("lock codes --json").out == "[]\n"

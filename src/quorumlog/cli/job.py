@@ -5,7 +5,6 @@ one group. So this module also passes the terminal to the command, and takes it 
 """
 
 import asyncio
-import ctypes
 import os
 import signal
 import subprocess
@@ -17,7 +16,7 @@ from typing import Final
 
 SUSPENDING_SIGNALS: Final = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 
-_PR_SET_PDEATHSIG: Final = 1
+_LAUNCHER: Final = os.path.join(os.path.dirname(__file__), "launcher.py")
 _POLL_S: Final = 0.01
 _SUSPEND_INTERVAL_S: Final = 0.05
 """Without a shell, the kernel does not suspend this process, and the command stops again at once.
@@ -27,7 +26,7 @@ _KILL_WAIT_S: Final = 1.0
 
 _WATCHDOG: Final = 'read -r _ || kill -s KILL -- "-$1"'
 """Kills the group if its input ends without a line, which means that this process has died.
-PR_SET_PDEATHSIG reaches only the command, and not its children."""
+The signal that ``launcher.py`` requests reaches only the command, and not its children."""
 
 
 class Job:
@@ -55,13 +54,7 @@ class Job:
         # If the parent process has ignored this signal, the kernel discards exit codes.
         if signal.getsignal(signal.SIGCHLD) == signal.SIG_IGN:
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        self._process = subprocess.Popen(
-            command,
-            env=environment,
-            close_fds=False,  # for redirections such as `3<file`
-            process_group=0,
-            preexec_fn=_dying_with_parent(),
-        )
+        self._process = _start(command, environment)
         self._group = self._process.pid
         self._resources = ExitStack()
         self._terminal: int | None = None
@@ -115,7 +108,7 @@ class Job:
 
     def _start_watchdog(self) -> None:
         watchdog = subprocess.Popen(
-            ["/bin/sh", "-c", _WATCHDOG, "quorumlog-watchdog", str(self._group)],
+            ["/bin/sh", "-c", _WATCHDOG, "watchdog", str(self._group)],
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -178,20 +171,21 @@ class Job:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
-def _dying_with_parent() -> Callable[[], None] | None:
-    """Return the function that a new process calls to get SIGKILL when this thread ends.
-
-    It runs between fork and exec, where the locks of other threads are never released. So it makes
-    only system calls, and the library is loaded here.
-    """
-    if sys.platform != "linux":
-        return None
-    prctl, parent = ctypes.CDLL(None).prctl, os.getpid()
-    number = ctypes.c_ulong(signal.SIGKILL)
-
-    def die_with_parent() -> None:
-        prctl(_PR_SET_PDEATHSIG, number)
-        if os.getppid() != parent:
-            os._exit(1)
-
-    return die_with_parent
+def _start(command: Sequence[str], environment: Mapping[str, str]) -> "subprocess.Popen[bytes]":
+    """Return when ``command`` runs. Raises OSError."""
+    reading, writing = os.pipe()
+    with open(reading, "rb") as errors:
+        try:
+            os.set_inheritable(writing, True)
+            process = subprocess.Popen(
+                [sys.executable, "-IS", _LAUNCHER, str(os.getpid()), str(writing), *command],
+                env=environment,
+                close_fds=False,  # for redirections such as `3<file`
+                process_group=0,
+            )
+        finally:
+            os.close(writing)
+        if number := errors.read():
+            process.wait()
+            raise OSError(int(number), os.strerror(int(number)))
+    return process
