@@ -6,9 +6,17 @@ from collections.abc import Iterator
 from typing import Any
 
 import quorumlog
+from quorumlog import coordination
 
 HIDDEN = {"Client", "JSON", "NodeConfig", "RecordLike", "__version__"}
 """Names that have the methods of another one, a page of their own, or no docstring."""
+
+COORDINATION = {
+    name: getattr(coordination, name)
+    for name in coordination.__all__
+    if f"Async{name}" not in coordination.__all__ and name != "AsyncCoordinator"
+}
+"""The classes that tables and locks return. Those for threads have the same methods."""
 
 SECTION = re.compile(r"(Args|Attributes|Raises|Returns|Yields)\b.*:")
 
@@ -62,8 +70,8 @@ def methods(kind: type) -> Iterator[str]:
 def reference() -> str:
     """A section for each name, with its methods."""
     parts = ["## Details\n"]
-    for name in sorted(set(quorumlog.__all__) - HIDDEN, key=str.lower):
-        value = getattr(quorumlog, name)
+    values = {name: getattr(quorumlog, name) for name in set(quorumlog.__all__) - HIDDEN}
+    for name, value in sorted((values | COORDINATION).items(), key=lambda item: item[0].lower()):
         if isinstance(value, type) and issubclass(value, BaseException):
             continue
         call = f"`{name}{signature(value)}`\n\n" if inspect.isfunction(value) else ""
