@@ -146,6 +146,9 @@ class NodeTables:
             raise Unavailable(f"this node does not know topic {first.topic!r} yet")
         if metadata.group(group) is None:
             return False
+        # A restored table may give out revisions again that the target has seen. So the source
+        # also names the cluster that has committed the parts: the upper half of their topic id.
+        request.source += first.topic_id - group
         first.topic_id = metadata.topic_id(first.topic)
         await self._send(request)
         return True

@@ -21,7 +21,8 @@ _REQUEST_BYTES: Final = 512 * 1024
 _RETRY_S: Final = 0.2
 _LOG_INTERVAL_S: Final = 10.0
 
-_Target = tuple[int, int]
+_Target = tuple[str, int]
+"""By name, because a topic gets another id when its cluster is restored from a backup."""
 _Queue = deque[tuple[int, pb.Part]]
 
 
@@ -42,6 +43,7 @@ class Courier:
         self._remaining: dict[int, int] = {}
         """The number of undelivered parts of each transaction."""
         self._done: dict[int, asyncio.Event] = {}
+        self._is_stopped = False
         self._warnings = RateLimit(_LOG_INTERVAL_S)
         self.delivered: list[int] = []
         """The transactions without undelivered parts. The owner removes them."""
@@ -50,7 +52,7 @@ class Courier:
         """Deliver the parts of a committed transaction. Revisions must increase."""
         self._remaining[revision] = len(parts)
         for part in parts:
-            target = part.topic_id, part.partition
+            target = part.topic, part.partition
             self._queues.setdefault(target, deque()).append((revision, part))
             if target not in self._tasks:
                 self._tasks[target] = asyncio.create_task(self._serve(target))
@@ -60,15 +62,18 @@ class Courier:
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 for revision in revisions:
-                    if revision in self._remaining:
+                    if revision in self._remaining and not self._is_stopped:
                         await self._done.setdefault(revision, asyncio.Event()).wait()
-        return {revision for revision in revisions if revision in self._remaining}
+        # A courier that has stopped may never have got the parts.
+        return {each for each in revisions if each in self._remaining or self._is_stopped}
 
-    def stop(self) -> "list[asyncio.Task[None]]":
-        """Cancel all deliveries, and return their tasks."""
+    def stop(self) -> None:
+        """Cancel all deliveries, and end all waits."""
+        self._is_stopped = True
         for task in self._tasks.values():
             task.cancel()
-        return list(self._tasks.values())
+        for done in self._done.values():
+            done.set()
 
     async def _serve(self, target: _Target) -> None:
         queue = self._queues[target]
@@ -94,7 +99,8 @@ class Courier:
         size_bytes = writes = 0
         for revision, part in queue:
             size_bytes, writes = size_bytes + part.ByteSize(), writes + writes_of(part)
-            if request.parts and (size_bytes > _REQUEST_BYTES or writes > MAX_OPERATIONS):
+            is_full = size_bytes > _REQUEST_BYTES or writes > MAX_OPERATIONS
+            if request.parts and (is_full or part.topic_id != request.parts[0].topic_id):
                 break
             request.revisions.append(revision)
             request.parts.append(part)

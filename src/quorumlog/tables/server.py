@@ -7,6 +7,7 @@ from typing import Final
 
 from quorumlog.errors import (
     Closed,
+    DiskFull,
     InvalidArgument,
     InvariantViolation,
     LeaseEnded,
@@ -220,7 +221,7 @@ class TableServer:
         """Wait until a response that was made from the state just now can be sent."""
         try:
             await self._replica.committed()
-        except OutcomeUnknown as error:
+        except (OutcomeUnknown, DiskFull) as error:
             raise Unavailable(f"table {self._name!r} cannot be read now: {error}") from error
 
     # -- writes --------------------------------------------------------------------------------
@@ -258,10 +259,7 @@ class TableServer:
             elif not outcome.revision and command.request_id:
                 self._remember_refusal(command.request_id, outcome)
         if waiting:
-            # A courier that has stopped may never have got the parts.
-            is_working = bool(replica.term) and replica.courier is courier
-            pending = await courier.wait([*waiting], _PARTS_WAIT_S) if is_working else waiting
-            for revision in pending:
+            for revision in await courier.wait([*waiting], _PARTS_WAIT_S):
                 for outcome in waiting[revision]:
                     outcome.has_pending_parts = True
         return outcomes
@@ -382,7 +380,9 @@ class TableServer:
     def _until_due_s(self) -> float:
         replica = self._replica
         deadline = replica.state.next_deadline()
-        due_s = _POLL_S if replica.state.parts else _IDLE_S
+        # Nothing wakes this task when parts are delivered, or when rows are undone.
+        is_busy = replica.state.parts or replica.committed_end < replica.state.end
+        due_s = _POLL_S if is_busy else _IDLE_S
         if deadline is None:
             return due_s
         now_ms = replica.now_ms()

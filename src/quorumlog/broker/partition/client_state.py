@@ -102,10 +102,10 @@ class ClientState:
 EMPTY: Final = ClientState()
 
 
-def delivery_checkpoint(group: int) -> str:
+def delivery_checkpoint(source: int) -> str:
     """The checkpoint with the revision of the last transaction of a table that has appended records
     here. Clients cannot name it, because it is not printable."""
-    return f"\0table {group}"
+    return f"\0table {source}"
 
 
 def check_fencing_token(token: int) -> None:
