@@ -12,6 +12,7 @@ from fuzz.message_targets import MESSAGE_TARGETS
 from fuzz.node_targets import NODE_TARGETS
 from fuzz.serf_targets import SERF_TARGETS
 from fuzz.storage_targets import STORAGE_TARGETS
+from fuzz.table_targets import TABLE_TARGETS
 from fuzz.text_targets import TEXT_TARGETS
 
 TARGETS: Final = (
@@ -25,4 +26,5 @@ TARGETS: Final = (
     *TEXT_TARGETS,
     *EVENT_TARGETS,
     *NODE_TARGETS,
+    *TABLE_TARGETS,
 )

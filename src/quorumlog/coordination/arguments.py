@@ -4,6 +4,7 @@ The checks raise InvalidArgument. They name types instead of values, which may b
 """
 
 import math
+import sys
 from operator import index
 from typing import Any, Generic, NamedTuple, Protocol
 
@@ -65,7 +66,7 @@ def time_limit(timeout_s: object) -> float | None:
 def seconds(name: str, value: Any) -> float:
     if isinstance(value, bool | str) or not hasattr(value, "__float__") or not value >= 0:
         raise InvalidArgument(f"{name} must be 0 or more seconds, not {value!r:.80}")
-    return float(value)
+    return math.inf if value > sys.float_info.max else float(value)
 
 
 def ttl_ms(ttl_s: object, lowest_ms: int = 1) -> int:

@@ -126,7 +126,7 @@ class _Store:
         self._affinity = Affinity("these tables")
         self._changing = asyncio.Lock()
         self._last_number = 0
-        self._logs: list[EmbeddedTableLog] = []
+        self._logs: dict[int, EmbeddedTableLog] = {}
         self._worker: ThreadWorker | None = None
         self._lock: Lock | None = None
         self._is_open = self._is_closed = False
@@ -180,7 +180,7 @@ class _Store:
 
     async def _open_table(self, worker: ThreadWorker, name: str, number: int) -> None:
         log = EmbeddedTableLog(await worker.run(partial(self._open_log, name, number)), worker)
-        self._logs.append(log)
+        self._logs[number] = log
         self.servers[name] = server = TableServer(name, number, log, self, self.clock)
         self.tasks.start(server.run(), f"table {name}")
 
@@ -198,6 +198,8 @@ class _Store:
     async def close(self) -> None:
         if self._affinity.was_forked:
             return
+        if not self._affinity.is_unusable:
+            self._affinity.check_loop(asyncio.get_running_loop())
         self._is_closed = True
         async with self._changing:
             try:
@@ -206,7 +208,7 @@ class _Store:
                 async with AsyncExitStack() as closing:
                     closing.push_async_callback(self.tasks.close)
                     while self._logs:
-                        closing.push_async_callback(self._logs.pop().close)
+                        closing.push_async_callback(self._logs.popitem()[1].close)
             finally:
                 self.servers = {}
                 lock, worker, self._lock, self._worker = self._lock, self._worker, None, None
@@ -222,10 +224,18 @@ class _Store:
         part = request.parts[0]
         if self.numbers.get(part.topic) != part.topic_id:
             return False
-        if part.topic not in self.servers:
-            raise Unavailable(f"table {part.topic!r} is being opened")
-        await self.servers[part.topic].deliver(request)
+        server = await self.create(part.topic)  # it may still be being opened
+        # Otherwise a power failure could keep a part without its transaction, or the reverse.
+        await self._sync(request.source)
+        await server.deliver(request)
+        await self._sync(part.topic_id)
         return True
+
+    async def _sync(self, number: int) -> None:
+        if self._fsync != FSYNC_ALWAYS:
+            if number not in self._logs:
+                raise Closed("these tables are closed")
+            await self._logs[number].sync()
 
 
 class _Port:

@@ -86,6 +86,10 @@ class EmbeddedTableLog:
             outcome.set_exception(error)
             outcome.exception()  # no task may be waiting for it
 
+    async def sync(self) -> None:
+        """Make what is committed durable, whatever the setting ``fsync`` is."""
+        await self._worker.run(self._log.flush)
+
     async def confirm(self) -> None:
         if not self.term:
             raise self.not_leader()

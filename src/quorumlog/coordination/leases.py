@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Generator
 from typing import Any, ClassVar, Final, Self, TypeVar
 
 from quorumlog.coordination.ports import TablePort
-from quorumlog.errors import Closed, LeaseEnded, NotFound, QuorumlogError, Unavailable
+from quorumlog.errors import Closed, LeaseEnded, NotFound, QuorumlogError, Unavailable, WrongContext
 from quorumlog.logger import get_logger
 from quorumlog.tables._pb import table_pb2 as pb
 
@@ -117,8 +117,13 @@ class AsyncLease:
 
     def abandon(self) -> "asyncio.Task[None] | None":
         """Revoke the lease in the background. Returns the task, unless this was done before."""
-        if self._is_revoked:
+        loop = self._keeper.get_loop()
+        if self._is_revoked or loop.is_closed():
             return None
+        if loop is not asyncio.get_running_loop():
+            raise WrongContext(
+                f"lease {self.id} belongs to another event loop: end it in the one that created it"
+            )
         self._is_revoked = True
         self._keeper.cancel()
         return self.port.start(_revoke(self.port, self.id, self.ttl_s))

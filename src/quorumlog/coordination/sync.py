@@ -55,7 +55,7 @@ class Watch(Generic[V]):
 
     def __next__(self) -> Change[V]:
         while not self._changes:
-            self._changes = deque(self.poll(HOLD_S))
+            self._background.run(self._fill(HOLD_S))
         return self._changes.popleft()
 
     def poll(self, timeout_s: float = 0.0) -> list[Change[V]]:
@@ -68,8 +68,15 @@ class Watch(Generic[V]):
             UndecodableValue: the codec cannot decode a value. The next call continues after it.
             Unavailable: the table had no leader within the time limit of the client.
         """
+        if not self._changes:
+            self._background.run(self._fill(timeout_s))
         changes, self._changes = list(self._changes), deque()
-        return changes or self._background.run(self._watch.poll(timeout_s))
+        return changes
+
+    async def _fill(self, timeout_s: float) -> None:
+        """Store the changes in the background thread, because Ctrl-C would drop a result."""
+        changes = await self._watch.poll(timeout_s)
+        self._changes.extend(changes)
 
 
 class Locks(ABC):

@@ -71,7 +71,7 @@ class Events:
 
 def _event(found: StoredRow) -> pb.Event:
     return pb.Event(
-        key=found.key.decode(errors="replace"),
+        key=found.key.decode(),
         value=found.row.value,
         revision=found.row.revision,
         timestamp_ms=found.timestamp_ms,

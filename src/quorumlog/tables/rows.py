@@ -8,7 +8,7 @@ key                    value
 =====================  ==========================================================================
 0xFF ``l`` revision    a lease, by the revision that created it: ``stored.Lease``
 0xFF ``x`` revision    the parts of a transaction for other partitions: ``stored.Parts``
-0xFF ``d`` group       the revision of the last part that the table of this group has delivered
+0xFF ``d`` source      the revision of the last part from this ``DeliverRequest.source``
 0xFF ``f`` key         empty. Its header has the fencing token of a key that was deleted
 0xFF ``t``             empty. Its header has the time
 =====================  ==========================================================================
@@ -17,7 +17,7 @@ Numbers are decimal. Each record has the header ``quorumlog-table`` with a ``sto
 """
 
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeGuard
 
 from google.protobuf.message import DecodeError
 
@@ -69,7 +69,7 @@ def numbered(kind: bytes, number: int) -> bytes:
 
 def number_in(digits: bytes) -> int:
     """Raises ProtocolError."""
-    if not (digits.isdigit() and len(digits) < 20):
+    if not (digits.isdigit() and len(digits) < 20) or digits.startswith(b"0"):
         raise ProtocolError(f"a record of a table has {digits[:40]!r} in place of a number")
     return int(digits)
 
@@ -102,6 +102,12 @@ def committed_batches(
     return committed, min(committed[-1].header.next_offset, end)
 
 
+def _is_key(key: bytes | None) -> TypeGuard[bytes]:
+    if not key:
+        return False
+    return key.isascii() or key.startswith(OWN) or key.decode(errors="ignore").encode() == key
+
+
 def decode_rows(batch: Batch, start: int) -> Iterator[StoredRow]:
     """The rows of ``batch`` from the offset ``start`` on. Raises ProtocolError and InvalidBatch."""
     if batch.header.kind is not Kind.RECORDS:
@@ -113,7 +119,7 @@ def decode_rows(batch: Batch, start: int) -> Iterator[StoredRow]:
             header = stored.Header.FromString(headers[HEADER])
         except (KeyError, DecodeError):
             header = None
-        if header is None or not key or header.number > offset or header.previous > offset:
+        if header is None or not _is_key(key) or max(header.number, header.previous) > offset:
             raise ProtocolError(f"the record at offset {offset} is not one of a table")
         revision = offset + 1 - header.number
         row = Row(
