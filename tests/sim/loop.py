@@ -12,6 +12,7 @@ import warnings
 from asyncio import events
 from collections import deque
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from contextvars import Context, copy_context
 from typing import Any, Final, TypeVar, TypeVarTuple
 
@@ -282,13 +283,13 @@ class SimLoop(asyncio.BaseEventLoop):
         pending: list[Any] = [task for task in asyncio.all_tasks(self) if not task.done()]
         for task in sorted(pending, key=lambda each: each.number):
             task._log_destroy_pending = False
-            try:
-                # A finally block may create a coroutine, which can no longer be started.
-                with warnings.catch_warnings(action="ignore", category=RuntimeWarning):
-                    task.get_coro().close()
-            except BaseException:
-                # A finally block may await, or use objects that no longer work.
-                continue
+            # A finally block may await, use objects that no longer work, or create a coroutine that
+            # can no longer be started.
+            with (
+                warnings.catch_warnings(action="ignore", category=RuntimeWarning),
+                suppress(BaseException),
+            ):
+                task.get_coro().close()
         self._ready.clear()
         self._timers.clear()
         self.close()

@@ -214,10 +214,10 @@ class Steps:
         value, chance = self._unique(held.token), self._rng.random()
         if chance < 0.3:
             await held.transaction().put(OWNER, self._unique(held.id)).commit()
-        elif chance < 0.6:
-            await self._tables[OTHER].put(GUARDED, value, fencing_token=held.token)
         elif chance < 0.7:
-            await self._tables[OTHER].delete(GUARDED, fencing_token=held.token)
+            await self._tables[OTHER].put(GUARDED, value, fencing_token=held.token)
+            if chance < 0.55:
+                await self._tables[OTHER].delete(GUARDED, fencing_token=held.token)
         else:
             producer = self._client.producer(FENCED, fencing_token=held.token, delivery_timeout_s=2)
             try:
