@@ -45,6 +45,7 @@ class TableService:
         self._relay = relay
         self._call = call
         self._limits = limits
+        self._queue = tables.queue_of
 
     @aborting
     async def Get(self, request: pb.GetRequest, context: CallContext) -> pb.GetResponse:
@@ -80,11 +81,28 @@ class TableService:
         return await self._serve("Write", request, _write, writes=True)
 
     def _check_sizes(self, part: pb.Part) -> None:
+        if part.ByteSize() <= self._limits.max_record_bytes:
+            return
         for record in part.records:
             headers = sum(len(name.encode()) + len(each) for name, each in record.headers.items())
             size_bytes = len(record.key) + len(record.value) + headers
             if size_bytes > self._limits.max_record_bytes:
                 raise RecordTooLarge(size_bytes, self._limits.max_record_bytes)
+
+    @aborting
+    async def Receive(self, request: pb.ReceiveRequest, context: CallContext) -> pb.ReceiveResponse:
+        return await self._serve(
+            "Receive",
+            request,
+            lambda table, each: self._queue(table).receive(each),
+            request.wait_ms,
+        )
+
+    @aborting
+    async def Settle(self, request: pb.SettleRequest, context: CallContext) -> pb.SettleResponse:
+        return await self._serve(
+            "Settle", request, lambda table, each: self._queue(table).settle(each), writes=True
+        )
 
     @aborting
     async def Deliver(self, request: pb.DeliverRequest, context: CallContext) -> pb.DeliverResponse:
@@ -93,13 +111,17 @@ class TableService:
             before >= after for before, after in pairwise([0, *revisions, limits.MAX_TOKEN])
         ):
             raise InvalidArgument("each part must have a revision, and those must increase")
-        limits.check_count(sum(map(limits.writes_of, request.parts)), "writes in one delivery")
+        limits.check_writes(0, request.parts)
         if request.ByteSize() > limits.MAX_DELIVERY_BYTES:
             raise RecordTooLarge(request.ByteSize(), limits.MAX_DELIVERY_BYTES)
         await self._tables.receive(request)
         return pb.DeliverResponse()
 
-    async def send(self, request: pb.DeliverRequest) -> None:
+    async def run(self) -> None:
+        """Run the tables of this node until this is cancelled."""
+        await self._tables.run(self._send, self._relay.fetch)
+
+    async def _send(self, request: pb.DeliverRequest) -> None:
         """Deliver parts of this node's transactions to the leader of their target."""
         target = request.parts[0]
         await self._relay.at_leader(

@@ -12,6 +12,13 @@ from typing import Final
 from quorumlog import coordination
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.consumer import Consumer
+from quorumlog.client.groups import admin
+from quorumlog.client.groups.admin import SyncGroup
+from quorumlog.client.groups.consumer import GroupConsumer, GroupTransaction
+from quorumlog.client.groups.jobs import Job
+from quorumlog.client.groups.queue import Queue
+from quorumlog.client.groups.sync_consumer import SyncGroupConsumer, SyncGroupTransaction
+from quorumlog.client.groups.sync_queue import SyncJob, SyncQueue
 from quorumlog.client.multi_topic import MultiTopicConsumer
 from quorumlog.client.producer import Producer
 from quorumlog.client.sync import Client
@@ -35,6 +42,11 @@ TWINS: Final[dict[type, type]] = {
     AsyncEventStore: EventStore,
     AsyncSubscription: Subscription,
     Locks: AsyncLocks,
+    SyncGroup: admin.Group,
+    SyncGroupConsumer: GroupConsumer,
+    SyncGroupTransaction: GroupTransaction,
+    SyncJob: Job,
+    SyncQueue: Queue,
     **{
         getattr(coordination, name): getattr(coordination, f"Async{name}")
         for name in (
@@ -55,6 +67,9 @@ OWN: Final = {
     "Election.campaign",
     "Election.run",
     "Locks.lock",
+    "SyncGroupConsumer.close",
+    "SyncQueue.get",
+    "SyncQueue.work",
     "SyncProducer.submit",
     "SyncProducer.send_many",
     "SyncProducer.abort",
@@ -84,7 +99,8 @@ def write(kind: type) -> None:
         tree = ast.parse(path.read_text("utf-8"))
         (found,) = (each for each in tree.body if getattr(each, "name", "") == kind.__name__)
         assert isinstance(found, ast.ClassDef)
-        (method,) = (each for each in found.body if getattr(each, "name", "") == name)
+        # The others are overloads.
+        *_, method = (each for each in found.body if getattr(each, "name", "") == name)
         assert isinstance(method, ast.FunctionDef | ast.AsyncFunctionDef)
         first = method.body[0]
         lines = path.read_text("utf-8").splitlines()

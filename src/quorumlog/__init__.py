@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from quorumlog.codec import JSON, Codec
 from quorumlog.errors import (
     AddressInUse,
+    AssignmentLost,
     Closed,
     CodecUnavailable,
     ComparisonFailed,
@@ -77,6 +78,7 @@ from quorumlog.errors import (
     UndecodableEvent,
     UndecodableValue,
     UnknownEventType,
+    UnknownGroup,
     UnknownTopic,
     UnsafeChange,
     UnusableDirectory,
@@ -103,6 +105,10 @@ if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.consumed import ConsumedBatch
     from quorumlog.client.consumer import Consumer
+    from quorumlog.client.groups.consumer import GroupConsumer
+    from quorumlog.client.groups.jobs import Job, Reject
+    from quorumlog.client.groups.models import TopicPartition
+    from quorumlog.client.groups.queue import Queue
     from quorumlog.client.models import ConsumedRecord
     from quorumlog.client.producer import Producer
     from quorumlog.client.sync import Client
@@ -115,6 +121,7 @@ if TYPE_CHECKING:
     from quorumlog.eventstore.aio import AsyncEventStore
     from quorumlog.eventstore.opening import open_event_store, open_event_store_async
     from quorumlog.eventstore.store import EventStore
+    from quorumlog.groups.headers import deliver_after, deliver_at
     from quorumlog.log.cleaning.compaction_plan import Compaction
     from quorumlog.log.cleaning.retention import Retention
     from quorumlog.log.key_ring import KeyRing
@@ -135,6 +142,7 @@ __all__ = [
     "PRESENT",
     "AddressInUse",
     "Appended",
+    "AssignmentLost",
     "AsyncClient",
     "AsyncEventStore",
     "AsyncLog",
@@ -161,6 +169,7 @@ __all__ = [
     "ForeignPeer",
     "ForeignReadModel",
     "Group",
+    "GroupConsumer",
     "IdentityError",
     "InMemoryGroup",
     "IncompatibleMember",
@@ -169,6 +178,7 @@ __all__ = [
     "InvalidArgument",
     "InvalidBatch",
     "InvariantViolation",
+    "Job",
     "KeyMissing",
     "KeyRing",
     "LeaseEnded",
@@ -198,6 +208,7 @@ __all__ = [
     "ProjectionLocked",
     "ProjectionReplaced",
     "ProtocolError",
+    "Queue",
     "QuorumlogError",
     "Record",
     "RecordData",
@@ -205,6 +216,7 @@ __all__ = [
     "RecordLike",
     "RecordTooLarge",
     "Refused",
+    "Reject",
     "ReplayedPacket",
     "Replicated",
     "ReplicatedConfig",
@@ -216,11 +228,13 @@ __all__ = [
     "TableFull",
     "TopicConfig",
     "TopicExists",
+    "TopicPartition",
     "TopicRecreated",
     "Unavailable",
     "UndecodableEvent",
     "UndecodableValue",
     "UnknownEventType",
+    "UnknownGroup",
     "UnknownTopic",
     "UnsafeChange",
     "UnusableDirectory",
@@ -233,6 +247,8 @@ __all__ = [
     "__version__",
     "back_up_node",
     "backup",
+    "deliver_after",
+    "deliver_at",
     "follow",
     "import_logs",
     "open",
@@ -259,19 +275,26 @@ _LAZY = {
     "EmbeddedLog": "quorumlog.embedded",
     "EventStore": "quorumlog.eventstore.store",
     "Group": "quorumlog.replicated.machine",
+    "GroupConsumer": "quorumlog.client.groups.consumer",
     "InMemoryGroup": "quorumlog.replicated.in_memory",
+    "Job": "quorumlog.client.groups.jobs",
     "KeyRing": "quorumlog.log.key_ring",
     "LogFollower": "quorumlog.embedded.following",
     "Machine": "quorumlog.replicated.machine",
     "Node": "quorumlog.node.node",
     "NodeConfig": "quorumlog.node.config",
     "Producer": "quorumlog.client.producer",
+    "Queue": "quorumlog.client.groups.queue",
+    "Reject": "quorumlog.client.groups.jobs",
     "Replicated": "quorumlog.replicated.replicated",
     "ReplicatedConfig": "quorumlog.replicated.config",
     "Retention": "quorumlog.log.cleaning.retention",
     "TopicConfig": "quorumlog.broker.metadata.model",
+    "TopicPartition": "quorumlog.client.groups.models",
     "back_up_node": "quorumlog.node.backup",
     "backup": "quorumlog.embedded.backup",
+    "deliver_after": "quorumlog.groups.headers",
+    "deliver_at": "quorumlog.groups.headers",
     "follow": "quorumlog.embedded.following",
     "import_logs": "quorumlog.node.log_import",
     "open": "quorumlog.embedded",

@@ -4,7 +4,7 @@ import asyncio
 import concurrent.futures
 import contextlib
 import threading
-from collections.abc import AsyncGenerator, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from typing import Any, Final, TypeVar
 
 from quorumlog.affinity import Affinity
@@ -60,6 +60,14 @@ class BackgroundLoop:
         except BaseException:
             future.cancel()
             raise
+
+    def call(self, function: Callable[..., T], *arguments: object) -> T:
+        """Call ``function`` in the event loop. Raises as :meth:`run`."""
+
+        async def called() -> T:
+            return function(*arguments)
+
+        return self.run(called())
 
     def iterate(self, source: AsyncGenerator[T, None]) -> Iterator[T]:
         """Iterate over ``source``, which must not wait for items that do not exist yet. Raises as

@@ -12,7 +12,8 @@
     ├── NotFound
     │   ├── UnknownTopic
     │   ├── TopicRecreated         another topic has the name now: has both ids
-    │   └── PartitionOutOfRange
+    │   ├── PartitionOutOfRange
+    │   └── UnknownGroup
     ├── TopicExists
     ├── UnsafeChange               the change could lose records or a majority
     ├── UndecodableValue           a consumer's codec cannot decode a record: has the record
@@ -34,6 +35,7 @@
     ├── LeaseEnded                 the lease has expired or was revoked
     │   └── LockLost               the lock or the leadership is no longer held
     ├── LockBusy                   retryable: the lock was not acquired in time (a TimeoutError)
+    ├── AssignmentLost             other members of the group may have the partitions or the job
     ├── ProjectionError            a projection cannot continue
     │   ├── ProjectionLocked       retryable: another process runs it
     │   ├── ProjectionReplaced     a later version of it has taken over
@@ -224,6 +226,17 @@ class PartitionOutOfRange(NotFound):
             "partition": str(self.partition),
             "partitions": str(self.partitions),
         }
+
+
+class UnknownGroup(NotFound):
+    reason = "UNKNOWN_GROUP"
+
+    def __init__(self, group: str) -> None:
+        super().__init__(f"group {group!r} does not exist: `quorumlog group list` shows all groups")
+        self.group = group
+
+    def details(self) -> dict[str, str]:
+        return {"group": self.group}
 
 
 class TopicExists(QuorumlogError):
@@ -578,6 +591,22 @@ class LockBusy(QuorumlogError, TimeoutError):
 
     retryable = True
     reason = "LOCK_BUSY"
+
+
+class AssignmentLost(QuorumlogError):
+    """A member of a group has lost its partitions or its jobs. It joins the group again."""
+
+    reason = "ASSIGNMENT_LOST"
+
+    def __init__(self, group: str) -> None:
+        super().__init__(
+            f"this member of group {group!r} has lost its records, and they may be delivered "
+            "again: continue to read"
+        )
+        self.group = group
+
+    def details(self) -> dict[str, str]:
+        return {"group": self.group}
 
 
 class ProjectionError(QuorumlogError):

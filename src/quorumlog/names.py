@@ -1,4 +1,4 @@
-"""The names of topics and tables."""
+"""The names of topics, tables and groups."""
 
 import re
 from typing import Final
@@ -7,14 +7,19 @@ from quorumlog.errors import InvalidArgument
 
 MAX_NAME_CHARACTERS: Final = 249
 
-_NAME = re.compile(rf"[a-zA-Z0-9._-]{{1,{MAX_NAME_CHARACTERS}}}")
+_NAME = re.compile(r"[a-zA-Z0-9._-]+")
 
 
 def check_topic_name(name: str) -> None:
     """Raise InvalidArgument unless ``name`` is valid for a topic, and so for a directory."""
-    if not _NAME.fullmatch(name) or name in (".", ".."):
-        shown = name if len(name) <= MAX_NAME_CHARACTERS else name[:MAX_NAME_CHARACTERS] + "…"
+    check_name("topic", name, MAX_NAME_CHARACTERS)
+
+
+def check_name(what: str, name: str, max_characters: int) -> None:
+    """As :func:`check_topic_name`, for a name that becomes a part of that of a topic or a key."""
+    if len(name) > max_characters or not _NAME.fullmatch(name) or name in (".", ".."):
+        shown = name if len(name) <= max_characters else name[:max_characters] + "…"
         raise InvalidArgument(
-            f"{shown!r} is not a valid topic name: use 1 to {MAX_NAME_CHARACTERS} of the "
+            f"{shown!r} is not a valid {what} name: use 1 to {max_characters} of the "
             "characters a-z A-Z 0-9 . _ - (and not '.' or '..')"
         )

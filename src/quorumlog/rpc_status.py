@@ -23,6 +23,7 @@ from google.rpc.status_pb2 import Status
 from grpc_status import rpc_status
 
 from quorumlog.errors import (
+    AssignmentLost,
     Closed,
     Corrupt,
     DiskFull,
@@ -53,6 +54,7 @@ from quorumlog.errors import (
     TopicExists,
     TopicRecreated,
     Unavailable,
+    UnknownGroup,
     UnknownTopic,
     UnsafeChange,
     WrongExpectedOffset,
@@ -249,6 +251,8 @@ _REBUILD: Final[Mapping[type[QuorumlogError], Callable[[Mapping[str, str]], Quor
     TableFull: lambda m: TableFull(m["table"], int(m["limit_bytes"])),
     LeaseEnded: lambda m: LeaseEnded(int(m["lease"])),
     LockLost: lambda m: LockLost(int(m["lease"])),
+    UnknownGroup: lambda m: UnknownGroup(m["group"]),
+    AssignmentLost: lambda m: AssignmentLost(m["group"]),
     NotLeader: lambda m: NotLeader(leader=m.get("leader")),
     OutOfOrderSequence: lambda m: OutOfOrderSequence(int(m["expected"]), int(m["got"])),
     ProducerForgotten: lambda m: ProducerForgotten(int(m["expected"]), int(m["got"])),

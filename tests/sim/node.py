@@ -394,7 +394,7 @@ class SimNode:
         server.add(plain, RecordsService(broker, relay, limits))
         tables = TableService(broker, broker.tables, relay, calls.call_tables, limits)
         server.add(TABLES, tables)
-        self.world.loop.spawn(process, broker.tables.run(tables.send), "tables")
+        self.world.loop.spawn(process, tables.run(), "tables")
         port: Any = _PeerPort(controller, Introduction(self.node_id, CLUSTER_ID, self.address))
         server.add(peer_pb2.DESCRIPTOR.services_by_name["Peer"], PeerService(port))
         self.world.fabric.listen(self.address, server)

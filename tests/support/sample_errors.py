@@ -29,6 +29,8 @@ SPECIAL: dict[type[QuorumlogError], QuorumlogError] = {
     errors.TableFull: errors.TableFull("config", 1024),
     errors.LeaseEnded: errors.LeaseEnded(7),
     errors.LockLost: errors.LockLost(7),
+    errors.UnknownGroup: errors.UnknownGroup("billing"),
+    errors.AssignmentLost: errors.AssignmentLost("billing"),
     errors.RecordIdReused: errors.RecordIdReused(b"id", 7),
     errors.StaleFencingToken: errors.StaleFencingToken(3, 5),
     errors.WrongExpectedOffset: errors.WrongExpectedOffset(3, 5),

@@ -44,7 +44,11 @@ BOUNDARIES = {
     "value of a holder": (4096, lambda n: grant("l", value="v" * n)),
     "token": ((1 << 63) - 1, lambda n: transaction(fencing_token=n)),
     "request id": (64, lambda n: pb.Command(request_id=bytes(n), revoke=1)),
-    "writes": (1000, lambda n: transaction(*changes(500), parts=[records(n - 500)])),
+    "changes": (
+        1000,
+        lambda n: transaction(*changes(500), parts=[pb.Part(topic="u", changes=changes(n - 500))]),
+    ),
+    "records": (100_000, lambda n: transaction(parts=[records(n)])),
     "conditions": (1000, lambda n: transaction(comparisons=[{"key": "k", "revision": 0}] * n)),
     "transaction": (2 * MIB, of_size),
 }

@@ -2,34 +2,46 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import delivery_checkpoint
 from quorumlog.broker.partition.leader import Lead, LedPartition
 from quorumlog.broker.partition.table_log import PartitionTableLog
-from quorumlog.broker.port import ProduceAck
+from quorumlog.broker.port import Fetch, ProduceAck
 from quorumlog.broker.reconcilers.loop import ReconcileLoop
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, first_group_of
+from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, first_group_of, topic_id_of
 from quorumlog.errors import InvalidArgument, NotLeader, Unavailable
+from quorumlog.groups.assignor import Assignor
+from quorumlog.groups.keys import GROUP_TABLE, QUEUE_TABLE, Source
+from quorumlog.groups.ports import Layout
+from quorumlog.groups.queue_server import QueueServer
 from quorumlog.log.batch import Draft
-from quorumlog.log.records import encode_body
 from quorumlog.ports import Clock
 from quorumlog.replication.host import GroupHost
+from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.server import TableServer
-from quorumlog.types import MAX_BATCH_BYTES, CheckpointMove, GroupId, NodeId, RecordData
+from quorumlog.types import Buffer, CheckpointMove, GroupId, NodeId
 
 _OPEN_RETRY_S: Final = 0.2
 _CHECK_S: Final = 1.0
 """How soon a table is loaded again after its replica was reopened, if no call needs it."""
 
 Send = Callable[[pb.DeliverRequest], Awaitable[None]]
+FetchFromLeader = Callable[[str, int, int, int, float, TopicId], Awaitable[Fetch]]
+"""Takes topic, partition, offset, max_bytes, max_wait_s and topic_id."""
+
+
+class _Open(NamedTuple):
+    log: PartitionTableLog
+    server: TableServer
+    tasks: "list[asyncio.Task[None]]"
 
 
 class NodeTables:
     """Runs a :class:`TableServer` for each replica of a table, so that a follower can take over at
-    once. Implements :class:`~quorumlog.tables.ports.Targets` for them."""
+    once. Implements :class:`~quorumlog.groups.ports.Topics` for them."""
 
     def __init__(
         self,
@@ -60,15 +72,17 @@ class NodeTables:
         self._lead = lead
         self._append_moving = append_moving
         self._send: Send | None = None
+        self._fetch: FetchFromLeader | None = None
         self._loop = ReconcileLoop()
         self._tasks: asyncio.TaskGroup | None = None
-        self._open: dict[GroupId, tuple[PartitionTableLog, TableServer, asyncio.Task[None]]] = {}
+        self._open: dict[GroupId, _Open] = {}
+        self._queues: dict[TableServer, QueueServer] = {}
         known_metadata.on_change(lambda change: self._loop.trigger())
 
-    async def run(self, send: Send) -> None:
+    async def run(self, send: Send, fetch: FetchFromLeader) -> None:
         """Run the tables until this is cancelled. ``send`` calls :meth:`receive` at the leader of
         the parts' target."""
-        self._send = send
+        self._send, self._fetch = send, fetch
         async with asyncio.TaskGroup() as self._tasks:
             try:
                 self._loop.trigger()
@@ -82,10 +96,9 @@ class NodeTables:
             for topic in self._known_metadata.topics()
             if topic.config.table and self._node_id in (partition := topic.partitions[0]).holders
         }
-        for group, (log, _, task) in list(self._open.items()):
-            if self._host.replicas.get(group) is not log.replica:
-                del self._open[group]
-                task.cancel()
+        for group, known in list(self._open.items()):
+            if self._host.replicas.get(group) is not known.log.replica:
+                self._close(group)
         next_s = _CHECK_S if names or self._open else None
         for group, name in names.items():
             if group not in self._open:
@@ -109,16 +122,56 @@ class NodeTables:
             )
         partition = self._hosted(name, 0, topic_id)
         known = self._open.get(partition.group)
-        if known is not None and known[0].replica is partition.replica:
-            return known[1]
+        if known is not None and known.log.replica is partition.replica:
+            return known.server
         if self._tasks is None or not partition.replica.takes_part:
             raise NotLeader("this node's replica of the table is not open")
         if known is not None:
-            known[2].cancel()
+            self._close(partition.group)
         log = PartitionTableLog(partition, self._host.report_damage)
         server = TableServer(name, partition.group, log, self, self._clock)
-        self._open[partition.group] = log, server, self._tasks.create_task(server.run())
+        duties = [server.run()]
+        if name.startswith(GROUP_TABLE):
+            duties.append(Assignor(name, server.replica, self).run())
+        elif name.startswith(QUEUE_TABLE):
+            queue = QueueServer(name, server.replica, server.first_token, self, self._clock)
+            self._queues[server] = queue
+            duties.append(queue.run())
+        self._open[partition.group] = _Open(log, server, [*map(self._tasks.create_task, duties)])
         return server
+
+    def _close(self, group: GroupId) -> None:
+        known = self._open.pop(group)
+        self._queues.pop(known.server, None)
+        for task in known.tasks:
+            task.cancel()
+
+    def queue_of(self, table: TableServer) -> QueueServer:
+        """Raises InvalidArgument."""
+        if table not in self._queues:
+            raise InvalidArgument(f"the name of a queue's table must begin with {QUEUE_TABLE!r}")
+        return self._queues[table]
+
+    # -- the topics of groups ------------------------------------------------------------------
+
+    def layout(self, topic: str) -> Layout | None:
+        metadata = self._metadata()
+        if not metadata.has_topic(topic):
+            return None
+        return Layout(metadata.partition(topic, 0).group, metadata.partition_count(topic))
+
+    def is_deleted(self, number: int) -> bool:
+        metadata = self._metadata()
+        return number < metadata.next_group and metadata.group(GroupId(number)) is None
+
+    async def fetch(self, source: Source, offset: int, max_bytes: int, wait_s: float) -> Buffer:
+        if self._fetch is None:
+            raise Unavailable("this node has not started yet")
+        topic_id = topic_id_of(self._metadata().cluster_id, source.number)
+        found = await self._fetch(
+            source.topic, source.partition, offset, max_bytes, wait_s, topic_id
+        )
+        return found.data
 
     # -- parts of transactions -----------------------------------------------------------------
 
@@ -144,7 +197,7 @@ class NodeTables:
         group = first_group_of(TopicId(first.topic_id))
         if group >= metadata.next_group or self._send is None:
             raise Unavailable(f"this node does not know topic {first.topic!r} yet")
-        if metadata.group(group) is None:
+        if self.is_deleted(group):
             return False
         # A restored table may give out revisions again that the target has seen. So the source
         # also names the cluster that has committed the parts: the upper half of their topic id.
@@ -166,22 +219,13 @@ class NodeTables:
             return
         name, last = delivery_checkpoint(request.source), request.revisions[-1]
         has = led.machine.latest_client_state.checkpoints.get(name, 0)
-        records = [
-            _record_data(record)
-            for revision, part in zip(request.revisions, request.parts, strict=True)
-            for record in part.records
-            if revision > has
-        ]
-        if records:
-            draft = Draft.of(encode_body(records, MAX_BATCH_BYTES), len(records))
+        body = stored.Records()
+        for revision, part in zip(request.revisions, request.parts, strict=True):
+            if revision > has:
+                body.records.MergeFrom(part.records)
+        if body.records:
+            body.DiscardUnknownFields()
+            draft = Draft.of(body.SerializeToString(deterministic=True), len(body.records))
             await asyncio.shield(self._append_moving(led, draft, CheckpointMove(name, has, last)))
         elif led.machine.client_state.checkpoints.get(name, 0) < last:
             raise Unavailable("the records of the transaction are appended, but not committed yet")
-
-
-def _record_data(record: pb.Record) -> RecordData:
-    return RecordData(
-        record.value if record.HasField("value") else None,
-        record.key if record.HasField("key") else None,
-        dict(sorted(record.headers.items())),
-    )

@@ -6,12 +6,12 @@ from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.client.accumulator import DEFAULT_BATCH_BYTES, ProducerIdentity
 from quorumlog.client.admin import AdminClient
-from quorumlog.client.arguments import checks_arguments
+from quorumlog.client.arguments import checks_arguments, start_message
 from quorumlog.client.client_state import ClientStateCalls
 from quorumlog.client.conditional import ConditionalAppends
 from quorumlog.client.consumed import ConsumedBatch
@@ -23,6 +23,22 @@ from quorumlog.client.consumer import (
     ConsumerOptions,
 )
 from quorumlog.client.fetch_calls import FetchCalls
+from quorumlog.client.groups.admin import Group, Kind, list_groups
+from quorumlog.client.groups.consumer import Callback, Callbacks, GroupConsumer
+from quorumlog.client.groups.joining import (
+    DEFAULT_TTL_S,
+    GroupServices,
+    checked_name,
+    checked_topics,
+    checked_ttl,
+)
+from quorumlog.client.groups.member import (
+    DEFAULT_AUTO_COMMIT_S,
+    DEFAULT_REJOIN_S,
+    Member,
+    MemberOptions,
+)
+from quorumlog.client.groups.queue import Queue, QueueOptions
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.keyed import KeyedCalls
 from quorumlog.client.leader_calls import LeaderCalls
@@ -37,16 +53,20 @@ from quorumlog.client.producer import (
     Producer,
     ProducerOptions,
 )
-from quorumlog.client.reader import ReaderServices
+from quorumlog.client.reader import ReaderOptions, ReaderServices
 from quorumlog.client.record_source import Wakeup
 from quorumlog.client.routes import Routes
 from quorumlog.client.tables import ClusterTable, TableCalls
 from quorumlog.client.transport import LOG_SERVICE, Connector
 from quorumlog.client.unacknowledged import warn_of
 from quorumlog.codec import Codec
+from quorumlog.coordination.arguments import number
 from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import InvalidArgument
+from quorumlog.groups.headers import delay_ms
+from quorumlog.groups.keys import QueueSettings
+from quorumlog.groups.pending import MAX_ATTEMPTS
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.ports import Clock
 from quorumlog.system import PathArgument, SystemClock
@@ -148,6 +168,15 @@ class AsyncClient(AdminClient, AsyncCoordinator):
             self._nodes.affinity,
         )
         self.reader_services = ReaderServices(self._nodes, self._routes, self._leader_calls, rng)
+        self._groups = GroupServices(
+            self._table_calls,
+            self.reader_services,
+            self.fetch_calls,
+            partial(self.create_topic, exist_ok=True),
+            self.delete_topic,
+            self.list_topics,
+            {},
+        )
         self._producers: dict[Producer[Any], None] = {}
         self._consumers: dict[Consumer[Any], None] = {}
 
@@ -179,6 +208,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
             producer.abort()
         for consumer in list(self._consumers):
             await consumer.close()
+        await self._groups.close()
         self._links.close()
         await self._tasks.close()
         await self._nodes.close()
@@ -398,6 +428,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         open_at_follower = partial(log.open_reader, allow_follower=True)
         return AsyncEventStore(log, types, opened_keys(subject_keys), open_at_follower)
 
+    @overload
     def consumer(
         self,
         topic: str,
@@ -413,7 +444,38 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
-    ) -> Consumer[V]:
+    ) -> Consumer[V]: ...
+
+    @overload
+    def consumer(
+        self,
+        topic: str,
+        *,
+        group: str,
+        start: Start = "earliest",
+        max_bytes: int = DEFAULT_FETCH_BYTES,
+        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
+        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
+        codec: Codec[V] | None = None,
+    ) -> GroupConsumer[V]: ...
+
+    def consumer(
+        self,
+        topic: str,
+        *,
+        partitions: Sequence[int] | None = None,
+        start: Start | Mapping[int, Start] = "earliest",
+        end: Start | Mapping[int, Start] | None = None,
+        follow: bool = True,
+        max_bytes: int = DEFAULT_FETCH_BYTES,
+        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
+        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
+        checkpoint: str | None = None,
+        fencing_token: int | None = None,
+        topic_id: str | None = None,
+        codec: Codec[V] | None = None,
+        group: str | None = None,
+    ) -> Consumer[V] | GroupConsumer[V]:
         """Return a consumer of all partitions of a topic, or of some.
 
         Args:
@@ -433,7 +495,26 @@ class AsyncClient(AdminClient, AsyncCoordinator):
                 ``checkpoint``.
             topic_id: id of the topic that the offsets belong to; see the class.
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
+            group: share the partitions with the other consumers of this group, and commit
+                automatically. :meth:`group_consumer` has the further options of groups.
         """
+        if group is not None:
+            own = (partitions, end, checkpoint, fencing_token, topic_id)
+            if not follow or isinstance(start, Mapping) or any(each is not None for each in own):
+                raise InvalidArgument(
+                    "a group assigns its partitions and stores its positions: leave out "
+                    "partitions, end, follow, checkpoint, fencing_token and topic_id, and pass "
+                    "one start"
+                )
+            return self.group_consumer(
+                topic,
+                group,
+                start=start,
+                max_bytes=max_bytes,
+                prefetch_bytes=prefetch_bytes,
+                retry_timeout_s=retry_timeout_s,
+                codec=codec,
+            )
         options = ConsumerOptions(
             follow,
             max_bytes,
@@ -447,6 +528,92 @@ class AsyncClient(AdminClient, AsyncCoordinator):
             fencing_token,
         )
         return self._consume(topic, partitions, start, options, Wakeup())
+
+    def group_consumer(
+        self,
+        topics: str | Sequence[str],
+        group: str,
+        *,
+        start: Start = "earliest",
+        auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
+        on_assigned: Callback | None = None,
+        on_revoked: Callback | None = None,
+        on_lost: Callback | None = None,
+        ttl_s: float = DEFAULT_TTL_S,
+        instance: str | None = None,
+        rejoin_s: float = DEFAULT_REJOIN_S,
+        max_bytes: int = DEFAULT_FETCH_BYTES,
+        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
+        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
+        codec: Codec[V] | None = None,
+    ) -> GroupConsumer[V]:
+        """Return a member of a consumer group. Each partition is read by one member at a time.
+
+        Args:
+            topics: one topic, or up to 1,000.
+            start: where the group begins in a topic that it has never read.
+            auto_commit_s: commit the processed records at this interval, before a partition moves,
+                and at the end. None: the program calls ``commit``, or uses transactions.
+            on_assigned: is called with new partitions, before their first record.
+            on_revoked: is called with partitions before they move to another member, and at the
+                end. It may take its time, and commit.
+            on_lost: is called with partitions that other members may have already.
+            ttl_s: the partitions move this long after the process has died or is cut off.
+            instance: the name of a static member. When it leaves, its partitions wait for
+                ``rejoin_s`` for the next member with this name.
+            max_bytes, prefetch_bytes, retry_timeout_s, codec: as in :meth:`consumer`.
+        """
+        start_message(start)
+        plain: ConsumerOptions[V] = ConsumerOptions(
+            True, max_bytes, prefetch_bytes, retry_timeout_s
+        )
+        options = MemberOptions(
+            start,
+            auto_commit_s,
+            checked_ttl(ttl_s),
+            None if instance is None else checked_name("instance", instance),
+            0 if instance is None else delay_ms("rejoin_s", rejoin_s),
+            ReaderOptions(True, plain.max_bytes, plain.prefetch_bytes, plain.retry_timeout_s),
+            codec,
+        )
+        member = Member(self._groups, checked_name("group", group), checked_topics(topics), options)
+        return GroupConsumer(member, Callbacks(on_assigned, on_revoked, on_lost))
+
+    def queue(
+        self,
+        topic: str,
+        group: str,
+        *,
+        max_attempts: int = 5,
+        ordered: bool = False,
+        start: Start = "earliest",
+        ttl_s: float = DEFAULT_TTL_S,
+        codec: Codec[V] | None = None,
+    ) -> Queue[V]:
+        """Return a work queue: each record goes to one worker of the group, until it is accepted.
+
+        The worker that has joined last decides ``max_attempts`` and ``ordered`` for the group.
+
+        Args:
+            max_attempts: a record becomes a dead letter after this number of deliveries.
+            ordered: deliver a record only when the earlier ones with its key are finished.
+            start: where the group begins in a topic that it has never read.
+            ttl_s: a worker's records are delivered again this long after its process has died or
+                is cut off. While it runs, it keeps them without a limit.
+            codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
+        """
+        start_message(start)
+        settings = QueueSettings(number("max_attempts", max_attempts, 1, MAX_ATTEMPTS), ordered)
+        options = QueueOptions(start, settings, checked_ttl(ttl_s), codec)
+        return Queue(self._groups, topic, checked_name("group", group), options)
+
+    def group(self, name: str) -> Group:
+        """Return a consumer group or a queue, to describe, reset or delete it."""
+        return Group(self._groups, checked_name("group", name))
+
+    async def list_groups(self) -> dict[str, Kind]:
+        """Return the names of all groups, each with its kind: ``consumer`` or ``queue``."""
+        return await list_groups(self._groups)
 
     def multi_topic_consumer(
         self,

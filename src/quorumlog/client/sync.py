@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal, overload
 
 from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.accumulator import DEFAULT_BATCH_BYTES
@@ -24,6 +24,12 @@ from quorumlog.client.consumer import (
     DEFAULT_PREFETCH_BYTES,
     DEFAULT_RETRY_TIMEOUT_S,
 )
+from quorumlog.client.groups.admin import Kind, SyncGroup
+from quorumlog.client.groups.consumer import Callback, GroupConsumer
+from quorumlog.client.groups.joining import DEFAULT_TTL_S
+from quorumlog.client.groups.member import DEFAULT_AUTO_COMMIT_S, DEFAULT_REJOIN_S
+from quorumlog.client.groups.sync_consumer import SyncGroupConsumer
+from quorumlog.client.groups.sync_queue import SyncQueue
 from quorumlog.client.models import (
     ClusterInfo,
     ClusterSettings,
@@ -506,6 +512,7 @@ class Client(Coordinator):
         open_at_follower = partial(log.open_reader, allow_follower=True)
         return EventStore(log, types, opened_keys(subject_keys), open_at_follower)
 
+    @overload
     def consumer(
         self,
         topic: str,
@@ -521,7 +528,38 @@ class Client(Coordinator):
         fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
-    ) -> SyncConsumer[V]:
+    ) -> SyncConsumer[V]: ...
+
+    @overload
+    def consumer(
+        self,
+        topic: str,
+        *,
+        group: str,
+        start: Start = "earliest",
+        max_bytes: int = DEFAULT_FETCH_BYTES,
+        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
+        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
+        codec: Codec[V] | None = None,
+    ) -> SyncGroupConsumer[V]: ...
+
+    def consumer(
+        self,
+        topic: str,
+        *,
+        partitions: Sequence[int] | None = None,
+        start: Start | Mapping[int, Start] = "earliest",
+        end: Start | Mapping[int, Start] | None = None,
+        follow: bool = True,
+        max_bytes: int = DEFAULT_FETCH_BYTES,
+        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
+        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
+        checkpoint: str | None = None,
+        fencing_token: int | None = None,
+        topic_id: str | None = None,
+        codec: Codec[V] | None = None,
+        group: str | None = None,
+    ) -> SyncConsumer[V] | SyncGroupConsumer[V]:
         """Return a consumer of all partitions of a topic, or of some.
 
         Args:
@@ -541,24 +579,123 @@ class Client(Coordinator):
                 ``checkpoint``.
             topic_id: id of the topic that the offsets belong to; see the class.
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
+            group: share the partitions with the other consumers of this group, and commit
+                automatically. :meth:`group_consumer` has the further options of groups.
         """
-        return SyncConsumer(
-            self._client.consumer(
-                topic,
-                partitions=partitions,
-                start=start,
-                end=end,
-                follow=follow,
-                max_bytes=max_bytes,
-                prefetch_bytes=prefetch_bytes,
-                retry_timeout_s=retry_timeout_s,
-                checkpoint=checkpoint,
-                fencing_token=fencing_token,
-                topic_id=topic_id,
-                codec=codec,
-            ),
-            self._background,
+        # No overload has all arguments.
+        make: Any = self._client.consumer
+        consumer = make(
+            topic,
+            partitions=partitions,
+            start=start,
+            end=end,
+            follow=follow,
+            max_bytes=max_bytes,
+            prefetch_bytes=prefetch_bytes,
+            retry_timeout_s=retry_timeout_s,
+            checkpoint=checkpoint,
+            fencing_token=fencing_token,
+            topic_id=topic_id,
+            codec=codec,
+            group=group,
         )
+        if isinstance(consumer, GroupConsumer):
+            return SyncGroupConsumer(consumer, self._background)
+        return SyncConsumer(consumer, self._background)
+
+    def group_consumer(
+        self,
+        topics: str | Sequence[str],
+        group: str,
+        *,
+        start: Start = "earliest",
+        auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
+        on_assigned: Callback | None = None,
+        on_revoked: Callback | None = None,
+        on_lost: Callback | None = None,
+        ttl_s: float = DEFAULT_TTL_S,
+        instance: str | None = None,
+        rejoin_s: float = DEFAULT_REJOIN_S,
+        max_bytes: int = DEFAULT_FETCH_BYTES,
+        prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
+        retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
+        codec: Codec[V] | None = None,
+    ) -> SyncGroupConsumer[V]:
+        """Return a member of a consumer group. Each partition is read by one member at a time.
+
+        Args:
+            topics: one topic, or up to 1,000.
+            start: where the group begins in a topic that it has never read.
+            auto_commit_s: commit the processed records at this interval, before a partition moves,
+                and at the end. None: the program calls ``commit``, or uses transactions.
+            on_assigned: is called with new partitions, before their first record.
+            on_revoked: is called with partitions before they move to another member, and at the
+                end. It may take its time, and commit.
+            on_lost: is called with partitions that other members may have already.
+            ttl_s: the partitions move this long after the process has died or is cut off.
+            instance: the name of a static member. When it leaves, its partitions wait for
+                ``rejoin_s`` for the next member with this name.
+            max_bytes, prefetch_bytes, retry_timeout_s, codec: as in :meth:`consumer`.
+        """
+        consumer = self._client.group_consumer(
+            topics,
+            group,
+            start=start,
+            auto_commit_s=auto_commit_s,
+            on_assigned=on_assigned,
+            on_revoked=on_revoked,
+            on_lost=on_lost,
+            ttl_s=ttl_s,
+            instance=instance,
+            rejoin_s=rejoin_s,
+            max_bytes=max_bytes,
+            prefetch_bytes=prefetch_bytes,
+            retry_timeout_s=retry_timeout_s,
+            codec=codec,
+        )
+        return SyncGroupConsumer(consumer, self._background)
+
+    def queue(
+        self,
+        topic: str,
+        group: str,
+        *,
+        max_attempts: int = 5,
+        ordered: bool = False,
+        start: Start = "earliest",
+        ttl_s: float = DEFAULT_TTL_S,
+        codec: Codec[V] | None = None,
+    ) -> SyncQueue[V]:
+        """Return a work queue: each record goes to one worker of the group, until it is accepted.
+
+        The worker that has joined last decides ``max_attempts`` and ``ordered`` for the group.
+
+        Args:
+            max_attempts: a record becomes a dead letter after this number of deliveries.
+            ordered: deliver a record only when the earlier ones with its key are finished.
+            start: where the group begins in a topic that it has never read.
+            ttl_s: a worker's records are delivered again this long after its process has died or
+                is cut off. While it runs, it keeps them without a limit.
+            codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
+        """
+        queue = self._client.queue(
+            topic,
+            group,
+            max_attempts=max_attempts,
+            ordered=ordered,
+            start=start,
+            ttl_s=ttl_s,
+            codec=codec,
+        )
+        return SyncQueue(queue, self._background)
+
+    def group(self, name: str) -> SyncGroup:
+        """Return a consumer group or a queue, to describe, reset or delete it."""
+        return SyncGroup(self._client.group(name), self._background)
+
+    def list_groups(self) -> dict[str, Kind]:
+        """Return the names of all groups, each with its kind: ``consumer`` or ``queue``."""
+        return self._background.run(self._client.list_groups())
 
     def multi_topic_consumer(
         self,

@@ -209,6 +209,10 @@ class ClusterTable:
     def now_s(self) -> float:
         return self._calls.clock.monotonic_s()
 
+    async def call(self, method: str, request: Any, kind: type[MessageT]) -> MessageT:
+        """Make a call that only the tables of a cluster have."""
+        return self._pin(await self._call(method, request, kind))
+
     def _call(self, method: str, request: Any, kind: type[MessageT]) -> Awaitable[MessageT]:
         return self._calls.call((self.name, self._topic_id), method, request, kind)
 

@@ -15,9 +15,12 @@ from quorumlog.errors import (
     NotFound,
     QuorumlogError,
 )
+from quorumlog.log.records import encode_record
 from quorumlog.partitioning import partition_of_key
 from quorumlog.tables import limits
+from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.types import RecordData
 
 W = TypeVar("W")
 
@@ -44,7 +47,8 @@ class TransactionBuilder(Generic[V]):
         if fencing_token is not None:
             self._own.fencing_token = arguments.number("fencing_token", fencing_token)
         self._tables: dict[str, tuple[TablePort, list[pb.Change]]] = {}
-        self._records: list[tuple[str, int | None, pb.Record]] = []
+        self._records: dict[str, list[tuple[int | None, bytes | None, bytes]]] = {}
+        """By topic: partition, key, and the encoded record."""
         self._is_sent = False
 
     def if_revision(self, key: str, revision: int) -> Self:
@@ -133,17 +137,16 @@ class TransactionBuilder(Generic[V]):
         self._check_not_sent()
         if not isinstance(headers, Mapping | None):
             raise InvalidArgument(f"headers must be a dict, not {type(headers).__name__}")
-        record = pb.Record(
-            key=None if key is None else arguments.raw("the key of a record", key),
-            value=None if value is None else arguments.raw("the value of a record", value),
-            headers={
-                arguments.text("the name of a header", name): arguments.raw("a header", each)
-                for name, each in (headers or {}).items()
-            },
-        )
+        if key is not None and type(key) is not bytes:
+            key = arguments.raw("the key of a record", key)
+        if value is not None and type(value) is not bytes:
+            value = arguments.raw("the value of a record", value)
+        encoded = encode_record(RecordData(value, key, headers), limits.MAX_COMMAND_BYTES)
         if partition is not None:
             partition = arguments.number("partition", partition, 0, (1 << 32) - 1)
-        self._records.append((arguments.text("topic", topic), partition, record))
+        self._records.setdefault(arguments.text("topic", topic), []).append(
+            (partition, key, encoded)
+        )
         return self
 
     def _check_not_sent(self) -> None:
@@ -183,18 +186,18 @@ class TransactionBuilder(Generic[V]):
             )
             for name, (port, changes) in self._tables.items()
         }
-        names = dict.fromkeys(topic for topic, _, _ in self._records)
-        topics = {name: await self._port.topic(name, is_cached=is_cached) for name in names}
-        for topic, partition, record in self._records:
-            topic_id, partitions = topics[topic]
-            if partition is None:
-                key = record.key if record.HasField("key") else self._command.request_id
-                partition = partition_of_key(key, partitions)
-            if (topic, partition) not in parts:
-                parts[topic, partition] = pb.Part(
-                    topic=topic, partition=partition, topic_id=topic_id
-                )
-            parts[topic, partition].records.append(record)
+        for topic, records in self._records.items():
+            topic_id, partitions = await self._port.topic(topic, is_cached=is_cached)
+            bodies: dict[int, list[bytes]] = {}
+            for partition, key, encoded in records:
+                if partition is None:
+                    chosen_by = self._command.request_id if key is None else key
+                    partition = partition_of_key(chosen_by, partitions)
+                bodies.setdefault(partition, []).append(encoded)
+            for partition, body in bodies.items():
+                part = pb.Part(topic=topic, partition=partition, topic_id=topic_id)
+                part = parts.setdefault((topic, partition), part)
+                part.records.MergeFrom(stored.Records.FromString(b"".join(body)).records)
         return list(parts.values())
 
     async def _is_delivered(self, revision: int) -> bool:

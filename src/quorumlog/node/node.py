@@ -353,7 +353,7 @@ class Node:
 
     async def _run_tables(self) -> None:
         try:
-            await self.broker.tables.run(self._server.tables.send)
+            await self._server.tables.run()
         except Exception as error:  # no caller waits for this task
             self._fail(error)
 

@@ -100,10 +100,7 @@ class Commands:
         for change in writes:
             lease = change.lease and change.lease - self.first_token
             _change(changes, change, lease, token)
-        if transaction.parts:
-            parts = stored.Parts(parts=transaction.parts)
-            changes.write(numbered(PARTS, changes.revision), parts.SerializeToString())
-            changes.transactions.append(changes.revision)
+        write_parts(changes, transaction.parts)
         return []
 
     def _check_leases(self, state: TableState, writes: Sequence[pb.Change]) -> None:
@@ -176,6 +173,15 @@ class Commands:
         if token - self.first_token not in state.leases:
             raise LeaseEnded(token)
         return token - self.first_token
+
+
+def write_parts(changes: Changes, parts: Sequence[pb.Part]) -> None:
+    """Let the present command also take effect in other partitions, which are resolved."""
+    if parts:
+        changes.write(
+            numbered(PARTS, changes.revision), stored.Parts(parts=parts).SerializeToString()
+        )
+        changes.transactions.append(changes.revision)
 
 
 def deliver(changes: Changes, source: int, revision: int, part: pb.Part) -> None:

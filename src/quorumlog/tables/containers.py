@@ -38,12 +38,15 @@ class SortedSet(Generic[S]):
     loop of a node with a large table."""
 
     def __init__(self) -> None:
+        self.version = 0
+        """Grows with each change."""
         self._chunks: list[list[S]] = []
         self._lasts: list[S] = []
         """The last item of each chunk."""
 
     def add(self, item: S) -> None:
         """``item`` must not be in the set."""
+        self.version += 1
         chunks, lasts = self._chunks, self._lasts
         if not chunks:
             chunks.append([item])
@@ -60,6 +63,7 @@ class SortedSet(Generic[S]):
 
     def remove(self, item: S) -> None:
         """``item`` must be in the set."""
+        self.version += 1
         number = bisect_left(self._lasts, item)
         chunk = self._chunks[number]
         del chunk[bisect_left(chunk, item)]

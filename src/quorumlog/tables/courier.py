@@ -10,7 +10,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.logger import get_logger
 from quorumlog.rate_limit import RateLimit
 from quorumlog.tables._pb import table_pb2 as pb
-from quorumlog.tables.limits import MAX_OPERATIONS, writes_of
+from quorumlog.tables.limits import ALL_TRANSACTIONS, MAX_OPERATIONS, MAX_RECORDS
 from quorumlog.tables.ports import Targets
 
 _log = get_logger(__name__)
@@ -59,13 +59,16 @@ class Courier:
 
     async def wait(self, revisions: Sequence[int], timeout_s: float) -> set[int]:
         """Wait for the delivery of these transactions. Returns those that are still pending."""
+        awaited = list(self._remaining) if ALL_TRANSACTIONS in revisions else revisions
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                for revision in revisions:
+                for revision in awaited:
                     if revision in self._remaining and not self._is_stopped:
                         await self._done.setdefault(revision, asyncio.Event()).wait()
-        # A courier that has stopped may never have got the parts.
-        return {each for each in revisions if each in self._remaining or self._is_stopped}
+        if self._is_stopped:
+            return set(revisions)  # this courier may never have got the parts
+        pending = {revision for revision in awaited if revision in self._remaining}
+        return {*pending, ALL_TRANSACTIONS}.intersection(revisions) if pending else pending
 
     def stop(self) -> None:
         """Cancel all deliveries, and end all waits."""
@@ -96,10 +99,13 @@ class Courier:
 
     def _next_request(self, queue: _Queue) -> pb.DeliverRequest:
         request = pb.DeliverRequest(source=self._group)
-        size_bytes = writes = 0
+        size_bytes = changes = records = 0
         for revision, part in queue:
-            size_bytes, writes = size_bytes + part.ByteSize(), writes + writes_of(part)
-            is_full = size_bytes > _REQUEST_BYTES or writes > MAX_OPERATIONS
+            size_bytes += part.ByteSize()
+            changes, records = changes + len(part.changes), records + len(part.records)
+            is_full = (
+                size_bytes > _REQUEST_BYTES or changes > MAX_OPERATIONS or records > MAX_RECORDS
+            )
             if request.parts and (is_full or part.topic_id != request.parts[0].topic_id):
                 break
             request.revisions.append(revision)

@@ -1,10 +1,11 @@
 """The limits of tables, and the checks of a command that need no state."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from quorumlog.errors import InvalidArgument, RecordTooLarge
 from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES
 
 MAX_KEY_BYTES: Final = 1024
 """Also of the name of a lock."""
@@ -16,8 +17,12 @@ MAX_OPERATIONS: Final = 1000
 """Of keys in a read, commands in a call, and comparisons or writes in a transaction."""
 MAX_COMMAND_BYTES: Final = 2 * 1024 * 1024
 """With the records that the table adds, a command fits into one batch."""
-MAX_DELIVERY_BYTES: Final = MAX_COMMAND_BYTES + 64 * 1024
-"""The leader adds the ids of their topics to the parts of a transaction."""
+MAX_RECORDS: Final = 100_000
+"""That a transaction appends to topics."""
+MAX_DELIVERY_BYTES: Final = MAX_CONFIGURED_RECORD_BYTES + 256 * 1024
+"""The largest record must fit, as a dead letter."""
+ALL_TRANSACTIONS: Final = (1 << 63) - 1
+"""As ``await_parts``."""
 
 MAX_TABLE_BYTES: Final = 512 * 1024 * 1024
 """Of the memory that the keys, values and leases of a table take on each replica."""
@@ -78,8 +83,7 @@ def _check_transaction(transaction: pb.Transaction) -> None:
         check_key(comparison.key)
         if comparison.WhichOneof("expected") is None:
             raise InvalidArgument(f"the comparison of key {comparison.key!r} expects nothing")
-    writes = len(changes) + (sum(map(writes_of, parts)) if parts else 0)
-    check_count(writes, "changes and records in a transaction")
+    check_writes(len(changes), parts[:])
     check_changes(changes[:])
     if parts:
         _check_parts(parts)
@@ -90,8 +94,12 @@ def _check_transaction(transaction: pb.Transaction) -> None:
         )
 
 
-def writes_of(part: pb.Part) -> int:
-    return len(part.changes) + len(part.records)
+def check_writes(changes: int, parts: Sequence[pb.Part]) -> None:
+    check_count(changes + sum(len(part.changes) for part in parts), "changes in a transaction")
+    if (records := sum(len(part.records) for part in parts)) > MAX_RECORDS:
+        raise InvalidArgument(
+            f"there may be at most {MAX_RECORDS} records in a transaction, not {records}"
+        )
 
 
 def check_changes(changes: Iterable[pb.Change]) -> None:

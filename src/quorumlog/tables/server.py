@@ -80,8 +80,9 @@ class TableServer:
         self._name = name
         self._log = log
         self._targets = targets
-        self._replica = TableReplica(name, group, log, targets, clock, self._wake_waiters)
+        self.replica = TableReplica(name, group, log, targets, clock, self._wake_waiters)
         self._commands = commands.Commands(name, group)
+        self.first_token = self._commands.first_token
         self._events = Events(log)
         self._waiters = LockWaiters()
         self._refusals: Recent[pb.Result] = Recent(_REMEMBERED_REFUSALS)
@@ -94,7 +95,7 @@ class TableServer:
         keys = request.keys[:]
         limits.check_count(len(keys), "keys in one read")
         await self._before_read(request.local)
-        replica = self._replica
+        replica = self.replica
         response = pb.GetResponse(revision=replica.committed_end)
         is_committed, size_bytes = True, 0
         for key in dict.fromkeys(keys):
@@ -113,7 +114,7 @@ class TableServer:
 
     async def list(self, request: pb.ListRequest) -> pb.ListResponse:
         await self._before_read(request.local)
-        state = self._replica.state
+        state = self.replica.state
         limit = min(request.limit or _PAGE_ENTRIES, _PAGE_ENTRIES)
         keys = state.keys.page(request.prefix.encode(), request.after.encode(), limit + 1)
         response, size_bytes = pb.ListResponse(revision=state.end), 0
@@ -130,9 +131,9 @@ class TableServer:
         entry.key, entry.value = key, row.value or b""
         entry.revision, entry.created_revision = row.revision, row.created_revision
         if row.lease:
-            entry.lease = self._commands.first_token + row.lease
+            entry.lease = self.first_token + row.lease
         if row.expires_at_ms:
-            entry.expires_in_ms = max(row.expires_at_ms - self._replica.now_ms(), 0)
+            entry.expires_in_ms = max(row.expires_at_ms - self.replica.now_ms(), 0)
         if row.fencing_token:
             entry.fencing_token = row.fencing_token
         return len(key) + len(row.value or b"")
@@ -140,7 +141,7 @@ class TableServer:
     async def history(self, request: pb.HistoryRequest) -> pb.HistoryResponse:
         key = limits.check_key(request.key)
         await self._before_read()
-        newest = self._replica.state.newest(key)
+        newest = self.replica.state.newest(key)
         await self._read_is_committed()
         cursor = request.cursor or (0 if newest is None else newest.offset + 1)
         return self._events.history(key, cursor)
@@ -172,10 +173,10 @@ class TableServer:
         limits.check_key(request.lock, "the name of a lock")
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + min(request.wait_ms, limits.MAX_WAIT_MS) / 1000
-        number = request.lease and request.lease - self._commands.first_token
+        number = request.lease and request.lease - self.first_token
         while True:
             await self._before_read()
-            lease = self._replica.state.leases.get(number)
+            lease = self.replica.state.leases.get(number)
             if request.lease and (lease is None or lease.lock != request.lock):
                 await self._read_is_committed()
                 raise LeaseEnded(request.lease)
@@ -185,10 +186,10 @@ class TableServer:
             if revision != (0 if number else request.known_revision) or remaining_s <= 0:
                 await self._read_is_committed()
                 return response
-            await self._waiters.wait(self._replica.state, request.lock, number, remaining_s)
+            await self._waiters.wait(self.replica.state, request.lock, number, remaining_s)
 
     def _holders(self, lock: str, only: int) -> pb.ReadLockResponse:
-        state = self._replica.state
+        state = self.replica.state
         queue = state.queue(lock)
         response = pb.ReadLockResponse(waiting=len(queue.leases) - queue.holders)
         if only:
@@ -196,13 +197,13 @@ class TableServer:
         else:
             holders = queue.leases[: min(queue.holders, limits.MAX_OPERATIONS)]
         for number in holders:
-            lease, token = state.leases[number], self._commands.first_token + number
+            lease, token = state.leases[number], self.first_token + number
             response.holders.add(token=token, value=lease.value, revision=lease.value_revision)
         return response
 
     def _wake_waiters(self) -> None:
-        state = self._replica.state
-        if self._replica.term:
+        state = self.replica.state
+        if self.replica.term:
             self._waiters.wake(state)
         else:
             self._waiters.wake_all()
@@ -210,17 +211,17 @@ class TableServer:
 
     async def _before_read(self, local: bool = False) -> None:
         if local:
-            await self._replica.catch_up()
-            if not self._replica.is_whole:
+            await self.replica.catch_up()
+            if not self.replica.is_whole:
                 raise Unavailable(f"this replica of table {self._name!r} is catching up")
         else:
             await self._log.confirm()
-            await self._replica.lead()
+            await self.replica.lead()
 
     async def _read_is_committed(self) -> None:
         """Wait until a response that was made from the state just now can be sent."""
         try:
-            await self._replica.committed()
+            await self.replica.committed()
         except (OutcomeUnknown, DiskFull) as error:
             raise Unavailable(f"table {self._name!r} cannot be read now: {error}") from error
 
@@ -233,7 +234,7 @@ class TableServer:
             OutcomeUnknown: some of them may take effect. After other errors, none does.
         """
         limits.check_count(len(requested), "commands in one call")
-        replica = self._replica
+        replica = self.replica
         await replica.lead()
         start, courier = replica.state.end, replica.courier
         try:
@@ -265,7 +266,7 @@ class TableServer:
         return outcomes
 
     def _remember_refusal(self, request_id: bytes, refusal: pb.Result) -> None:
-        if self._replica.state.requests.get(request_id) is not None:
+        if self.replica.state.requests.get(request_id) is not None:
             raise OutcomeUnknown(
                 "another attempt of a command was appended while this one was being refused: "
                 "repeat the command to get its result"
@@ -273,7 +274,7 @@ class TableServer:
         self._refusals.add(request_id, refusal)
 
     def _execute_all(self, requested: Sequence[pb.Command]) -> Sequence[Outcome]:
-        replica = self._replica
+        replica = self.replica
         changes = replica.new_changes()
         outcomes = []
         for command in requested:
@@ -309,12 +310,12 @@ class TableServer:
         """Apply the parts of another table's transactions, and return when they are committed."""
         for part in request.parts:
             limits.check_changes(part.changes)
-        await self._replica.lead()
-        changes = self._replica.new_changes()
+        await self.replica.lead()
+        changes = self.replica.new_changes()
         for revision, part in zip(request.revisions, request.parts, strict=True):
             commands.deliver(changes, request.source, revision, part)
-        self._replica.append(changes)
-        await self._replica.committed()
+        self.replica.append(changes)
+        await self.replica.committed()
 
     # -- without a call ------------------------------------------------------------------------
 
@@ -340,10 +341,10 @@ class TableServer:
                         _log.warning("table_stalled", table=self._name, error=str(error))
                     await asyncio.sleep(_RETRY_S)
         finally:
-            self._replica.step_down()
+            self.replica.step_down()
 
     async def _round(self) -> None:
-        replica = self._replica
+        replica = self.replica
         if not replica.advance():
             await asyncio.sleep(0)
         elif replica.term and self._maintain():
@@ -354,7 +355,7 @@ class TableServer:
 
     def _maintain(self) -> bool:
         """Append what is due. Returns whether there may be more."""
-        replica = self._replica
+        replica = self.replica
         changes, delivered = replica.new_changes(), replica.courier.delivered
         forgotten = delivered[:_EXPIRED_ROWS]
         commands.forget_parts(changes, forgotten)
@@ -370,7 +371,7 @@ class TableServer:
 
     def write_time(self) -> None:
         """Store the clock of the table before its log is closed, so that it loses no time."""
-        replica = self._replica
+        replica = self.replica
         with suppress(QuorumlogError):
             if replica.advance() and replica.term and replica.state.next_deadline() is not None:
                 changes = replica.new_changes()
@@ -378,7 +379,7 @@ class TableServer:
                 replica.append(changes)
 
     def _until_due_s(self) -> float:
-        replica = self._replica
+        replica = self.replica
         deadline = replica.state.next_deadline()
         # Nothing wakes this task when parts are delivered, or when rows are undone.
         is_busy = replica.state.parts or replica.committed_end < replica.state.end

@@ -48,3 +48,9 @@ class Parts(_message.Message):
     PARTS_FIELD_NUMBER: _ClassVar[int]
     parts: _containers.RepeatedCompositeFieldContainer[_table_pb2.Part]
     def __init__(self, parts: _Optional[_Iterable[_Union[_table_pb2.Part, _Mapping]]] = ...) -> None: ...
+
+class Records(_message.Message):
+    __slots__ = ("records",)
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    records: _containers.RepeatedCompositeFieldContainer[_table_pb2.Record]
+    def __init__(self, records: _Optional[_Iterable[_Union[_table_pb2.Record, _Mapping]]] = ...) -> None: ...

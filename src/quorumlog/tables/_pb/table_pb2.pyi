@@ -1,4 +1,5 @@
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
@@ -355,6 +356,115 @@ class WriteResponse(_message.Message):
     topic_id: int
     results: _containers.RepeatedCompositeFieldContainer[Result]
     def __init__(self, topic_id: _Optional[int] = ..., results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ...) -> None: ...
+
+class ReceiveRequest(_message.Message):
+    __slots__ = ("table", "topic_id", "direct", "topic", "lease", "sequence", "max_records", "wait_ms")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    MAX_RECORDS_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    topic_id: int
+    direct: bool
+    topic: str
+    lease: int
+    sequence: int
+    max_records: int
+    wait_ms: int
+    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., topic: _Optional[str] = ..., lease: _Optional[int] = ..., sequence: _Optional[int] = ..., max_records: _Optional[int] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+
+class Job(_message.Message):
+    __slots__ = ("key", "value", "headers", "partition", "offset", "timestamp_ms", "attempt", "is_redriven")
+    class HeadersEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: bytes
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ...) -> None: ...
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    HEADERS_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    IS_REDRIVEN_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    value: bytes
+    headers: _containers.ScalarMap[str, bytes]
+    partition: int
+    offset: int
+    timestamp_ms: int
+    attempt: int
+    is_redriven: bool
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., headers: _Optional[_Mapping[str, bytes]] = ..., partition: _Optional[int] = ..., offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., is_redriven: bool = ...) -> None: ...
+
+class ReceiveResponse(_message.Message):
+    __slots__ = ("topic_id", "jobs", "is_delivered")
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    JOBS_FIELD_NUMBER: _ClassVar[int]
+    IS_DELIVERED_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    jobs: _containers.RepeatedCompositeFieldContainer[Job]
+    is_delivered: bool
+    def __init__(self, topic_id: _Optional[int] = ..., jobs: _Optional[_Iterable[_Union[Job, _Mapping]]] = ..., is_delivered: bool = ...) -> None: ...
+
+class Settlement(_message.Message):
+    __slots__ = ("sequence", "partition", "is_redriven", "offsets", "outcome", "delay_ms", "reason")
+    class Outcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        ACCEPT: _ClassVar[Settlement.Outcome]
+        RELEASE: _ClassVar[Settlement.Outcome]
+        REJECT: _ClassVar[Settlement.Outcome]
+        GIVE_BACK: _ClassVar[Settlement.Outcome]
+    ACCEPT: Settlement.Outcome
+    RELEASE: Settlement.Outcome
+    REJECT: Settlement.Outcome
+    GIVE_BACK: Settlement.Outcome
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    IS_REDRIVEN_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    sequence: int
+    partition: int
+    is_redriven: bool
+    offsets: _containers.RepeatedScalarFieldContainer[int]
+    outcome: Settlement.Outcome
+    delay_ms: int
+    reason: str
+    def __init__(self, sequence: _Optional[int] = ..., partition: _Optional[int] = ..., is_redriven: bool = ..., offsets: _Optional[_Iterable[int]] = ..., outcome: _Optional[_Union[Settlement.Outcome, str]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
+
+class SettleRequest(_message.Message):
+    __slots__ = ("table", "topic_id", "direct", "topic", "lease", "settlements", "abandoned_sequence")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    SETTLEMENTS_FIELD_NUMBER: _ClassVar[int]
+    ABANDONED_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    topic_id: int
+    direct: bool
+    topic: str
+    lease: int
+    settlements: _containers.RepeatedCompositeFieldContainer[Settlement]
+    abandoned_sequence: int
+    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., topic: _Optional[str] = ..., lease: _Optional[int] = ..., settlements: _Optional[_Iterable[_Union[Settlement, _Mapping]]] = ..., abandoned_sequence: _Optional[int] = ...) -> None: ...
+
+class SettleResponse(_message.Message):
+    __slots__ = ("topic_id",)
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    def __init__(self, topic_id: _Optional[int] = ...) -> None: ...
 
 class DeliverRequest(_message.Message):
     __slots__ = ("source", "revisions", "parts")

@@ -1,0 +1,1 @@
+"""Consumer groups and work queues. Both keep their state in a table (:mod:`quorumlog.groups`)."""

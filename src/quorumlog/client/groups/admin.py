@@ -1,0 +1,377 @@
+"""Describes, resets and deletes a group, and reads and redrives the dead letters of a queue."""
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import suppress
+from typing import Final, Literal
+
+from quorumlog.background_loop import BackgroundLoop
+from quorumlog.broker.topic_id import first_group_of, text_of
+from quorumlog.client.arguments import checks_arguments
+from quorumlog.client.consumed import ConsumedBatch
+from quorumlog.client.groups.jobs import original
+from quorumlog.client.groups.joining import (
+    PARTITIONS_PER_WRITE,
+    GroupServices,
+    position_key,
+    sources_of,
+)
+from quorumlog.client.groups.models import (
+    DeadLetter,
+    GroupInfo,
+    GroupMember,
+    GroupPartition,
+    Reset,
+    TopicPartition,
+)
+from quorumlog.client.routes import TopicLayout
+from quorumlog.coordination import arguments
+from quorumlog.coordination.coordinator import AsyncTable
+from quorumlog.coordination.models import Entry
+from quorumlog.errors import (
+    ComparisonFailed,
+    InvalidArgument,
+    OffsetOutOfRange,
+    PartitionOutOfRange,
+    UnknownGroup,
+    UnsafeChange,
+)
+from quorumlog.groups import headers, keys
+from quorumlog.groups.keys import Member, Owner, Source
+from quorumlog.groups.pending import Pending, decode_chunk
+from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables.limits import ALL_TRANSACTIONS
+from quorumlog.types import Start
+
+Kind = Literal["consumer", "queue"]
+
+_TABLES: Final[dict[Kind, str]] = {"consumer": keys.GROUP_TABLE, "queue": keys.QUEUE_TABLE}
+_FETCH_BYTES: Final = 1024 * 1024
+_PARALLEL: Final = 32
+
+
+async def list_groups(services: GroupServices) -> dict[str, Kind]:
+    topics = [topic.name for topic in await services.list_topics() if topic.config.table]
+    found = {
+        name.removeprefix(prefix): kind
+        for kind, prefix in _TABLES.items()
+        for name in topics
+        if name.startswith(prefix)
+    }
+    return dict(sorted(found.items()))
+
+
+@checks_arguments
+class Group:
+    """A consumer group or a queue, for operators. Its calls raise ``UnknownGroup``."""
+
+    def __init__(self, services: GroupServices, name: str) -> None:
+        """Use ``client.group``."""
+        self.name = name
+        self._services = services
+
+    async def _table(self) -> tuple[Kind, AsyncTable[bytes]]:
+        for kind, prefix in _TABLES.items():
+            if await self._services.find(prefix + self.name) is not None:
+                return kind, AsyncTable(self._services.port(prefix + self.name), None)
+        raise UnknownGroup(self.name)
+
+    async def describe(self) -> GroupInfo:
+        """Return the members, and the position and the lag in each partition."""
+        kind, table = await self._table()
+        stored = _Stored(await table.list())
+        partitions: list[GroupPartition] = []
+        dead_letters = {}
+        for topic in sorted({source.topic for source in stored.positions}):
+            layout = await self._services.find(topic)
+            sources = [] if layout is None else sources_of(topic, layout)
+            if layout is None or sources[0] not in stored.positions:
+                continue  # the topic was deleted
+            end = stored.redriven.get(sources[0])
+            for first in range(0, len(sources), _PARALLEL):
+                some = sources[first : first + _PARALLEL]
+                partitions += await asyncio.gather(
+                    *(self._describe(stored, layout, source, end) for source in some)
+                )
+            if kind == "queue" and end is None:
+                dead = await self._dead_range(table, topic)
+                dead_letters[topic] = 0 if dead is None else len(dead[2])
+        return GroupInfo(self.name, kind, tuple(stored.members), tuple(partitions), dead_letters)
+
+    async def _describe(
+        self, stored: "_Stored", layout: TopicLayout, source: Source, end: int | None
+    ) -> GroupPartition:
+        place, services = TopicPartition(source.topic, source.partition), self._services
+        start = await services.offset(place, layout.id, "earliest")
+        end = await services.offset(place, layout.id, "latest") if end is None else end
+        position, pending = stored.positions.get(source, start), stored.pending.get(source, [])
+        lag, lag_s = max(end - max(position, start), 0) + len(pending), 0.0
+        if lag:
+            oldest = max(min([position, *(each.offset for each in pending)]), start)
+            with suppress(OffsetOutOfRange):
+                for batch in (await self._fetch(source, layout, oldest, 1))[:1]:
+                    lag_s = max(time.time() - batch.timestamp_ms / 1000, 0.0)
+        delivered = sum(each.holder in stored.ids for each in pending)
+        member = stored.owners.get(source)
+        return GroupPartition(
+            *place, position, end, lag, lag_s, member, delivered, len(pending) - delivered
+        )
+
+    async def _fetch(
+        self, source: Source, layout: TopicLayout, offset: int, max_bytes: int
+    ) -> list[ConsumedBatch]:
+        fetch = self._services.fetches.fetch
+        return await fetch(source.topic, source.partition, offset, max_bytes, 0, text_of(layout.id))
+
+    async def reset(
+        self,
+        topic: str,
+        to: Start,
+        *,
+        partitions: Sequence[int] | None = None,
+        dry_run: bool = False,
+    ) -> list[Reset]:
+        """Move the positions in a topic. A queue also forgets its unfinished records there.
+
+        Args:
+            to: ``earliest``, ``latest``, an offset or a time.
+            partitions: None: all.
+            dry_run: only return what would change.
+
+        Raises:
+            UnsafeChange: the group has members.
+            UnknownTopic, PartitionOutOfRange, OffsetOutOfRange.
+        """
+        kind, table = await self._table()
+        layout = await self._services.layout(topic)
+        sources = sources_of(topic, layout)
+        for partition in partitions or ():
+            if not 0 <= partition < layout.partitions:
+                raise PartitionOutOfRange(topic, partition, layout.partitions)
+        wanted = sources if partitions is None else [sources[at] for at in sorted(set(partitions))]
+        stored = _Stored(await table.list())
+        resets, changes = [], dict[str, bytes | None]()
+        for source in wanted:
+            place = TopicPartition(topic, source.partition)
+            after = await self._services.offset(place, layout.id, to)
+            resets.append(Reset(source.partition, stored.positions.get(source), after))
+            changes[position_key(source)] = b"%d" % after
+        if resets and sources[0] not in stored.positions:
+            # Otherwise the first member would store its own start.
+            first = await self._services.offset(TopicPartition(topic, 0), layout.id, "earliest")
+            changes.setdefault(position_key(sources[0]), b"%d" % first)
+        # After the positions: if this call fails in between, no record is skipped by accident.
+        changes |= {key: None for source in wanted for key in stored.chunks.get(source, ())}
+        if not dry_run:
+            self._check_empty(stored)
+            await self._write(table, stored.generation, list(changes.items()), kind)
+        return resets
+
+    async def _write(
+        self,
+        table: AsyncTable[bytes],
+        generation: int,
+        changes: Sequence[tuple[str, bytes | None]],
+        kind: Kind,
+    ) -> None:
+        for first in range(0, len(changes), 3 * PARTITIONS_PER_WRITE):
+            transaction = table.transaction().if_revision(keys.GENERATION, generation)
+            for key, value in changes[first : first + 3 * PARTITIONS_PER_WRITE]:
+                transaction.delete(key) if value is None else transaction.put(key, value)
+            if kind == "queue":
+                transaction.put(keys.RESET, b"")
+            try:
+                await transaction.commit()
+            except ComparisonFailed:
+                raise UnsafeChange(
+                    f"a member has joined group {self.name!r} during the reset: stop it, and reset "
+                    "the group again"
+                ) from None
+
+    def _check_empty(self, stored: "_Stored") -> None:
+        if stored.members:
+            raise UnsafeChange(
+                f"group {self.name!r} has {len(stored.members)} members, for example "
+                f"{stored.members[0].client}: stop them first"
+            )
+
+    async def delete(self) -> None:
+        """Delete the group with its positions. Dead-letter topics remain.
+
+        Raises:
+            UnsafeChange: the group has members, or outputs that have not reached their topics.
+        """
+        _, table = await self._table()
+        stored = _Stored(await table.list())
+        self._check_empty(stored)
+        result = await table.port.write(pb.Command(await_parts=ALL_TRANSACTIONS))
+        if stored.deaths or result.has_pending_parts:
+            raise UnsafeChange(
+                f"group {self.name!r} has outputs or dead letters that have not reached their "
+                "topics: check that those exist and have leaders, and try again"
+            )
+        await self._services.delete_topic(table.name)
+
+    # -- dead letters --------------------------------------------------------------------------
+
+    async def _dead_range(
+        self, table: AsyncTable[bytes], topic: str
+    ) -> tuple[Source, TopicLayout, range, int] | None:
+        """The dead letters that were not redriven, and the revision of the key that says so."""
+        name = keys.dead_letter_topic(topic, self.name)
+        layout = await self._services.find(name)
+        if layout is None:
+            return None
+        source, place = Source(name, first_group_of(layout.id), 0), TopicPartition(name, 0)
+        entry = await table.get(f"{keys.REDRIVE}{source}")
+        redriven = 0 if entry is None else keys.number_of(entry.value) or 0
+        start = await self._services.offset(place, layout.id, "earliest")
+        end = await self._services.offset(place, layout.id, "latest")
+        return source, layout, range(max(start, redriven), end), entry.revision if entry else 0
+
+    async def _queue_table(self, topic: str) -> AsyncTable[bytes]:
+        kind, table = await self._table()
+        if kind != "queue":
+            raise InvalidArgument(f"group {self.name!r} is no queue, so it has no dead letters")
+        if await table.get(f"{keys.SETTINGS}{topic}") is None:
+            raise InvalidArgument(f"queue {self.name!r} has never read topic {topic!r}")
+        return table
+
+    async def dead_letters(self, topic: str) -> AsyncGenerator[DeadLetter, None]:
+        """Return the records of ``topic`` that the queue has given up and that were not redriven,
+        oldest first."""
+        found = await self._dead_range(await self._queue_table(topic), topic)
+        if found is None:
+            return
+        source, layout, offsets, _ = found
+        offset = offsets.start
+        while offset < offsets.stop and (
+            batches := await self._fetch(source, layout, offset, _FETCH_BYTES)
+        ):
+            for batch in batches:
+                for record in batch:
+                    if record.offset < offsets.stop:
+                        attempts = keys.number_of(record.headers.get(headers.ATTEMPTS)) or 0
+                        reason = record.headers.get(headers.REASON, b"").decode(errors="replace")
+                        yield DeadLetter(original(record), attempts, reason, record.offset)
+                offset = batch.next_offset
+
+    async def redrive(self, topic: str, count: int | None = None) -> int:
+        """Deliver the dead letters of ``topic`` again, only to this queue. Returns their number.
+
+        Args:
+            count: only this number of the oldest ones. None: all.
+        """
+        if count is not None:
+            arguments.number("count", count)
+        table = await self._queue_table(topic)
+        while (found := await self._dead_range(table, topic)) is not None and found[2]:
+            source, _, offsets, revision = found
+            offsets, key = offsets[:count], f"{keys.REDRIVE}{source}"
+            transaction = table.transaction().if_revision(key, revision)
+            if not revision:
+                transaction.put(position_key(source), b"%d" % offsets.start)
+            with suppress(ComparisonFailed):
+                await transaction.put(key, b"%d" % offsets.stop).commit()
+                return len(offsets)
+        return 0
+
+
+class _Stored:
+    """The keys of a group's table, sorted by their meaning."""
+
+    def __init__(self, entries: Sequence[Entry[bytes]]) -> None:
+        self.members: list[GroupMember] = []
+        self.positions: dict[Source, int] = {}
+        self.redriven: dict[Source, int] = {}
+        self.owners: dict[Source, int] = {}
+        self.pending: dict[Source, list[Pending]] = {}
+        self.chunks: dict[Source, list[str]] = {}
+        self.generation = self.deaths = 0
+        for entry in entries:
+            self._add(entry)
+        self.ids = {member.id for member in self.members}
+
+    def _add(self, entry: Entry[bytes]) -> None:
+        kind, slash, rest = entry.key.partition("/")
+        numbers = {keys.POSITION: self.positions, keys.REDRIVE: self.redriven}.get(kind + slash)
+        if numbers is not None:
+            source, number = Source.parse(rest), keys.number_of(entry.value)
+            if source is not None and number is not None:
+                numbers[source] = number
+        elif kind + slash == keys.MEMBER and entry.lease:
+            if (member := keys.decode(Member, entry.value)) is not None:
+                instance = member.seat[1:] if member.seat.startswith("@") else None
+                self.members.append(
+                    GroupMember(entry.lease, instance, member.client, tuple(member.topics))
+                )
+        elif kind + slash == keys.SEAT and (seat := keys.parse_seat_key(entry.key)):
+            if (owner := keys.decode(Owner, entry.value)) and owner.token:
+                self.owners[seat[2]] = owner.token
+        elif kind + slash == keys.PENDING and (at := keys.parse_numbered(entry.key, keys.PENDING)):
+            self.pending.setdefault(at[0], []).extend(decode_chunk(*at, entry.value))
+            self.chunks.setdefault(at[0], []).append(entry.key)
+        elif kind + slash == keys.DEAD:
+            self.deaths += 1
+        elif entry.key == keys.GENERATION:
+            self.generation = entry.revision
+
+
+class SyncGroup:
+    """As :class:`Group`, for programs without asyncio."""
+
+    def __init__(self, group: Group, background: BackgroundLoop) -> None:
+        """Use ``client.group``."""
+        self.name = group.name
+        self._group = group
+        self._background = background
+
+    def describe(self) -> GroupInfo:
+        """Return the members, and the position and the lag in each partition."""
+        return self._background.run(self._group.describe())
+
+    def reset(
+        self,
+        topic: str,
+        to: Start,
+        *,
+        partitions: Sequence[int] | None = None,
+        dry_run: bool = False,
+    ) -> list[Reset]:
+        """Move the positions in a topic. A queue also forgets its unfinished records there.
+
+        Args:
+            to: ``earliest``, ``latest``, an offset or a time.
+            partitions: None: all.
+            dry_run: only return what would change.
+
+        Raises:
+            UnsafeChange: the group has members.
+            UnknownTopic, PartitionOutOfRange, OffsetOutOfRange.
+        """
+        return self._background.run(
+            self._group.reset(topic, to, partitions=partitions, dry_run=dry_run)
+        )
+
+    def delete(self) -> None:
+        """Delete the group with its positions. Dead-letter topics remain.
+
+        Raises:
+            UnsafeChange: the group has members, or outputs that have not reached their topics.
+        """
+        self._background.run(self._group.delete())
+
+    def dead_letters(self, topic: str) -> Iterator[DeadLetter]:
+        """Return the records of ``topic`` that the queue has given up and that were not redriven,
+        oldest first.
+        """
+        return self._background.iterate(self._group.dead_letters(topic))
+
+    def redrive(self, topic: str, count: int | None = None) -> int:
+        """Deliver the dead letters of ``topic`` again, only to this queue. Returns their number.
+
+        Args:
+            count: only this number of the oldest ones. None: all.
+        """
+        return self._background.run(self._group.redrive(topic, count))

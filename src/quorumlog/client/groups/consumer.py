@@ -1,0 +1,194 @@
+"""The consumer of a group, for asyncio."""
+
+import inspect
+from collections.abc import AsyncIterator, Callable
+from typing import Final, Generic, NamedTuple, Self
+
+from quorumlog.client.arguments import checks_arguments
+from quorumlog.client.consumed import ConsumedBatch
+from quorumlog.client.groups.member import Member, WaitOver
+from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.groups.outputs import Outputs
+from quorumlog.client.models import ConsumedRecord
+from quorumlog.coordination import arguments
+from quorumlog.errors import InvalidArgument, UndecodableValue
+from quorumlog.types import Start, V
+
+DEFAULT_MAX_RECORDS: Final = 5000
+
+Callback = Callable[[list[TopicPartition]], object]
+
+
+class Callbacks(NamedTuple):
+    """By the kind of a ``Rebalance``."""
+
+    assigned: Callback | None
+    revoked: Callback | None
+    lost: Callback | None
+
+
+class GroupTransaction(Outputs):
+    """Outputs that are committed together with the positions of a consumer, or not at all.
+
+    ``async with`` commits at the end of the block. If the block raises an exception, or the
+    partitions were lost, nothing is written, and the inputs are delivered again. ``is_committed``
+    tells which happened.
+    """
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *error: object) -> None:
+        await self._end(kind)
+
+    async def commit(self) -> dict[TopicPartition, int]:
+        """Write the outputs, and the positions after all records that the consumer has returned.
+
+        After any error, the consumer continues at the positions that the group has. So the program
+        can just continue to read, and each output is written once.
+
+        Raises:
+            AssignmentLost, UnknownTopic, InvalidArgument: nothing was written.
+            OutcomeUnknown: no answer within the time limit. All or nothing was written.
+        """
+        return await self._commit()
+
+    async def abort(self) -> None:
+        """Write nothing. The consumer continues at the positions that the group has."""
+        await self._abort()
+
+
+@checks_arguments
+class GroupConsumer(Generic[V]):
+    """Reads the partitions that the cluster assigns to this member of a group.
+
+    Asking for the next record tells the consumer that the earlier ones are processed. Only then
+    does it call the callbacks, hand partitions over, and count records for automatic commits. Only
+    one task can iterate at a time. The errors are those of ``Consumer``.
+    """
+
+    def __init__(self, member: Member[V], callbacks: Callbacks) -> None:
+        """Use ``client.group_consumer``."""
+        self.group = member.group
+        self.member = member
+        self.callbacks = callbacks
+        for name, callback in callbacks._asdict().items():
+            if not (callback is None or callable(callback)):
+                raise InvalidArgument(
+                    f"on_{name} must be a function, not {type(callback).__name__}"
+                )
+
+    async def __aenter__(self) -> Self:
+        await self.open()
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *error: object) -> None:
+        if kind is None:
+            await self.close()
+        else:
+            await self.member.close()
+
+    async def open(self) -> None:
+        """Join the group. Partitions are assigned while the program iterates. Can be called again.
+
+        Raises:
+            UnknownTopic, InvalidArgument.
+        """
+        await self.member.open()
+
+    async def close(self) -> None:
+        """Call ``on_revoked``, commit if commits are automatic, and leave the group. Can be called
+        again. The last record that was returned counts as processed."""
+        try:
+            if self.assignment:
+                await self._call(self.callbacks.revoked, self.assignment)
+        finally:
+            await self.member.close(has_finished=True)
+
+    @property
+    def assignment(self) -> list[TopicPartition]:
+        """The partitions that this consumer reads now, sorted."""
+        return self.member.assignment
+
+    def __aiter__(self) -> AsyncIterator[ConsumedRecord[V]]:
+        return self
+
+    async def __anext__(self) -> ConsumedRecord[V]:
+        member = self.member
+        if member.now_s() >= member.step_at_s:
+            await self._step(None)
+        while True:
+            if (current := member.current) is not None:
+                rest = current.rest
+                if rest is None:
+                    rest = current.rest = iter(current.batch)
+                try:
+                    for record in rest:
+                        current.position = record.offset + 1
+                        return record
+                except UndecodableValue as error:
+                    current.position = error.record.offset + 1
+                    raise
+            await self._step(None)
+
+    async def batches(self) -> AsyncIterator[ConsumedBatch[V]]:
+        """Iterate over the records batch by batch. The position moves when a batch is returned."""
+        while True:
+            yield await self.next_batch()
+
+    async def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V]:
+        """Return the next batch. A cancelled call loses no records.
+
+        Raises:
+            TimeoutError: no batch arrived within ``timeout_s``.
+        """
+        while True:
+            await self._step(timeout_s)
+            if (current := self.member.current) is not None:
+                return current.take_rest()
+
+    async def getmany(
+        self, timeout_s: float = 0.0, max_records: int = DEFAULT_MAX_RECORDS
+    ) -> list[ConsumedRecord[V]]:
+        """Return the records that have arrived from all partitions, up to about ``max_bytes``. The
+        list is empty if there is none within ``timeout_s``."""
+        arguments.number("max_records", max_records)
+        try:
+            await self._step(timeout_s)
+        except WaitOver:
+            return []
+        return self.member.take_many(max_records)
+
+    async def _step(self, timeout_s: float | None) -> None:
+        member = self.member
+        while (rebalance := await member.step(timeout_s)) is not None:
+            await self._call(getattr(self.callbacks, rebalance.kind), rebalance.partitions)
+            await member.finish(rebalance)
+
+    async def _call(self, callback: Callback | None, partitions: list[TopicPartition]) -> None:
+        if callback is not None and inspect.isawaitable(result := callback(list(partitions))):
+            await result
+
+    def position(self, topic: str, partition: int) -> int:
+        """Return the offset from which this consumer continues in one of its partitions."""
+        return self.member.position(TopicPartition(topic, partition))
+
+    async def seek(self, topic: str, partition: int, start: Start) -> None:
+        """Continue from ``start`` in one of this consumer's partitions."""
+        await self.member.seek(TopicPartition(topic, partition), start)
+
+    async def commit(self) -> dict[TopicPartition, int]:
+        """Store the positions after the records that were returned. Returns those that changed.
+
+        After an error, the consumer continues at the positions that the group has.
+
+        Raises:
+            AssignmentLost: other members may have the partitions. Nothing was stored.
+            OutcomeUnknown: no answer within the time limit.
+        """
+        return await self.member.commit()
+
+    def transaction(self) -> GroupTransaction:
+        """Begin outputs that are committed together with the positions. Needs
+        ``auto_commit_s=None``."""
+        return GroupTransaction(self.member)

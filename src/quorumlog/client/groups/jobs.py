@@ -1,0 +1,171 @@
+"""A record that a queue has delivered."""
+
+from collections.abc import Mapping
+from typing import Generic, cast
+
+from quorumlog.client.consumed import Decoded
+from quorumlog.client.groups.session import ACCEPTED, Outcome, Session, Settlements
+from quorumlog.client.models import ConsumedRecord
+from quorumlog.codec import Codec
+from quorumlog.coordination import arguments
+from quorumlog.errors import InvalidArgument
+from quorumlog.groups import headers
+from quorumlog.groups.keys import number_of
+from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.types import NO_HEADERS, Offset, V
+
+_MAX_REASON_CHARACTERS = 500
+
+
+class Reject(Exception):
+    """A handler raises this to move its record to the dead letters without another attempt. The
+    message is the reason."""
+
+
+def original(record: ConsumedRecord) -> ConsumedRecord:
+    """A dead letter as it was in its first topic."""
+    rest = dict(record.headers)
+    topic = rest.pop(headers.ORIGIN_TOPIC, None)
+    partition, offset, timestamp_ms = (
+        number_of(rest.pop(name, None))
+        for name in (headers.ORIGIN_PARTITION, headers.ORIGIN_OFFSET, headers.ORIGIN_TIMESTAMP_MS)
+    )
+    if topic is None or partition is None or offset is None or timestamp_ms is None:
+        return record  # a program has appended it
+    rest.pop(headers.ATTEMPTS, None)
+    rest.pop(headers.REASON, None)
+    name = topic.decode(errors="replace")
+    return ConsumedRecord(
+        Offset(offset), record.value, record.key, rest, timestamp_ms, name, partition
+    )
+
+
+class Delivery(Generic[V]):
+    """The fields of a job, for asyncio and for threads."""
+
+    __slots__ = ("_codec", "_message", "_record", "_sequence", "_session", "_topic", "is_settled")
+
+    def __init__(
+        self, message: pb.Job, sequence: int, session: Session, topic: str, codec: Codec[V] | None
+    ) -> None:
+        """Use ``queue.get``."""
+        self.is_settled = False
+        self._message = message
+        self._sequence = sequence
+        self._session = session
+        self._topic = topic
+        self._codec = codec
+        self._record: ConsumedRecord | None = None
+
+    def __repr__(self) -> str:
+        return f"<job {self.topic}/{self.partition}@{self.offset}, attempt {self.attempt}>"
+
+    @property
+    def record(self) -> ConsumedRecord:
+        """The record, with its value as bytes. After a redrive, it has its first offset."""
+        if self._record is None:
+            job = self._message
+            record = ConsumedRecord(
+                Offset(job.offset),
+                job.value if job.HasField("value") else None,
+                job.key if job.HasField("key") else None,
+                dict(job.headers) if job.headers else NO_HEADERS,
+                job.timestamp_ms,
+                self._topic,
+                job.partition,
+            )
+            self._record = original(record) if job.is_redriven else record
+        return self._record
+
+    @property
+    def value(self) -> V:
+        """Raises UndecodableValue if the queue's codec cannot decode it."""
+        if self._codec is None:
+            return cast(V, self.record.value)
+        return next(Decoded([self.record], self._codec)).value
+
+    @property
+    def key(self) -> bytes | None:
+        return self.record.key
+
+    @property
+    def headers(self) -> Mapping[str, bytes]:
+        return self.record.headers
+
+    @property
+    def topic(self) -> str:
+        return self._topic
+
+    @property
+    def partition(self) -> int:
+        return self.record.partition
+
+    @property
+    def offset(self) -> int:
+        return self.record.offset
+
+    @property
+    def timestamp_ms(self) -> int:
+        return self.record.timestamp_ms
+
+    @property
+    def attempt(self) -> int:
+        """How often the record was delivered, including this time. A redrive begins at 1 again."""
+        return self._message.attempt
+
+    @property
+    def is_held(self) -> bool:
+        """False when the job is settled, or its lease is lost and another worker may get it."""
+        return not self.is_settled and self._session.lease.is_valid
+
+    def settle_soon(self, outcome: Outcome) -> Settlements:
+        """Send the outcome without waiting. Only in the event loop of the client."""
+        if self.is_settled:
+            raise InvalidArgument("this job is settled already: accept, release or reject it once")
+        self.is_settled = True
+        return self._session.settle(self._message, self._sequence, outcome)
+
+    async def _settle(self, outcome: Outcome) -> None:
+        call = self.settle_soon(outcome)
+        await call.done.wait()
+        if call.error is not None:
+            raise call.error
+
+
+def released(delay_s: float, reason: str) -> Outcome:
+    return Outcome(pb.Settlement.RELEASE, headers.delay_ms("delay_s", delay_s), _reason(reason))
+
+
+def rejected(reason: str) -> Outcome:
+    return Outcome(pb.Settlement.REJECT, 0, _reason(reason))
+
+
+def _reason(reason: str) -> str:
+    if isinstance(reason, str):
+        # The message of an exception may have a file name that is not Unicode.
+        return reason[:_MAX_REASON_CHARACTERS].encode(errors="replace").decode()
+    return arguments.text("reason", reason)
+
+
+class Job(Delivery[V]):
+    """A record that only this worker has, for as long as its queue is open. Accept, release or
+    reject it once.
+
+    These calls return when the outcome is replicated. They raise ``AssignmentLost`` if the worker's
+    lease was lost first: the record may then be delivered again.
+    """
+
+    __slots__ = ()
+
+    async def accept(self) -> None:
+        """The record is processed, and is not delivered again."""
+        await self._settle(ACCEPTED)
+
+    async def release(self, delay_s: float = 0.0, reason: str = "") -> None:
+        """Deliver the record again after ``delay_s``. After its last attempt, it becomes a dead
+        letter with ``reason``."""
+        await self._settle(released(delay_s, reason))
+
+    async def reject(self, reason: str) -> None:
+        """Make the record a dead letter now. It keeps 500 bytes of ``reason``."""
+        await self._settle(rejected(reason))

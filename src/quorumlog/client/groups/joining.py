@@ -1,0 +1,155 @@
+"""What consumers of a group and workers of a queue do to become members."""
+
+import asyncio
+import os
+import socket
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from quorumlog.broker.topic_id import TopicId, first_group_of, text_of
+from quorumlog.client.fetch_calls import FetchCalls
+from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.models import TopicInfo
+from quorumlog.client.reader import ReaderServices
+from quorumlog.client.routes import TopicLayout
+from quorumlog.client.tables import ClusterTable, TableCalls
+from quorumlog.coordination import arguments
+from quorumlog.coordination.coordinator import AsyncTable
+from quorumlog.coordination.leases import AsyncLease
+from quorumlog.errors import ComparisonFailed, InvalidArgument, UnknownTopic
+from quorumlog.groups import keys
+from quorumlog.groups.keys import Member, Source
+from quorumlog.names import check_name
+from quorumlog.types import Start
+
+DEFAULT_TTL_S: Final = 10.0
+MAX_NAME_CHARACTERS: Final = 100
+MAX_TOPICS: Final = 1000
+
+PARTITIONS_PER_WRITE: Final = 300
+"""A transaction has up to three changes for each."""
+
+_CLOSE_S: Final = 2.0
+
+_LEASE_SHARE: Final = 1 / 1.1
+"""A lease expires up to 10 % late. A member's ``ttl_s`` includes that."""
+
+
+@dataclass(frozen=True, slots=True)
+class GroupServices:
+    """What all groups and queues of one client share.
+
+    Attributes:
+        create_topic: creates a topic unless it exists.
+        members: those that are open, which the client closes.
+    """
+
+    tables: TableCalls
+    readers: ReaderServices
+    fetches: FetchCalls
+    create_topic: Callable[[str], Awaitable[object]]
+    delete_topic: Callable[[str], Awaitable[object]]
+    list_topics: Callable[[], Awaitable[Sequence[TopicInfo]]]
+    members: dict[Any, None]
+
+    async def close(self) -> None:
+        """Let all members leave. Those that cannot in time lose their leases later."""
+        if closing := [asyncio.ensure_future(member.close()) for member in list(self.members)]:
+            try:
+                await asyncio.wait(closing, timeout=_CLOSE_S)
+            finally:
+                for task in closing:
+                    task.cancel()
+                await asyncio.gather(*closing, return_exceptions=True)
+
+    def port(self, table: str) -> ClusterTable:
+        return ClusterTable(self.tables, table)
+
+    async def layout(self, topic: str) -> TopicLayout:
+        """As the cluster has it now. Raises UnknownTopic."""
+        return await self.readers.leader_calls.identify(topic, self.tables.timeout_s)
+
+    async def find(self, topic: str) -> TopicLayout | None:
+        try:
+            return await self.layout(topic)
+        except UnknownTopic:
+            return None
+
+    async def offset(self, place: TopicPartition, topic_id: TopicId, start: Start) -> int:
+        return await self.fetches.offset(*place, start, text_of(topic_id))
+
+
+def checked_name(what: str, name: object) -> str:
+    checked = arguments.text(what, name)
+    check_name(what, checked, MAX_NAME_CHARACTERS)
+    return checked
+
+
+def checked_topics(topics: object) -> list[str]:
+    names = topics if isinstance(topics, Iterable) and not isinstance(topics, str) else [topics]
+    checked = list(dict.fromkeys(arguments.text("a topic", each) for each in names))
+    if not 1 <= len(checked) <= MAX_TOPICS:
+        raise InvalidArgument(f"topics must have 1 to {MAX_TOPICS} names, not {len(checked)}")
+    return checked
+
+
+def checked_ttl(ttl_s: float) -> float:
+    return arguments.ttl_ms(ttl_s, 200) / 1000
+
+
+def sources_of(topic: str, layout: TopicLayout) -> list[Source]:
+    return [Source(topic, first_group_of(layout.id), each) for each in range(layout.partitions)]
+
+
+def position_key(source: Source) -> str:
+    return f"{keys.POSITION}{source}"
+
+
+async def check_kind(services: GroupServices, group: str, other_table: str, other: str) -> None:
+    if await services.find(other_table + group) is not None:
+        raise InvalidArgument(f"group {group!r} is {other}: use another name")
+
+
+async def store_start(
+    services: GroupServices, table: AsyncTable[bytes], topic: str, layout: TopicLayout, start: Start
+) -> None:
+    """Store ``start`` as the positions, unless the group has read the topic before.
+
+    Partitions without a position were added later, and are read from their first record. So the
+    position of partition 0 is stored last.
+    """
+    sources = sources_of(topic, layout)
+    while await table.get(position_key(sources[0])) is None:
+        with suppress(ComparisonFailed):  # another member has stored its start
+            for first in reversed(range(0, len(sources), PARTITIONS_PER_WRITE)):
+                some = sources[first : first + PARTITIONS_PER_WRITE]
+                places = (TopicPartition(topic, each.partition) for each in some)
+                offsets = await asyncio.gather(
+                    *(services.offset(place, layout.id, start) for place in places)
+                )
+                transaction = table.transaction().if_absent(position_key(sources[0]))
+                for source, offset in zip(some, offsets, strict=True):
+                    transaction.put(position_key(source), b"%d" % offset)
+                await transaction.commit()
+
+
+async def join(
+    table: AsyncTable[bytes],
+    topics: Sequence[str],
+    ttl_s: float,
+    instance: str | None = None,
+    rejoin_ms: int = 0,
+) -> tuple[AsyncLease, str, int]:
+    """Become a member. Returns its lease, its seat, and the revision at which it has joined."""
+    lease = await table.lease(ttl_s * _LEASE_SHARE)
+    try:
+        seat = str(lease.id) if instance is None else f"@{instance}"
+        client = f"{socket.gethostname()}:{os.getpid()}"
+        member = keys.encode(Member(seat, list(topics), client, rejoin_ms))
+        transaction = table.transaction().put(f"{keys.MEMBER}{lease.id}", member, lease=lease)
+        return lease, seat, (await transaction.put(keys.GENERATION, b"").commit()).revision
+    except BaseException:
+        lease.abandon()
+        raise

@@ -1,0 +1,547 @@
+"""One member of a consumer group: its assignment, the readers of its partitions, and its commits.
+
+The consumers for asyncio and for threads are thin layers on this. They call :meth:`Member.step`
+between two records, and only then does the program see an assignment change.
+"""
+
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from math import inf
+from typing import Any, Final, Generic, Literal, NamedTuple
+
+from quorumlog.broker.topic_id import TopicId, first_group_of, text_of
+from quorumlog.client.consumed import BatchCursor, ConsumedBatch
+from quorumlog.client.groups import joining
+from quorumlog.client.groups.joining import PARTITIONS_PER_WRITE, GroupServices, position_key
+from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.models import ConsumedRecord
+from quorumlog.client.reader import PartitionReader, ReaderOptions
+from quorumlog.client.record_source import Wakeup
+from quorumlog.client.retry import can_retry
+from quorumlog.codec import Codec
+from quorumlog.coordination.coordinator import AsyncTable
+from quorumlog.coordination.leases import AsyncLease
+from quorumlog.coordination.models import Change
+from quorumlog.coordination.transactions import AsyncTransaction
+from quorumlog.errors import (
+    AssignmentLost,
+    Closed,
+    ComparisonFailed,
+    InvalidArgument,
+    LeaseEnded,
+    OffsetOutOfRange,
+    QuorumlogError,
+    RevisionCompacted,
+    TopicRecreated,
+    UndecodableValue,
+)
+from quorumlog.groups import keys
+from quorumlog.groups.keys import GIVES, OWNS, Owner, Source
+from quorumlog.logger import get_logger
+from quorumlog.tasks import Tasks
+from quorumlog.types import Start, V
+
+_log = get_logger(__name__)
+
+DEFAULT_AUTO_COMMIT_S: Final = 5.0
+DEFAULT_REJOIN_S: Final = 60.0
+
+_STEP_S: Final = 0.05
+"""A program that only computes calls ``step`` at this interval, so that renewals get a turn."""
+_RENEWAL_S: Final = 0.01
+_REJOIN_S: Final = 0.2
+_IDLE_S: Final = 3600.0
+
+
+@dataclass(frozen=True, slots=True)
+class MemberOptions(Generic[V]):
+    """``AsyncClient.group_consumer`` describes them."""
+
+    start: Start
+    auto_commit_s: float | None
+    ttl_s: float
+    instance: str | None
+    rejoin_ms: int
+    reader: ReaderOptions
+    codec: Codec[V] | None
+
+    def __post_init__(self) -> None:
+        if self.auto_commit_s is not None and not 0.01 <= self.auto_commit_s <= _IDLE_S:
+            raise InvalidArgument(
+                f"auto_commit_s must be 0.01 to {_IDLE_S:g}, or None, not {self.auto_commit_s}"
+            )
+
+
+class WaitOver(TimeoutError):
+    """No record has arrived in time. A callback may raise other TimeoutErrors."""
+
+
+class Rebalance(NamedTuple):
+    """A change of the assignment. It is returned again until :meth:`Member.finish` gets it."""
+
+    kind: Literal["assigned", "revoked", "lost"]
+    partitions: list[TopicPartition]
+
+
+@dataclass(slots=True, eq=False)
+class _Owned:
+    """
+    Attributes:
+        key: the key that assigns the partition. ``epoch`` is its revision.
+        position: after the last record that was returned, without the present batch.
+        processed: ``position`` when the program last asked for more, and so had finished.
+    """
+
+    place: TopicPartition
+    source: Source
+    key: str
+    epoch: int
+    position: int
+    processed: int
+    committed: int | None
+    reader: PartitionReader | None = None
+    reading: "asyncio.Task[None] | None" = None
+
+
+class Member(Generic[V]):
+    """Runs in the event loop. A thread may iterate over ``current`` until ``step_at_s``.
+
+    Attributes:
+        current: the batch whose records are being returned.
+        step_at_s: from this time of ``now_s`` on, no record may be returned before a ``step``.
+        generation: grows whenever positions are dropped or moved.
+    """
+
+    def __init__(
+        self, services: GroupServices, group: str, topics: Sequence[str], options: MemberOptions[V]
+    ) -> None:
+        self.group = group
+        self.options = options
+        self.table: AsyncTable[bytes] = AsyncTable(services.port(keys.GROUP_TABLE + group), None)
+        self.now_s = services.tables.clock.monotonic_s
+        self.current: BatchCursor[V] | None = None
+        self.step_at_s = -inf
+        self.generation = 0
+        self._services = services
+        self._topics = topics
+        self._topic_ids: dict[str, TopicId] = {}
+        self._lease: AsyncLease | None = None
+        self._offered: dict[TopicPartition, _Owned] = {}
+        """Assigned, and not shown to the program yet."""
+        self._owned: dict[TopicPartition, _Owned] = {}
+        """In the order in which they get their turns."""
+        self._recalled: dict[TopicPartition, None] = {}
+        self._lost: list[TopicPartition] = []
+        self._unprocessed: dict[_Owned, None] = {}
+        self._rebalance: Rebalance | None = None
+        self._undecodable: UndecodableValue | None = None
+        self._error: QuorumlogError | None = None
+        self._wakeup = Wakeup()
+        self._tasks = Tasks()
+        self._following: asyncio.Task[None] | None = None
+        self._opening = asyncio.Lock()
+        self._committing = asyncio.Lock()
+        self._is_open = self._is_closed = False
+
+    # -- membership ----------------------------------------------------------------------------
+
+    async def open(self) -> None:
+        services = self._services
+        services.readers.nodes.affinity.check_loop(asyncio.get_running_loop())
+        if not (self._is_open or self._is_closed):
+            async with self._opening:
+                if not self._is_open:
+                    await joining.check_kind(services, self.group, keys.QUEUE_TABLE, "a queue")
+                    for topic in self._topics:
+                        layout = await services.layout(topic)
+                        self._topic_ids[topic] = layout.id
+                        start = self.options.start
+                        await joining.store_start(services, self.table, topic, layout, start)
+                    await self._join()
+                    self._is_open, services.members[self] = True, None
+                    if self._is_closed:
+                        await self.close()
+        if self._is_closed:
+            raise Closed("this consumer is closed")
+
+    async def _join(self) -> None:
+        options = self.options
+        lease, seat, revision = await joining.join(
+            self.table, self._topics, options.ttl_s, options.instance, options.rejoin_ms
+        )
+        self._lease = lease
+        self._following = self._tasks.start(self._follow(lease, seat, revision), self.group)
+        lease.on_loss(lambda: self.leave("no renewal of its lease was confirmed", lease))
+
+    async def _join_again(self) -> None:
+        while True:
+            await asyncio.sleep(_REJOIN_S)
+            try:
+                return await self._join()
+            except QuorumlogError as error:
+                if not (can_retry(error) or isinstance(error, LeaseEnded)):
+                    return self._fail(error)
+
+    def leave(self, reason: str, lease: AsyncLease | None = None) -> None:
+        """Give up all partitions without a commit, and join again.
+
+        The end of the lease also refuses each commit that is still on its way.
+        """
+        if self._lease is None or lease not in (None, self._lease) or self._is_closed:
+            return
+        _log.warning("group_left", group=self.group, reason=reason)
+        self._lease.abandon()
+        if self._following is not None:
+            self._following.cancel()
+        self._lease, self._rebalance = None, None
+        self._lost += self._owned
+        self._drop(list(self._owned))
+        self._offered.clear()
+        self._notify()
+        self._tasks.start(self._join_again(), self.group)
+
+    async def _follow(self, lease: AsyncLease, seat: str, revision: int) -> None:
+        """Follow the keys of the seat, and commit from time to time."""
+        watch = self.table.watch(f"{keys.SEAT}{seat}/", start_revision=revision)
+        interval_s = self.options.auto_commit_s
+        try:
+            while True:
+                due_s = self.now_s() + (_IDLE_S if interval_s is None else interval_s)
+                while (remaining_s := due_s - self.now_s()) > 0:
+                    await self._apply(lease, await watch.poll(remaining_s))
+                if interval_s is not None:
+                    await self._store({each: each.processed for each in self._owned.values()})
+        except QuorumlogError as error:
+            if can_retry(error) or isinstance(error, AssignmentLost | RevisionCompacted):
+                self.leave(str(error), lease)
+            else:
+                self._fail(error)
+
+    async def _apply(self, lease: AsyncLease, changes: Sequence[Change[bytes]]) -> None:
+        assigned: dict[Source, Change[bytes]] = {}
+        recalled: list[TopicPartition] = []
+        for change in changes:
+            parsed = keys.parse_seat_key(change.key)
+            if parsed is None or change.is_deleted:
+                continue
+            _, what, source = parsed
+            if what == GIVES:
+                recalled.append(TopicPartition(source.topic, source.partition))
+            elif (owner := keys.decode(Owner, change.value)) and owner.token == lease.id:
+                assigned[source] = change
+                # An earlier request was for the previous member of the seat.
+                recalled = [each for each in recalled if each != (source.topic, source.partition)]
+        for some in _chunks(list(assigned)):
+            stored = await self.table.get_many(map(position_key, some))
+            for source in some:
+                entry = stored.get(position_key(source))
+                position = None if entry is None else keys.number_of(entry.value)
+                await self._offer(source, assigned[source], position)
+        unseen = [self._offered.pop(each) for each in recalled if each in self._offered]
+        self._recalled.update(dict.fromkeys(each for each in recalled if each in self._owned))
+        if assigned or recalled:
+            self._notify()
+        await self._store({}, unseen)
+
+    async def _offer(self, source: Source, change: Change[bytes], stored: int | None) -> None:
+        place, topic_id = (
+            TopicPartition(source.topic, source.partition),
+            self._topic_ids[source.topic],
+        )
+        if source.number < first_group_of(topic_id):
+            return  # the group's leader does not know yet that this topic was deleted
+        if source.number > first_group_of(topic_id):
+            current = await self._services.layout(source.topic)
+            raise TopicRecreated(source.topic, text_of(topic_id), text_of(current.id))
+        position = stored
+        if position is None:
+            position = await self._services.offset(place, topic_id, "earliest")
+        self._offered[place] = _Owned(
+            place, source, change.key, change.revision, position, position, stored
+        )
+
+    def _fail(self, error: QuorumlogError) -> None:
+        self._error = error
+        self._notify()
+
+    def _notify(self) -> None:
+        self.step_at_s = -inf
+        self._wakeup.notify()
+
+    async def close(self, *, has_finished: bool = False) -> None:
+        """Commit if that is automatic, and leave the group.
+
+        ``has_finished``: the program has also processed the last record that it got.
+        """
+        if self._services.readers.nodes.affinity.is_unusable:
+            return
+        was_closed, self._is_closed = self._is_closed, True
+        self._notify()
+        try:
+            if self.options.auto_commit_s is not None and self._owned and not was_closed:
+                if has_finished:
+                    self.mark_processed()
+                with suppress(AssignmentLost):
+                    await self._store({each: each.processed for each in self._owned.values()})
+        finally:
+            lease, self._lease, self.current = self._lease, None, None
+            revoking = None if lease is None else lease.abandon()
+            self._services.members.pop(self, None)
+            self._owned.clear()
+            await self._tasks.close()
+            if revoking is not None:
+                await asyncio.wait([revoking])
+
+    # -- records -------------------------------------------------------------------------------
+
+    @property
+    def assignment(self) -> list[TopicPartition]:
+        return sorted(self._owned)
+
+    async def step(self, timeout_s: float | None) -> Rebalance | None:
+        """Return the next change of the assignment, or None when ``current`` has a record.
+
+        Call this only when the program has finished all records that it got. Raises TimeoutError.
+        """
+        self.mark_processed()
+        await self.open()
+        if self.now_s() >= self.step_at_s:
+            lease = self._lease
+            is_due = lease is not None and lease.remaining_s < 0.7 * lease.ttl_s
+            await asyncio.sleep(_RENEWAL_S if is_due else 0)
+            self.step_at_s = self.now_s() + _STEP_S
+        if (ready := self._ready()) is None:
+            try:
+                async with asyncio.timeout(timeout_s):
+                    while (ready := self._ready()) is None:
+                        await self._wakeup.wait()
+            except TimeoutError:
+                raise WaitOver("no record arrived in time") from None
+        return ready if isinstance(ready, Rebalance) else None
+
+    def _ready(self) -> Rebalance | BatchCursor[V] | None:
+        if self._is_closed:
+            raise Closed("this consumer is closed")
+        if self._error is not None:
+            raise self._error
+        if self._lease is not None and not self._lease.is_valid:
+            self.leave("no renewal of its lease was confirmed")
+        if self._undecodable is not None:
+            error, self._undecodable = self._undecodable, None
+            raise error
+        self._rebalance = self._rebalance or self._next_rebalance()
+        if self._rebalance is not None:
+            self.step_at_s = -inf
+        return self._rebalance or self._next_cursor()
+
+    def _next_rebalance(self) -> Rebalance | None:
+        if self._lost:
+            return Rebalance("lost", sorted(self._lost))
+        if self._recalled:
+            return Rebalance("revoked", sorted(self._recalled))
+        if not self._offered:
+            return None
+        offered, self._offered = self._offered, {}
+        self._owned.update(offered)
+        for owned in offered.values():
+            self._read(owned)
+        return Rebalance("assigned", sorted(offered))
+
+    async def finish(self, rebalance: Rebalance) -> None:
+        """The program's callback has returned. Hand over the partitions that were revoked."""
+        if rebalance is not self._rebalance:
+            return
+        self._rebalance = None
+        if rebalance.kind == "lost":
+            self._lost.clear()
+        elif rebalance.kind == "revoked":
+            self.mark_processed()
+            released = self._drop(rebalance.partitions)
+            commits = self.options.auto_commit_s is not None
+            positions = {each: each.processed for each in released if commits}
+            with suppress(QuorumlogError):  # the member has left, which releases them too
+                await self._store(positions, released)
+
+    def _read(self, owned: _Owned) -> None:
+        topic, partition = owned.place
+        owned.reader = PartitionReader(
+            topic,
+            self._topic_ids[topic],
+            partition,
+            owned.position,
+            self._services.readers,
+            self.options.reader,
+            self._wakeup.notify,
+            lambda count: None,
+        )
+        owned.reading = self._tasks.start(owned.reader.run(), f"consume-{topic}-{partition}")
+
+    def _drop(self, places: Iterable[TopicPartition]) -> list[_Owned]:
+        self.generation += 1
+        dropped = [self._owned.pop(place) for place in places]
+        for owned in dropped:
+            self._stop_reading(owned)
+            self._recalled.pop(owned.place, None)
+            self._unprocessed.pop(owned, None)
+        return dropped
+
+    def _stop_reading(self, owned: _Owned) -> None:
+        if owned.reading is not None:
+            owned.reading.cancel()
+        if self.current is not None and self.current.is_of(*owned.place):
+            self.current = None
+
+    def _next_cursor(self) -> BatchCursor[V] | None:
+        if self.current is not None and not self.current.is_finished:
+            return self.current
+        self._note_position()
+        self.current = None
+        for place, owned in self._owned.items():
+            reader = owned.reader
+            if reader is not None and reader.has_batch:
+                self._owned[place] = self._owned.pop(place)
+                batch, start = reader.take()
+                self.current = BatchCursor(
+                    ConsumedBatch(*place, start, batch, None, self.options.codec)
+                )
+                return self.current
+            if reader is not None and reader.error is not None:
+                if isinstance(reader.error, OffsetOutOfRange):
+                    reader.error.topic, reader.error.partition = place
+                raise reader.error
+        return None
+
+    def take_many(self, max_records: int) -> list[ConsumedRecord[V]]:
+        """Return the records that have arrived. Call this directly after ``step``."""
+        records: list[ConsumedRecord[V]] = []
+        size_bytes = 0
+        while len(records) < max_records and size_bytes < self.options.reader.max_bytes:
+            try:
+                cursor = self._next_cursor()
+            except QuorumlogError:
+                break  # the next step raises it
+            if cursor is None:
+                break
+            rest = cursor.rest = cursor.rest or iter(cursor.batch)
+            before = len(records)
+            try:
+                for record in rest:
+                    records.append(record)
+                    if len(records) == max_records:
+                        break
+            except UndecodableValue as error:
+                if not records:
+                    cursor.position = error.record.offset + 1
+                    raise
+                self._undecodable, self.step_at_s, max_records = error, -inf, 0
+            if len(records) > before:
+                cursor.position = records[-1].offset + 1
+            header = cursor.batch.batch.header
+            size_bytes += header.body_length * (len(records) - before) // header.record_count
+        return records
+
+    # -- positions -----------------------------------------------------------------------------
+
+    def _note_position(self) -> None:
+        if (current := self.current) is not None:
+            owned = self._owned[TopicPartition(current.batch.topic, current.batch.partition)]
+            owned.position = current.next_offset
+            self._unprocessed[owned] = None
+
+    def mark_processed(self) -> None:
+        self._note_position()
+        for owned in self._unprocessed:
+            owned.processed = self._position_of(owned)
+        self._unprocessed.clear()
+
+    def _position_of(self, owned: _Owned) -> int:
+        return owned.position if owned.reader is None else owned.reader.skip_removed(owned.position)
+
+    def _of(self, place: TopicPartition) -> _Owned:
+        if place not in self._owned:
+            raise InvalidArgument(
+                f"partition {place.partition} of {place.topic!r} is not assigned to this consumer"
+            )
+        return self._owned[place]
+
+    def position(self, place: TopicPartition) -> int:
+        self._note_position()
+        return self._position_of(self._of(place))
+
+    async def seek(self, place: TopicPartition, start: Start) -> None:
+        owned = self._of(place)
+        offset = await self._services.offset(place, self._topic_ids[place.topic], start)
+        if self._owned.get(place) is not owned:
+            raise AssignmentLost(self.group)
+        self._stop_reading(owned)
+        owned.position = owned.processed = offset
+        self._read(owned)
+        self._notify()
+
+    async def commit(
+        self, outputs: AsyncTransaction[bytes] | None = None
+    ) -> dict[TopicPartition, int]:
+        """Commit the positions after the records that were returned, together with ``outputs``."""
+        await self.open()
+        if self._lost or self._lease is None:
+            raise AssignmentLost(self.group)
+        self.mark_processed()
+        positions = {each: self._position_of(each) for each in self._owned.values()}
+        return await self._store(positions, (), outputs)
+
+    async def _store(
+        self,
+        positions: Mapping[_Owned, int],
+        released: Sequence[_Owned] = (),
+        outputs: AsyncTransaction[bytes] | None = None,
+    ) -> dict[TopicPartition, int]:
+        """Commits reach the table in the order of the calls, even if a caller is cancelled. After
+        an error, this member has left the group."""
+        lease = self._lease
+        if lease is None or not (positions or released or outputs):
+            return {}
+        storing = self._tasks.start(self._try(lease, positions, released, outputs), self.group)
+        await asyncio.wait([storing])
+        if storing.cancelled():
+            raise Closed("this consumer is closed")
+        outcome: dict[TopicPartition, int] | QuorumlogError = storing.result()
+        if isinstance(outcome, QuorumlogError):
+            raise outcome
+        return outcome
+
+    async def _try(
+        self,
+        lease: AsyncLease,
+        positions: Mapping[_Owned, int],
+        released: Sequence[_Owned],
+        outputs: AsyncTransaction[bytes] | None,
+    ) -> dict[TopicPartition, int] | QuorumlogError:
+        async with self._committing:
+            moved = {each: at for each, at in positions.items() if at != each.committed}
+            leaving = dict.fromkeys(released)
+            touched = list({**moved, **leaving})
+            try:
+                for some in [touched] if outputs else _chunks(touched):
+                    transaction = (outputs or self.table.transaction()).if_held(lease)
+                    for owned in some:
+                        transaction.if_revision(owned.key, owned.epoch)
+                        if owned in moved:
+                            transaction.put(position_key(owned.source), b"%d" % moved[owned])
+                        if owned in leaving:
+                            gives = owned.key.replace(f"/{OWNS}/", f"/{GIVES}/", 1)
+                            transaction.delete(owned.key).delete(gives)
+                    await transaction.commit()
+            except QuorumlogError as error:
+                self.leave(f"a commit has failed: {error}", lease)
+                is_lost = isinstance(error, LeaseEnded | ComparisonFailed)
+                return AssignmentLost(self.group) if is_lost else error
+            for owned, position in moved.items():
+                owned.committed = position
+            return {owned.place: position for owned, position in moved.items()}
+
+
+def _chunks(items: Sequence[Any]) -> list[Sequence[Any]]:
+    size = PARTITIONS_PER_WRITE
+    return [items[first : first + size] for first in range(0, len(items), size)]

@@ -1,0 +1,94 @@
+"""The values that groups and queues return."""
+
+from dataclasses import dataclass
+from typing import Literal, NamedTuple
+
+from quorumlog.client.models import ConsumedRecord
+
+
+class TopicPartition(NamedTuple):
+    topic: str
+    partition: int
+
+
+@dataclass(frozen=True, slots=True)
+class GroupMember:
+    """A consumer or a worker.
+
+    Attributes:
+        id: that of its lease.
+        instance: the name of a static member, or None.
+        client: its host and process id.
+    """
+
+    id: int
+    instance: str | None
+    client: str
+    topics: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class GroupPartition:
+    """How far a group is in one partition.
+
+    Attributes:
+        position: the next offset to read. In a queue, earlier records may be unfinished.
+        end: the offset that the next record will get.
+        lag: the number of records that are not finished, including offsets that were compacted.
+        lag_s: the age of the oldest of them; 0 without any.
+        member: in a consumer group, the id of the member that reads the partition, or None.
+        delivered: in a queue, the records that workers have.
+        waiting: in a queue, the records before ``position`` that wait for a time, for an earlier
+            record of their key, or for another attempt.
+    """
+
+    topic: str
+    partition: int
+    position: int
+    end: int
+    lag: int
+    lag_s: float
+    member: int | None = None
+    delivered: int = 0
+    waiting: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class GroupInfo:
+    """A consumer group or a queue.
+
+    Attributes:
+        dead_letters: in a queue, by topic: the number of dead letters that were not redriven.
+    """
+
+    name: str
+    kind: Literal["consumer", "queue"]
+    members: tuple[GroupMember, ...]
+    partitions: tuple[GroupPartition, ...]
+    dead_letters: dict[str, int]
+
+    @property
+    def lag(self) -> int:
+        return sum(each.lag for each in self.partitions)
+
+
+class Reset(NamedTuple):
+    """The position of a group in a partition before and after a reset. None: it had none."""
+
+    partition: int
+    before: int | None
+    after: int
+
+
+class DeadLetter(NamedTuple):
+    """A record that a queue has given up.
+
+    Attributes:
+        record: the record with the topic, partition, offset and time that it had at first.
+        offset: its offset in the dead-letter topic.
+    """
+
+    record: ConsumedRecord
+    attempts: int
+    reason: str
+    offset: int

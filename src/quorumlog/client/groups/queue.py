@@ -1,0 +1,245 @@
+"""A work queue, for asyncio."""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
+from inspect import iscoroutinefunction
+from typing import Any, Final, Generic, Self, TypeVar
+
+from quorumlog.client.groups import joining
+from quorumlog.client.groups.jobs import Delivery, Job
+from quorumlog.client.groups.joining import GroupServices
+from quorumlog.client.groups.session import Session, ends_membership_only
+from quorumlog.client.groups.worker import (
+    DEFAULT_GRACE_S,
+    DEFAULT_MAX_RETRY_DELAY_S,
+    DEFAULT_RETRY_DELAY_S,
+    Worker,
+    WorkOptions,
+)
+from quorumlog.codec import Codec
+from quorumlog.coordination import arguments
+from quorumlog.coordination.coordinator import AsyncTable
+from quorumlog.errors import Closed, InvalidArgument, QuorumlogError
+from quorumlog.groups import keys
+from quorumlog.groups.keys import QueueSettings
+from quorumlog.logger import get_logger
+from quorumlog.tasks import Tasks
+from quorumlog.types import Start, V
+
+_log = get_logger(__name__)
+
+J = TypeVar("J", bound=Delivery[Any])
+
+_REJOIN_S: Final = 0.2
+_TURN_S: Final = 0.005
+"""Handlers that never wait let the event loop run at this interval."""
+
+
+@dataclass(frozen=True, slots=True)
+class QueueOptions(Generic[V]):
+    """``AsyncClient.queue`` describes them."""
+
+    start: Start
+    settings: QueueSettings
+    ttl_s: float
+    codec: Codec[V] | None
+
+
+class Queue(Generic[V]):
+    """Gets records of a topic that no other worker of the group has. Use it in an ``async with``
+    statement. Any number of tasks can get jobs from it.
+
+    While the cluster cannot be reached, the queue waits, and then joins the group again.
+    """
+
+    def __init__(
+        self, services: GroupServices, topic: str, group: str, options: QueueOptions[V]
+    ) -> None:
+        """Use ``client.queue``."""
+        self.topic = topic
+        self.group = group
+        self.rng = services.tables.rng
+        self._services = services
+        self._options = options
+        self._port = services.port(keys.QUEUE_TABLE + group)
+        self._table: AsyncTable[bytes] = AsyncTable(self._port, None)
+        self._session: Session | None = None
+        self._waiters: deque[asyncio.Future[None]] = deque()
+        self._waiting = 0
+        self._turn_at_s = 0.0
+        self._error: QuorumlogError | None = None
+        self._tasks = Tasks()
+        self._opening = asyncio.Lock()
+        self._is_open = self._is_closed = False
+
+    async def __aenter__(self) -> Self:
+        await self.open()
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.close()
+
+    async def open(self) -> None:
+        """Join the group, and create its dead-letter topic unless it exists. Can be called again.
+
+        Raises:
+            UnknownTopic, InvalidArgument.
+        """
+        services, topic = self._services, self.topic
+        services.readers.nodes.affinity.check_loop(asyncio.get_running_loop())
+        async with self._opening:
+            if not (self._is_open or self._is_closed):
+                await joining.check_kind(services, self.group, keys.GROUP_TABLE, "a consumer group")
+                layout = await services.layout(topic)
+                dead_letters = keys.dead_letter_topic(topic, self.group)
+                if await services.find(dead_letters) is None:
+                    await services.create_topic(dead_letters)
+                await joining.store_start(services, self._table, topic, layout, self._options.start)
+                await self._table.put(
+                    f"{keys.SETTINGS}{topic}", keys.encode(self._options.settings)
+                )
+                await self._join()
+                self._is_open, services.members[self] = True, None
+        if self._is_closed:
+            await self.close()
+            raise Closed("this queue is closed")
+
+    async def _join(self) -> None:
+        lease, _, _ = await joining.join(self._table, [self.topic], self._options.ttl_s)
+        self._session = Session(
+            self._port,
+            self.group,
+            self.topic,
+            lease,
+            lambda: self._waiting,
+            self._wake,
+            self._ended,
+        )
+
+    def _ended(self, error: QuorumlogError) -> None:
+        self._session = None
+        if ends_membership_only(error):
+            _log.warning("group_left", group=self.group, reason=str(error))
+            self._tasks.start(self._join_again(), self.group)
+        else:
+            self._error = error
+            self._wake()
+
+    async def _join_again(self) -> None:
+        await asyncio.sleep(_REJOIN_S)
+        try:
+            await self._join()
+        except QuorumlogError as error:
+            self._ended(error)
+
+    async def close(self) -> None:
+        """Send all outcomes, and leave the group. Jobs that are not settled are delivered again,
+        and this attempt counts. Can be called again."""
+        if self._services.readers.nodes.affinity.is_unusable:
+            return
+        self._is_closed, self._error = True, Closed("this queue is closed")
+        self._services.members.pop(self, None)
+        session, self._session = self._session, None
+        self._wake()
+        try:
+            if session is not None:
+                await session.close()
+        finally:
+            await self._tasks.close()
+
+    def __aiter__(self) -> AsyncIterator[Job[V]]:
+        return self
+
+    async def __anext__(self) -> Job[V]:
+        return await self.take(Job)
+
+    async def get(self, timeout_s: float | None = None) -> Job[V]:
+        """Return the next job. A cancelled call loses none.
+
+        Raises:
+            TimeoutError: there was none within ``timeout_s``.
+            UnknownTopic: the topic or the group was deleted.
+        """
+        await self.open()
+        async with asyncio.timeout(arguments.time_limit(timeout_s)):
+            return await self.take(Job)
+
+    async def take(self, kind: Callable[..., J]) -> J:
+        """As ``get``, for the jobs of both clients."""
+        if not self._is_open:
+            await self.open()
+        if (now_s := self._port.now_s()) >= self._turn_at_s:
+            await asyncio.sleep(0)
+            self._turn_at_s = now_s + _TURN_S
+        while True:
+            session = self._session
+            if session is not None and session.received and session.lease.is_valid:
+                message, sequence = session.received.popleft()
+                session.want()
+                return kind(message, sequence, session, self.topic, self._options.codec)
+            if self._error is not None:
+                raise self._error
+            await self._wait(session)
+
+    async def _wait(self, session: Session | None) -> None:
+        waiter = asyncio.get_running_loop().create_future()
+        self._waiters.append(waiter)
+        self._waiting += 1
+        if session is not None:
+            session.want()
+        try:
+            await waiter
+        except asyncio.CancelledError:
+            if waiter in self._waiters:
+                self._waiters.remove(waiter)
+            self._wake()  # its record may have arrived
+            raise
+        finally:
+            self._waiting -= 1
+
+    def _wake(self) -> None:
+        count = 0 if self._session is None else len(self._session.received)
+        while self._waiters and (count or self._error is not None):
+            waiter = self._waiters.popleft()
+            if not waiter.done():
+                waiter.set_result(None)
+                count = max(count - 1, 0)
+
+    async def work(
+        self,
+        handler: Callable[[Job[V]], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        retry_delay_s: float = DEFAULT_RETRY_DELAY_S,
+        max_retry_delay_s: float = DEFAULT_MAX_RETRY_DELAY_S,
+        timeout_s: float | None = None,
+        stop: asyncio.Event | None = None,
+        grace_s: float = DEFAULT_GRACE_S,
+    ) -> None:
+        """Call ``handler`` for each job until ``stop`` is set.
+
+        A job is accepted when its handler returns, rejected when it raises ``Reject`` or the value
+        cannot be decoded, and released when it raises another exception. A handler can also settle
+        its job itself.
+
+        Args:
+            concurrency: the number of handlers that run at once.
+            retry_delay_s: the delay after the first failed attempt. It doubles with each attempt,
+                up to ``max_retry_delay_s``.
+            timeout_s: cancel a handler after this time, which is a failed attempt.
+            grace_s: after ``stop``, wait this long for the handlers, and then cancel them.
+        """
+        options = WorkOptions(concurrency, retry_delay_s, max_retry_delay_s, timeout_s, grace_s)
+        if not is_async(handler):
+            raise InvalidArgument(
+                "handler must be an `async def` function: use `Client` for handlers in threads"
+            )
+        await self.open()
+        await Worker(self.__anext__, handler, options, self.rng).run(stop or asyncio.Event())
+
+
+def is_async(handler: object) -> bool:
+    """Whether calling ``handler`` returns a coroutine, as far as its definition tells."""
+    return iscoroutinefunction(handler) or iscoroutinefunction(type(handler).__call__)

@@ -1,0 +1,199 @@
+"""The consumer of a group, for programs without asyncio. Callbacks run in the program's thread."""
+
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, Generic, Self
+
+from quorumlog.background_loop import BackgroundLoop
+from quorumlog.client.arguments import checks_arguments
+from quorumlog.client.consumed import ConsumedBatch
+from quorumlog.client.groups.consumer import DEFAULT_MAX_RECORDS, GroupConsumer
+from quorumlog.client.groups.member import Member, WaitOver
+from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.groups.outputs import Outputs
+from quorumlog.client.groups.queue import is_async
+from quorumlog.client.models import ConsumedRecord
+from quorumlog.coordination import arguments
+from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, UndecodableValue
+from quorumlog.types import Start, V
+
+
+class SyncGroupTransaction(Outputs):
+    """As :class:`GroupTransaction`, for a ``with`` statement."""
+
+    def __init__(self, member: Member[Any], background: BackgroundLoop) -> None:
+        """Use ``consumer.transaction``."""
+        super().__init__(member)
+        self._background = background
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
+        self._background.run(self._end(kind))
+
+    def commit(self) -> dict[TopicPartition, int]:
+        """Write the outputs, and the positions after all records that the consumer has returned.
+
+        After any error, the consumer continues at the positions that the group has. So the program
+        can just continue to read, and each output is written once.
+
+        Raises:
+            AssignmentLost, UnknownTopic, InvalidArgument: nothing was written.
+            OutcomeUnknown: no answer within the time limit. All or nothing was written.
+        """
+        return self._background.run(self._commit())
+
+    def abort(self) -> None:
+        """Write nothing. The consumer continues at the positions that the group has."""
+        self._background.run(self._abort())
+
+
+@checks_arguments
+class SyncGroupConsumer(Generic[V]):
+    """As :class:`GroupConsumer`. Only one thread can iterate at a time. Any thread can close it."""
+
+    def __init__(self, consumer: GroupConsumer[V], background: BackgroundLoop) -> None:
+        """Use ``client.group_consumer``."""
+        if any(map(is_async, consumer.callbacks)):
+            raise InvalidArgument(
+                "a callback must be a function without `async`: use `AsyncClient`"
+            )
+        self.group = consumer.group
+        self._member = consumer.member
+        self._callbacks = consumer.callbacks
+        self._background = background
+        self._thread: int | None = None
+        """The thread that has iterated last."""
+
+    def __enter__(self) -> Self:
+        self.open()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
+        if kind is None:
+            self.close()
+        else:
+            self._close(has_finished=False)
+
+    def open(self) -> None:
+        """Join the group. Partitions are assigned while the program iterates. Can be called again.
+
+        Raises:
+            UnknownTopic, InvalidArgument.
+        """
+        self._background.run(self._member.open())
+
+    def close(self) -> None:
+        """Call ``on_revoked``, commit if commits are automatic, and leave the group. Can be called
+        again. The last record that was returned counts as processed.
+
+        From another thread than the one that iterates, that record does not count, and no callback
+        is called.
+        """
+        is_reader = self._thread in (None, threading.get_ident())
+        try:
+            if is_reader and self._callbacks.revoked and (partitions := self.assignment):
+                self._callbacks.revoked(partitions)
+        finally:
+            self._close(has_finished=is_reader)
+
+    def _close(self, *, has_finished: bool) -> None:
+        with suppress(Closed):
+            self._background.run(self._member.close(has_finished=has_finished))
+
+    @property
+    def assignment(self) -> list[TopicPartition]:
+        """The partitions that this consumer reads now, sorted."""
+        return self._member.assignment
+
+    def __iter__(self) -> Iterator[ConsumedRecord[V]]:
+        return self
+
+    def __next__(self) -> ConsumedRecord[V]:
+        member = self._member
+        if member.now_s() >= member.step_at_s:
+            self._step(None)
+        while True:
+            if (current := member.current) is not None:
+                if current.rest is None:
+                    current.rest = iter(current.batch)
+                try:
+                    # No call between taking a record and returning it: a signal handler, which may
+                    # raise, runs only in calls.
+                    for record in current.rest:
+                        current.position = record.offset + 1
+                        return record
+                except UndecodableValue as error:
+                    current.position = error.record.offset + 1
+                    raise
+            self._step(None)
+
+    def batches(self) -> Iterator[ConsumedBatch[V]]:
+        """Iterate over the records batch by batch. The position moves when a batch is returned."""
+        while True:
+            yield self.next_batch()
+
+    def next_batch(self, timeout_s: float | None = None) -> ConsumedBatch[V]:
+        """Return the next batch. A cancelled call loses no records.
+
+        Raises:
+            TimeoutError: no batch arrived within ``timeout_s``.
+        """
+        while True:
+            self._step(timeout_s)
+            if (current := self._member.current) is not None:
+                return current.take_rest()
+
+    def getmany(
+        self, timeout_s: float = 0.0, max_records: int = DEFAULT_MAX_RECORDS
+    ) -> list[ConsumedRecord[V]]:
+        """Return the records that have arrived from all partitions, up to about ``max_bytes``. The
+        list is empty if there is none within ``timeout_s``.
+        """
+        arguments.number("max_records", max_records)
+        member, background = self._member, self._background
+        try:
+            self._step(timeout_s)
+        except WaitOver:
+            return []
+        try:
+            return background.call(member.take_many, max_records)
+        except BaseException as error:
+            if not isinstance(error, QuorumlogError):
+                # The position may have passed records that the program will not get.
+                background.call(member.leave, "a read was interrupted")
+            raise
+
+    def _step(self, timeout_s: float | None) -> None:
+        member, self._thread = self._member, threading.get_ident()
+        while (rebalance := self._background.run(member.step(timeout_s))) is not None:
+            if (callback := getattr(self._callbacks, rebalance.kind)) is not None:
+                callback(list(rebalance.partitions))
+            self._background.run(member.finish(rebalance))
+
+    def position(self, topic: str, partition: int) -> int:
+        """Return the offset from which this consumer continues in one of its partitions."""
+        return self._background.call(self._member.position, TopicPartition(topic, partition))
+
+    def seek(self, topic: str, partition: int, start: Start) -> None:
+        """Continue from ``start`` in one of this consumer's partitions."""
+        self._background.run(self._member.seek(TopicPartition(topic, partition), start))
+
+    def commit(self) -> dict[TopicPartition, int]:
+        """Store the positions after the records that were returned. Returns those that changed.
+
+        After an error, the consumer continues at the positions that the group has.
+
+        Raises:
+            AssignmentLost: other members may have the partitions. Nothing was stored.
+            OutcomeUnknown: no answer within the time limit.
+        """
+        return self._background.run(self._member.commit())
+
+    def transaction(self) -> SyncGroupTransaction:
+        """Begin outputs that are committed together with the positions. Needs
+        ``auto_commit_s=None``.
+        """
+        return SyncGroupTransaction(self._member, self._background)

@@ -1,0 +1,137 @@
+"""Assigns the partitions of a consumer group, at the leader of the group's table.
+
+A partition moves in three steps: the leader asks for it with a key ``gives``, the owner commits its
+position and deletes both keys, and the leader writes a key ``owns`` for the next owner. Each write
+is valid by itself, so a large change can take several batches.
+"""
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final, NamedTuple
+
+from quorumlog.groups import keys
+from quorumlog.groups.balance import balanced
+from quorumlog.groups.control import IDLE_S, control, rows_of
+from quorumlog.groups.keys import GIVES, OWNS, Member, Owner, Source
+from quorumlog.groups.ports import Layout, Topics
+from quorumlog.tables.clock import deadline_ms
+from quorumlog.tables.limits import MAX_OPERATIONS, MAX_TTL_MS
+from quorumlog.tables.replica import TableReplica
+from quorumlog.tables.state import TableState
+
+_LAYOUT_CHECK_S: Final = 1.0
+
+
+class Write(NamedTuple):
+    """None as ``value`` deletes the key."""
+
+    key: str
+    value: bytes | None
+    ttl_ms: int = 0
+
+
+class Assignor:
+    """One for each replica of a consumer group's table."""
+
+    def __init__(self, table: str, replica: TableReplica, topics: Topics) -> None:
+        self._table = table
+        self._replica = replica
+        self._topics = topics
+        self._subscribed: list[str] = []
+        self._settled: object = None
+        """What the assignment depended on when it last needed no change."""
+
+    async def run(self) -> None:
+        await control(self._table, self._replica, self._step)
+
+    async def _step(self) -> float:
+        replica, state = self._replica, self._replica.state
+        # Commits only replace values. Joining, leaving and releasing create or delete keys.
+        if self._settled != (replica.courier, state.keys.version, self._layouts()):
+            self._subscribed = sorted(
+                {t for _, each in _seated(state).values() for t in each.topics}
+            )
+            layouts = self._layouts()
+            writes = list(islice(needed_writes(state, layouts), MAX_OPERATIONS))
+            changes = replica.new_changes()
+            changes.begin()
+            for key, value, ttl_ms in writes:
+                expires_at_ms = ttl_ms and deadline_ms(changes.now_ms, min(ttl_ms, MAX_TTL_MS))
+                changes.write(key.encode(), value, expires_at_ms=expires_at_ms)
+            replica.append(changes)
+            self._settled = None if writes else (replica.courier, state.keys.version, layouts)
+        return _LAYOUT_CHECK_S if state.leases else IDLE_S
+
+    def _layouts(self) -> dict[str, Layout]:
+        found = {topic: self._topics.layout(topic) for topic in self._subscribed}
+        return {topic: layout for topic, layout in found.items() if layout is not None}
+
+
+def _seated(state: TableState) -> dict[str, tuple[int, Member]]:
+    """The oldest member of each seat, with its token."""
+    members = []
+    for key, row in rows_of(state, keys.MEMBER):
+        token, member = keys.number_of(key[len(keys.MEMBER) :]), keys.decode(Member, row.value)
+        if token and member is not None and row.lease and 0 < len(member.seat) < 256:
+            members.append((token, member))
+    seated: dict[str, tuple[int, Member]] = {}
+    for token, member in sorted(members):
+        if "/" not in member.seat:
+            seated.setdefault(member.seat, (token, member))
+    return seated
+
+
+def needed_writes(state: TableState, layouts: dict[str, Layout]) -> Iterator[Write]:
+    """The next steps towards a balanced assignment. ``state`` must not change meanwhile."""
+    seated = _seated(state)
+    owners: dict[Source, str] = {}
+    taken: set[Source] = set()
+    reserved: set[Source] = set()
+    recalled: set[Source] = set()
+    for key, row in rows_of(state, keys.SEAT):
+        parsed, owner = keys.parse_seat_key(key), keys.decode(Owner, row.value)
+        if parsed is None:
+            continue
+        seat, what, source = parsed
+        token, member = seated.get(seat, (0, None))
+        if what == GIVES:
+            # These keys are sorted before those of OWNS. So none outlives its assignment.
+            owned = state.rows.get(keys.seat_key(seat, OWNS, source).encode())
+            owner = None if owned is None else keys.decode(Owner, owned.value)
+            if owner is None or not token or owner.token != token:
+                yield Write(key, None)
+            else:
+                recalled.add(source)
+            continue
+        layout = layouts.get(source.topic)
+        is_gone = layout is not None and layout.number > source.number
+        if owner is None or is_gone or (member is None and not owner.rejoin_ms):
+            yield Write(key, None)
+        elif member is None:
+            if owner.token:
+                yield Write(key, keys.encode(Owner(0, owner.rejoin_ms)), owner.rejoin_ms)
+            reserved.add(source)
+        elif source.topic not in member.topics:
+            yield Write(key, None)  # the previous member of the seat read other topics
+        else:
+            if owner.token != token:
+                yield Write(key, keys.encode(Owner(token, member.rejoin_ms)))
+            taken.add(source)
+            if source not in recalled:
+                owners[source] = seat
+    partitions = {
+        topic: [
+            source
+            for partition in range(layout.partitions)
+            if (source := Source(topic, layout.number, partition)) not in reserved
+        ]
+        for topic, layout in layouts.items()
+    }
+    subscriptions = {seat: set(member.topics) for seat, (_, member) in seated.items()}
+    for source, seat in balanced(partitions, subscriptions, owners).items():
+        if source not in taken:
+            token, member = seated[seat]
+            owner = Owner(token, member.rejoin_ms)
+            yield Write(keys.seat_key(seat, OWNS, source), keys.encode(owner))
+        elif owners.get(source, seat) != seat:
+            yield Write(keys.seat_key(owners[source], GIVES, source), b"")

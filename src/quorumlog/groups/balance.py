@@ -1,0 +1,63 @@
+"""Decides which member of a group reads which partition. It does no I/O."""
+
+import heapq
+from collections.abc import Collection, Mapping, Sequence
+
+from quorumlog.groups.keys import Source
+
+
+def balanced(
+    partitions: Mapping[str, Sequence[Source]],
+    subscriptions: Mapping[str, Collection[str]],
+    owners: Mapping[Source, str],
+) -> dict[Source, str]:
+    """Return a seat for each partition whose topic has a subscriber.
+
+    No seat has two partitions more than another one that could take one of them. Partitions stay
+    with their owners unless that needs a move.
+
+    Args:
+        partitions: by topic.
+        subscriptions: the topics of each seat.
+    """
+    loads = dict.fromkeys(subscriptions, 0)
+    held: dict[str, dict[str, list[Source]]] = {}
+    free: dict[str, list[Source]] = {}
+    for topic, sources in sorted(partitions.items()):
+        seats: dict[str, list[Source]] = {
+            seat: [] for seat, topics in subscriptions.items() if topic in topics
+        }
+        if seats:
+            held[topic], free[topic] = seats, []
+            for source in sources:
+                seats.get(owners.get(source, ""), free[topic]).append(source)
+            for seat, kept in seats.items():
+                loads[seat] += len(kept)
+    for topic, seats in held.items():
+        _distribute(free[topic], seats, loads)
+    # Topics take turns, so that a new member gets a share of each.
+    while sum(_move_one(seats, loads) for seats in held.values()):
+        pass
+    return {
+        source: seat for seats in held.values() for seat, kept in seats.items() for source in kept
+    }
+
+
+def _distribute(free: list[Source], seats: dict[str, list[Source]], loads: dict[str, int]) -> None:
+    lightest = sorted((loads[seat], len(kept), seat) for seat, kept in seats.items())
+    for source in free:
+        load, count, seat = lightest[0]
+        heapq.heapreplace(lightest, (load + 1, count + 1, seat))
+        seats[seat].append(source)
+        loads[seat] += 1
+
+
+def _move_one(seats: dict[str, list[Source]], loads: dict[str, int]) -> bool:
+    lightest = min(seats, key=loads.__getitem__)
+    heaviest = max((seat for seat in seats if seats[seat]), key=loads.__getitem__, default=lightest)
+    if loads[heaviest] - loads[lightest] < 2:
+        return False
+    seats[lightest].append(seats[heaviest].pop())
+    loads[heaviest] -= 1
+    loads[lightest] += 1
+    return True

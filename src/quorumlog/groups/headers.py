@@ -1,0 +1,42 @@
+"""The headers of records that queues read and write. Their values are text."""
+
+from datetime import datetime
+from math import ceil
+from typing import Final
+
+from quorumlog.errors import InvalidArgument
+
+DELAY_MS: Final = "quorumlog-delay-ms"
+"""A queue delivers the record this long after it was appended."""
+DELIVER_AT_MS: Final = "quorumlog-deliver-at-ms"
+"""A queue delivers the record at this time, in milliseconds since the Unix epoch."""
+
+ORIGIN_TOPIC: Final = "quorumlog-origin-topic"
+ORIGIN_PARTITION: Final = "quorumlog-origin-partition"
+ORIGIN_OFFSET: Final = "quorumlog-origin-offset"
+ORIGIN_TIMESTAMP_MS: Final = "quorumlog-origin-timestamp-ms"
+ATTEMPTS: Final = "quorumlog-attempts"
+REASON: Final = "quorumlog-reason"
+"""These six are those of a dead letter."""
+
+MAX_DELAY_S: Final = 10 * 366 * 86_400
+
+
+def delay_ms(name: str, delay_s: float) -> int:
+    """Raises InvalidArgument."""
+    is_number = hasattr(delay_s, "__float__") and not isinstance(delay_s, bool)
+    if not (is_number and 0 <= delay_s <= MAX_DELAY_S):
+        raise InvalidArgument(f"{name} must be 0 seconds to ten years, not {delay_s!r:.80}")
+    return ceil(delay_s * 1000)
+
+
+def deliver_after(delay_s: float) -> dict[str, bytes]:
+    """Return the headers of a record that queues deliver ``delay_s`` after it was appended."""
+    return {DELAY_MS: b"%d" % delay_ms("delay_s", delay_s)}
+
+
+def deliver_at(time: datetime) -> dict[str, bytes]:
+    """Return the headers of a record that queues deliver at ``time``, which needs a time zone."""
+    if not isinstance(time, datetime) or time.utcoffset() is None:
+        raise InvalidArgument(f"time must be a datetime with a time zone, not {time!r:.80}")
+    return {DELIVER_AT_MS: b"%d" % max(ceil(time.timestamp() * 1000), 0)}

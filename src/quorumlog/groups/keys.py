@@ -1,0 +1,151 @@
+"""The tables of groups, and their keys. Numbers are decimal, and other values are JSON.
+
+==================================  =============================================================
+key                                 value
+==================================  =============================================================
+``member/`` token                   :class:`Member`. It ends with the member's lease
+``generation``                      empty. Each member puts it when it joins
+``position/`` source                the next offset. In a queue: the first one without a state
+*consumer groups*
+``seat/`` seat ``/owns/`` source    :class:`Owner`. Its revision is the epoch of the assignment
+``seat/`` seat ``/gives/`` source   empty. The owner has to release the partition
+*queues*
+``settings/`` topic                 :class:`QueueSettings`
+``pending/`` source ``/`` chunk     the states of records: :mod:`quorumlog.groups.pending`
+``receipt/`` token                  the sequence number of the member's last delivery
+``dead/`` source ``/`` offset       :class:`Death`. The record is not in the dead-letter topic yet
+``redrive/`` source                 the queue reads its dead letters up to this offset
+``reset``                           empty. A change makes the leader read all keys again
+==================================  =============================================================
+
+A *source* is ``topic/number/partition``. The number is the Raft group of the topic's partition 0,
+so nothing applies to a topic that was created again. Keys and values that do not have this form are
+ignored.
+"""
+
+import json
+from typing import Any, Final, NamedTuple, TypeVar
+
+GROUP_TABLE: Final = "quorumlog-group."
+QUEUE_TABLE: Final = "quorumlog-queue."
+"""The name of a group follows these."""
+
+MEMBER: Final = "member/"
+GENERATION: Final = "generation"
+POSITION: Final = "position/"
+SEAT: Final = "seat/"
+OWNS: Final = "owns"
+GIVES: Final = "gives"
+SETTINGS: Final = "settings/"
+PENDING: Final = "pending/"
+RECEIPT: Final = "receipt/"
+DEAD: Final = "dead/"
+REDRIVE: Final = "redrive/"
+RESET: Final = "reset"
+
+
+class Source(NamedTuple):
+    """A partition of one topic."""
+
+    topic: str
+    number: int
+    partition: int
+
+    def __str__(self) -> str:
+        return f"{self.topic}/{self.number}/{self.partition}"
+
+    @staticmethod
+    def parse(text: str) -> "Source | None":
+        topic, *numbers = text.split("/")
+        if len(numbers) != 2 or not all(map(_is_number, numbers)):
+            return None
+        return Source(topic, int(numbers[0]), int(numbers[1]))
+
+
+class Member(NamedTuple):
+    """
+    Attributes:
+        seat: what partitions are assigned to: the name of a static member, or the token.
+        rejoin_ms: how long the partitions wait for the next member of the seat.
+    """
+
+    seat: str
+    topics: list[str]
+    client: str
+    rejoin_ms: int
+
+
+class Owner(NamedTuple):
+    """``token`` is 0 while the partition waits for the next member of its seat."""
+
+    token: int
+    rejoin_ms: int
+
+
+class QueueSettings(NamedTuple):
+    max_attempts: int = 5
+    ordered: bool = False
+
+
+class Death(NamedTuple):
+    """``topic`` is that of the queue, also if the record was read from its dead letters."""
+
+    topic: str
+    attempts: int
+    reason: str
+
+
+T = TypeVar("T", Member, Owner, QueueSettings, Death)
+
+
+def encode(value: Member | Owner | QueueSettings | Death) -> bytes:
+    return json.dumps(value._asdict(), ensure_ascii=False, separators=(",", ":")).encode()
+
+
+def decode(kind: type[T], data: bytes | None) -> T | None:
+    """None: ``data`` is not such a value. Fields of later releases are ignored."""
+    try:
+        tree = json.loads(data or b"")
+        values = [tree[name] for name in kind._fields]
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return None
+    return kind(*values) if all(map(_fits, values, kind.__annotations__.values())) else None
+
+
+def _fits(value: Any, kind: Any) -> bool:
+    if kind == list[str]:
+        return isinstance(value, list) and all(_fits(each, str) for each in value)
+    if kind is str:
+        return isinstance(value, str) and value == value.encode(errors="replace").decode()
+    return type(value) is kind and 0 <= value < 1 << 63
+
+
+def _is_number(text: str) -> bool:
+    return text.isascii() and text.isdigit() and len(text) < 20 and int(text) < 1 << 63
+
+
+def number_of(value: bytes | str | None) -> int | None:
+    text = value.decode("latin-1") if isinstance(value, bytes) else value
+    return int(text) if text and _is_number(text) else None
+
+
+def seat_key(seat: str, what: str, source: Source) -> str:
+    """``what`` is ``OWNS`` or ``GIVES``."""
+    return f"{SEAT}{seat}/{what}/{source}"
+
+
+def parse_seat_key(key: str) -> tuple[str, str, Source] | None:
+    parts = key.removeprefix(SEAT).split("/", 2)
+    source = Source.parse(parts[2]) if len(parts) == 3 and parts[1] in (OWNS, GIVES) else None
+    return None if source is None else (parts[0], parts[1], source)
+
+
+def parse_numbered(key: str, prefix: str) -> tuple[Source, int] | None:
+    """The source and the last number of a key of ``PENDING`` or ``DEAD``."""
+    head, _, tail = key.removeprefix(prefix).rpartition("/")
+    source, number = Source.parse(head), number_of(tail)
+    return None if source is None or number is None else (source, number)
+
+
+def dead_letter_topic(topic: str, group: str) -> str:
+    return f"{topic}.{group}.dead-letters"

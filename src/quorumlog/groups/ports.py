@@ -1,0 +1,32 @@
+"""What the leader of a group needs of the topics that the group reads."""
+
+from typing import NamedTuple, Protocol
+
+from quorumlog.groups.keys import Source
+from quorumlog.tables.ports import Targets
+from quorumlog.types import Buffer
+
+
+class Layout(NamedTuple):
+    """``number`` is that of a :class:`Source`."""
+
+    number: int
+    partitions: int
+
+
+class Topics(Targets, Protocol):
+    def layout(self, topic: str) -> Layout | None:
+        """The topic as this node knows it, which may be behind the cluster. Raises Unavailable."""
+        ...
+
+    def is_deleted(self, number: int) -> bool:
+        """Whether the topic with this number is known to be deleted. Raises Unavailable."""
+        ...
+
+    async def fetch(self, source: Source, offset: int, max_bytes: int, wait_s: float) -> Buffer:
+        """Committed batches from the one with ``offset`` on, from the leader of the partition.
+
+        Raises:
+            OffsetOutOfRange, NotFound, Unavailable
+        """
+        ...

@@ -1,0 +1,326 @@
+"""Serves the workers of a queue, at the leader of the group's table."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Final, TypeVar
+
+from quorumlog.errors import InvalidArgument, LeaseEnded, Unavailable, UnknownTopic
+from quorumlog.groups import keys
+from quorumlog.groups.control import IDLE_S, POLL_S, control, value_of
+from quorumlog.groups.dead_letters import DeadLetters
+from quorumlog.groups.keys import QueueSettings, Source
+from quorumlog.groups.pending import WAS_LOST, Content, Pending
+from quorumlog.groups.ports import Topics
+from quorumlog.groups.queue_state import QueueState
+from quorumlog.groups.reading import LaneReader, read_again, warn_of_deletion
+from quorumlog.ports import Clock
+from quorumlog.tables import limits
+from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables.changes import Changes
+from quorumlog.tables.replica import TableReplica
+
+T = TypeVar("T")
+
+MAX_REASON_BYTES: Final = 500
+
+_LOST: Final = "the worker ended, or lost its lease, without settling the record"
+_LOST_AT_ONCE: Final = 500
+
+
+class _Open:
+    """A queue while this node leads: its state, the readers of its partitions, and the requests
+    that wait for records."""
+
+    def __init__(self, state: QueueState, number: int, stamp: object) -> None:
+        self.state = state
+        self.number = number
+        self.stamp = stamp
+        self.readers: list[tuple[LaneReader, asyncio.Task[None]]] = []
+        self.waiters: dict[asyncio.Event, None] = {}
+
+    def wake(self) -> None:
+        """Wake the request that has waited longest. When it has its records, it wakes the next."""
+        if self.waiters and self.state.has_work:
+            next(iter(self.waiters)).set()
+
+    def close(self) -> None:
+        for _, task in self.readers:
+            task.cancel()
+        for waiter in self.waiters:
+            waiter.set()
+
+
+class QueueServer:
+    """One for each replica of a queue's table. :meth:`run` must be running.
+
+    The calls are those of ``table.proto``, and raise what those of the table raise.
+    """
+
+    def __init__(
+        self, table: str, replica: TableReplica, first_token: int, topics: Topics, clock: Clock
+    ) -> None:
+        self._table = table
+        self._replica = replica
+        self._first_token = first_token
+        self._topics = topics
+        self._clock = clock
+        self._dead_letters = DeadLetters(table, replica, topics)
+        self._open: dict[str, _Open] = {}
+        self._tasks: asyncio.TaskGroup | None = None
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as self._tasks:
+            moving = self._tasks.create_task(self._dead_letters.run())
+            try:
+                await control(self._table, self._replica, self._step, self._close_all)
+            finally:
+                self._tasks = None
+                self._close_all()
+                moving.cancel()
+
+    # -- calls ---------------------------------------------------------------------------------
+
+    async def receive(self, request: pb.ReceiveRequest) -> pb.ReceiveResponse:
+        """Raises LeaseEnded."""
+        limits.check_count(request.max_records, "records in one delivery")
+        if not 0 < request.sequence <= limits.MAX_TOKEN:
+            raise InvalidArgument(f"a sequence must be 1 to 2^63 - 1, not {request.sequence}")
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + min(request.wait_ms, limits.MAX_WAIT_MS) / 1000
+        while True:
+            queue = await self._queue_of(request.topic, request.lease)
+            last = self._receipt(request.lease)
+            if request.sequence <= last:
+                held = queue.state.held.get(request.lease, ())
+                given = [each for each in held if each.sequence == request.sequence]
+            elif self._dead_letters.is_backed_up:
+                given = []
+            else:
+                given = self._change(request.topic, partial(self._deliver, queue, request))
+            if given or request.sequence <= last:
+                queue.wake()
+                await self._replica.committed()
+                return await self._response(request, queue, given)
+            if (remaining_s := deadline_s - loop.time()) <= 0:
+                return pb.ReceiveResponse()
+            waiter = asyncio.Event()
+            queue.waiters[waiter] = None
+            try:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(remaining_s):
+                        await waiter.wait()
+            finally:
+                del queue.waiters[waiter]
+
+    def _deliver(self, queue: _Open, request: pb.ReceiveRequest, changes: Changes) -> list[Pending]:
+        limit, wall_ms = request.max_records or 1, self._clock.wall_ms()
+        given = queue.state.deliver(request.lease, request.sequence, limit, wall_ms)
+        if given:
+            self._write_receipt(changes, request.lease, request.sequence)
+        for reader, _ in queue.readers:
+            reader.wake()
+        return given
+
+    async def _response(
+        self, request: pb.ReceiveRequest, queue: _Open, given: Sequence[Pending]
+    ) -> pb.ReceiveResponse:
+        response = pb.ReceiveResponse(is_delivered=True)
+        read: tuple[Source | None, dict[int, Content]] = None, {}
+        removed = []
+        for record in given:
+            source, content = record.source, record.content
+            if content is None:
+                if read[0] != source or record.offset not in read[1]:
+                    read = source, await read_again(self._topics, source, record.offset)
+                    for offset, each in read[1].items():
+                        queue.state.cache(source, offset, each)
+                content = read[1].get(record.offset)
+            if content is None:
+                removed.append(record)
+                continue
+            queue.state.trim(record)
+            job = response.jobs.add()
+            job.MergeFromString(content.encoded)
+            job.partition, job.offset, job.attempt = (
+                source.partition,
+                record.offset,
+                record.attempts,
+            )
+            job.timestamp_ms = content.timestamp_ms
+            if source.number != queue.number:
+                job.is_redriven = True
+        if removed:
+            warn_of_deletion(removed[0].source, len(removed))
+            gone = pb.SettleRequest(topic=request.topic, lease=request.lease)
+            for record in removed:
+                gone.settlements.add(
+                    partition=record.source.partition,
+                    is_redriven=record.source.number != queue.number,
+                    sequence=request.sequence,
+                    offsets=[record.offset],
+                )
+            await self.settle(gone)
+        return response
+
+    async def settle(self, request: pb.SettleRequest) -> pb.SettleResponse:
+        """Raises LeaseEnded."""
+        settlements = request.settlements[:]
+        limits.check_count(sum(len(each.offsets) for each in settlements), "records in one call")
+        if settlements and request.abandoned_sequence:
+            raise InvalidArgument("a request must have settlements or abandoned_sequence, not both")
+        if request.abandoned_sequence > limits.MAX_TOKEN:
+            raise InvalidArgument("a sequence must be 1 to 2^63 - 1")
+        if any(each.outcome not in pb.Settlement.Outcome.values() for each in settlements):
+            raise InvalidArgument("the outcome of a settlement needs a newer release on this node")
+        queue = await self._queue_of(request.topic, request.lease)
+        self._change(request.topic, partial(self._settle, queue, request))
+        queue.wake()
+        await self._replica.committed()
+        return pb.SettleResponse()
+
+    def _settle(self, queue: _Open, request: pb.SettleRequest, changes: Changes) -> None:
+        state, lease = queue.state, request.lease
+        lanes = {(each.number != queue.number, each.partition): each for each in state.lanes}
+        for settlement in request.settlements:
+            source = lanes.get((settlement.is_redriven, settlement.partition))
+            if source is None:
+                raise Unavailable(f"this node does not know partition {settlement.partition} yet")
+            outcome, sequence = settlement.outcome, settlement.sequence
+            delay_ms = min(settlement.delay_ms, limits.MAX_TTL_MS)
+            reason = _shortened(settlement.reason)
+            for offset in settlement.offsets[:]:
+                record = state.lanes[source].find(offset)
+                if record is None or record.holder != lease or record.sequence != sequence:
+                    continue  # an earlier attempt of this request has settled it
+                if outcome == pb.Settlement.ACCEPT:
+                    state.accept(record)
+                elif outcome == pb.Settlement.RELEASE:
+                    due_ms = delay_ms and changes.now_ms + delay_ms + 1
+                    state.release(record, due_ms, reason or "released at its last attempt")
+                elif outcome == pb.Settlement.REJECT:
+                    state.reject(record, reason)
+                else:
+                    state.give_back(record)
+        if abandoned := request.abandoned_sequence:
+            for record in [
+                each for each in state.held.get(lease, ()) if each.sequence == abandoned
+            ]:
+                state.give_back(record)
+            self._write_receipt(changes, lease, max(abandoned, self._receipt(lease)))
+
+    def _receipt(self, lease: int) -> int:
+        return keys.number_of(value_of(self._replica.state, f"{keys.RECEIPT}{lease}")) or 0
+
+    def _write_receipt(self, changes: Changes, lease: int, sequence: int) -> None:
+        key = f"{keys.RECEIPT}{lease}".encode()
+        changes.write(key, b"%d" % sequence, lease=lease - self._first_token)
+
+    # -- the state -----------------------------------------------------------------------------
+
+    async def _queue_of(self, topic: str, lease: int) -> _Open:
+        """The queue, which is valid until the next ``await``."""
+        replica = self._replica
+        await replica.log.confirm()
+        await replica.lead()
+        if lease - self._first_token not in replica.state.leases:
+            await replica.committed()
+            raise LeaseEnded(lease)
+        return self._current(topic)
+
+    def _current(self, topic: str) -> _Open:
+        replica, layout = self._replica, self._topics.layout(topic)
+        if layout is None:
+            raise UnknownTopic(topic)
+        if self._tasks is None:
+            raise Unavailable(f"table {self._table!r} is not open on this node")
+        rows, settings_key = replica.state.rows, f"{keys.SETTINGS}{topic}"
+        settings = value_of(replica.state, settings_key)
+        stamp = replica.courier, layout.number, settings, rows.get(keys.RESET.encode())
+        queue = self._open.get(topic)
+        if queue is None or queue.stamp != stamp:
+            self._close(topic)
+            state = QueueState(topic, keys.decode(QueueSettings, settings) or QueueSettings())
+            queue = self._open[topic] = _Open(state, layout.number, stamp)
+            self._add_lanes(topic, queue, self._tasks)
+        return queue
+
+    def _add_lanes(self, topic: str, queue: _Open, tasks: asyncio.TaskGroup) -> None:
+        """Read the partitions that are new, and the dead letters once they are redriven."""
+        table, layout = self._replica.state, self._topics.layout(topic)
+        ends: dict[Source, Callable[[], int] | None] = {
+            Source(topic, queue.number, partition): None
+            for partition in range(0 if layout is None else layout.partitions)
+        }
+        name = keys.dead_letter_topic(topic, self._table.removeprefix(keys.QUEUE_TABLE))
+        if (dead := self._topics.layout(name)) is not None:
+            source = Source(name, dead.number, 0)
+            ends[source] = lambda: keys.number_of(value_of(table, f"{keys.REDRIVE}{source}")) or 0
+        for each, end in ends.items():
+            if each not in queue.state.lanes:
+                lane = queue.state.add_lane(table, each)
+                reader = LaneReader(lane, self._topics, end, queue.wake)
+                queue.readers.append((reader, tasks.create_task(reader.run())))
+
+    def _change(self, topic: str, decide: Callable[[Changes], T]) -> T:
+        """Call ``decide``, which changes the state of the queue, and append those changes."""
+        changes = self._replica.new_changes()
+        changes.begin()
+        try:
+            try:
+                result = decide(changes)
+                self._open[topic].state.write(changes)
+            except BaseException:
+                changes.undo()
+                raise
+            self._replica.append(changes)
+        except BaseException:
+            self._close(topic)
+            raise
+        return result
+
+    def _close(self, topic: str) -> None:
+        if (queue := self._open.pop(topic, None)) is not None:
+            queue.close()
+
+    def _close_all(self) -> None:
+        for topic in list(self._open):
+            self._close(topic)
+
+    async def _step(self) -> float:
+        """Take back the records of lost workers, and offer those whose time has come."""
+        replica = self._replica
+        if not replica.state.leases:
+            self._close_all()
+            return IDLE_S
+        due_s = POLL_S
+        for topic in list(self._open):
+            if self._topics.layout(topic) is None or self._tasks is None:
+                self._close(topic)
+                continue
+            queue = self._current(topic)
+            self._add_lanes(topic, queue, self._tasks)
+            self._change(topic, partial(self._take_back, queue.state))
+            due_s = min(due_s, queue.state.pass_time(replica.now_ms(), self._clock.wall_ms()))
+            for reader, _ in queue.readers:
+                reader.wake()
+            queue.wake()
+        return due_s
+
+    def _take_back(self, state: QueueState, changes: Changes) -> None:
+        lost = (
+            record
+            for holder, records in state.held.items()
+            if holder - self._first_token not in changes.state.leases
+            for record in records
+        )
+        for record in list(islice(lost, _LOST_AT_ONCE)):
+            state.release(record, 0, _LOST, WAS_LOST)
+
+
+def _shortened(reason: str) -> str:
+    """At most ``MAX_REASON_BYTES``, also as JSON, which has six bytes for a control character."""
+    printable = "".join(each if each.isprintable() else " " for each in reason[:MAX_REASON_BYTES])
+    return printable.encode()[:MAX_REASON_BYTES].decode(errors="ignore")

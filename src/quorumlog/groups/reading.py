@@ -1,0 +1,144 @@
+"""Reads the records of a queue from its topic."""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from quorumlog.errors import OffsetOutOfRange, QuorumlogError, Unavailable
+from quorumlog.groups import headers
+from quorumlog.groups.keys import Source, number_of
+from quorumlog.groups.pending import IS_SCHEDULED, Content, Pending
+from quorumlog.groups.ports import Topics
+from quorumlog.groups.queue_state import Lane
+from quorumlog.log._pb.record_pb2 import Record
+from quorumlog.log.batch import Kind, iterate_batches
+from quorumlog.log.records import parse_records
+from quorumlog.logger import get_logger
+from quorumlog.rate_limit import RateLimit
+from quorumlog.types import Buffer
+
+_log = get_logger(__name__)
+
+_FETCH_BYTES: Final = 256 * 1024
+_AHEAD_RECORDS: Final = 2000
+"""A partition is read until this number of records, or about ``_FETCH_BYTES``, waits in memory."""
+_WAIT_S: Final = 2.0
+_RETRY_S: Final = 0.2
+_PREFIX: Final = b"quorumlog-del"
+"""Of both headers that delay a record."""
+
+
+class LaneReader:
+    """Keeps the fresh records of a partition filled."""
+
+    def __init__(
+        self, lane: Lane, topics: Topics, end: Callable[[], int] | None, on_read: Callable[[], None]
+    ) -> None:
+        """``end`` is for dead letters: it returns the offset up to which they are redriven."""
+        self._lane = lane
+        self._topics = topics
+        self._end = end
+        self._on_read = on_read
+        self._offset = lane.position
+        self._ahead = _AHEAD_RECORDS
+        self._may_read = asyncio.Event()
+
+    def wake(self) -> None:
+        """Call this when records were taken, or the end may have moved."""
+        if self._wants_more():
+            self._may_read.set()
+
+    def _wants_more(self) -> bool:
+        has_room = len(self._lane.fresh) < self._ahead
+        return has_room and (self._end is None or self._offset < self._end())
+
+    async def run(self) -> None:
+        source, warnings = self._lane.source, RateLimit(10.0)
+        while True:
+            while not self._wants_more():
+                self._may_read.clear()
+                await self._may_read.wait()
+            try:
+                self._accept(await self._topics.fetch(source, self._offset, _FETCH_BYTES, _WAIT_S))
+            except QuorumlogError as error:
+                if isinstance(error, OffsetOutOfRange) and error.start > self._offset:
+                    warn_of_deletion(source, error.start - self._offset)
+                    self._skip_to(error.start)
+                    continue
+                now_s = asyncio.get_running_loop().time()
+                if not isinstance(error, Unavailable) and warnings.allows(now_s):
+                    _log.warning("queue_not_read", partition=str(source), error=str(error))
+                await asyncio.sleep(_RETRY_S)
+
+    def _accept(self, data: Buffer) -> None:
+        lane, end = self._lane, (1 << 63) if self._end is None else self._end()
+        added = size_bytes = 0
+        for records, timestamp_ms, next_offset in _batches(data):
+            for offset, record in records:
+                if self._offset <= offset < end:
+                    encoded, key = record.SerializeToString(), record.key
+                    key_hash = crc32c(key) | 1 if key or record.HasField("key") else 0
+                    pending = Pending(lane.source, offset, 0, 0, len(encoded), key_hash)
+                    pending.content = Content(encoded, timestamp_ms)
+                    if _PREFIX in encoded and self._end is None:
+                        pending.due_ms = _due_ms(record, timestamp_ms)
+                        pending.flags = IS_SCHEDULED if pending.due_ms else 0
+                    lane.fresh.append(pending)
+                    self._offset = offset + 1
+                    added, size_bytes = added + 1, size_bytes + len(encoded)
+            self._skip_to(min(next_offset, end))
+        if added:
+            self._ahead = min(_AHEAD_RECORDS, 1 + _FETCH_BYTES * added // (size_bytes + 1))
+            self._on_read()
+
+    def _skip_to(self, offset: int) -> None:
+        if offset > self._offset:
+            self._lane.fresh.append(Pending(self._lane.source, offset - 1, 0, 0, 0, 0))
+            self._offset = offset
+            self._on_read()
+
+
+def _batches(data: Buffer) -> Iterator[tuple[Iterable[tuple[int, Record]], int, int]]:
+    """Of each batch: its records by offset, its timestamp, and the offset after it."""
+    for batch in iterate_batches(data):
+        header = batch.header
+        deltas, records = (
+            parse_records(header, batch.body) if header.kind is Kind.RECORDS else ((), ())
+        )
+        offsets = (header.base_offset + delta for delta in deltas)
+        yield zip(offsets, records, strict=True), header.timestamp_ms, header.next_offset
+
+
+def _due_ms(record: Record, timestamp_ms: int) -> int:
+    """By the wall clock. A header that is not a number is ignored."""
+    due_ms = 0
+    for header in record.headers:
+        number = number_of(header.value)
+        if number and header.key == headers.DELAY_MS:
+            due_ms = max(due_ms, timestamp_ms + number)
+        elif number and header.key == headers.DELIVER_AT_MS:
+            due_ms = max(due_ms, number)
+    return due_ms
+
+
+async def read_again(topics: Topics, source: Source, offset: int) -> dict[int, Content]:
+    """The records of the batch with ``offset``. Retention or compaction may have removed it."""
+    try:
+        data = await topics.fetch(source, offset, 1, 0.0)
+    except OffsetOutOfRange as error:
+        if error.start > offset:
+            return {}
+        raise Unavailable(f"partition {source} does not have offset {offset} yet") from error
+    found, end = {}, offset
+    for records, timestamp_ms, end in _batches(data):  # noqa: B007
+        found.update({at: Content(each.SerializeToString(), timestamp_ms) for at, each in records})
+    if end <= offset:
+        raise Unavailable(f"partition {source} does not have offset {offset} yet")
+    return found
+
+
+def warn_of_deletion(source: Source, records: int) -> None:
+    partition = f"{source.topic}/{source.partition}"
+    _log.warning("queue_records_deleted", partition=partition, records=records)
