@@ -466,10 +466,14 @@ class SimNode:
         process = self.process
         self.world.trace.add(f"{self.node_id} stops")
         closing = self.world.loop.spawn(process, self._close(), "stop")
-        limit_s = _STOP_LIMIT_S if self.flush_s is None else _SLOW_STOP_LIMIT_S
-        deadline_s = self.world.loop.time() + limit_s
+        limit_s, began_s = _STOP_LIMIT_S, self.world.loop.time()
         # A process that is killed meanwhile never completes its task.
-        while process.alive and not closing.done() and self.world.loop.time() < deadline_s:
+        while process.alive and not closing.done() and self.world.loop.time() < began_s + limit_s:
+            # These faults may also begin during the stop.
+            if self.flush_s is not None:
+                limit_s = _SLOW_STOP_LIMIT_S
+            if self.paused:
+                began_s += _STOP_POLL_S
             await asyncio.wait([closing], timeout=_STOP_POLL_S)
         if not process.alive:
             return

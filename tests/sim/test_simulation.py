@@ -52,6 +52,23 @@ def test_the_simulator_knows_the_metadata_while_all_nodes_restart() -> None:
     MovingCluster(3).run(scenario)
 
 
+@pytest.mark.parametrize("obstacle", ["slow disk", "pause"])
+def test_a_fault_that_begins_during_a_stop_extends_its_time_limit(obstacle: str) -> None:
+    async def scenario(cluster: MovingCluster) -> None:
+        await cluster.start("n1", "n2", "n3")
+        node = cluster.nodes["n2"]
+        if obstacle == "pause":
+            cluster.loop.call_outside(0.0, node.pause)
+            cluster.loop.call_outside(11.0, node.resume)
+        else:
+            cluster.loop.call_outside(0.0, setattr, node, "flush_s", lambda: 3.0)
+        began_s = cluster.loop.time()
+        await node.stop()
+        assert cluster.loop.time() > began_s + 10.0
+
+    MovingCluster(3).run(scenario)
+
+
 def test_seeds_have_all_kinds_of_settings() -> None:
     swarms = [Swarm.drawn(seed) for seed in range(1000)]
     weak = [swarm for swarm in swarms if swarm.fsync == "interval"]
