@@ -90,7 +90,7 @@ class Checker(ConvergenceChecks):
             raise self._violation
         for process in ran:
             node = self._nodes.get(NodeId(process.name))
-            if node is None or node.process is not process or node.host is None:
+            if node is None or node.process is not process or not node.up or node.host is None:
                 continue
             if node.bugs:
                 raise Violation(f"{node.node_id} cannot open a partition: {node.bugs[0]!r}")
@@ -110,6 +110,17 @@ class Checker(ConvergenceChecks):
                     if known[group].state() != known[group].checked_state:
                         self._check_changed(node.node_id, group, known[group])
 
+    def before_crash(self, node: SimNode) -> None:
+        """Check what ``node`` has done in this turn. After the crash, its logs cannot be read."""
+        if node.process not in self._open:
+            # The process has not run yet, so the node still has the replicas of the one before.
+            return
+        try:
+            self.after_turn({node.process: None})
+        except Violation as violation:
+            # Raised after the turn, like all others.
+            self._violation = violation
+
     def _check_changed(self, node: NodeId, group: GroupId, tracked: TrackedReplica) -> None:
         try:
             self._check(node, group, tracked)
@@ -125,21 +136,17 @@ class Checker(ConvergenceChecks):
         replica = tracked.replica
         core, log = replica.core, replica.log
         seen = self._seen_of(node, group)
-        if seen.replica is not replica and (
-            not self._nodes[node].up or self._metadata.is_deleted(group)
-        ):
-            # Either its process ended in the turn in which it was opened, so its files cannot be
-            # read. Or the node has not yet learned that the topic is deleted.
+        if seen.replica is not replica and self._metadata.is_deleted(group):
+            # The node has not yet learned that the topic is deleted.
             return
         self.checked += 1
         tracked.checked_state = tracked.state()
         was_leader = seen.led_in == core.term and seen.replica is replica
         seen.led_in = core.term if core.role is Role.LEADER else None
         if replica.failure is not None or log.is_fenced:
-            # The log is fenced before the replica, which waits for the result of the flush. If the
-            # process ended in this turn, the replica does not get it.
+            # The log is fenced before the replica, which waits for the result of the flush.
             is_corruption = self._nodes[node].was_corrupted and isinstance(replica.failure, Corrupt)
-            if self._nodes[node].up and not self._nodes[node].may_fail and not is_corruption:
+            if not self._nodes[node].may_fail and not is_corruption:
                 raise Violation(f"{node} group {group} is fenced: {replica.failure!r}")
             return
         history = self.history(group)

@@ -223,6 +223,8 @@ class SimNode:
         """The committed metadata has removed the node. It may not know this yet."""
         self.on_left: Callable[[NodeId, GroupId], None] = lambda node, group: None
         """Called when a replica was deleted after a reassignment."""
+        self.on_crash: Callable[[SimNode], None] = lambda node: None
+        """Called before the process is killed, while its files can still be read."""
         self.on_save: Callable[[SimNode], None] = lambda node: None
         """Called before the snapshot of a group is saved."""
         self.process = Process(node_id)
@@ -428,6 +430,7 @@ class SimNode:
 
     def crash(self, *, power: bool) -> None:
         """Kill the process. With ``power``, the disk may also lose unsynced data."""
+        self.on_crash(self)
         self.world.trace.add(f"{self.node_id} {'loses power' if power else 'is killed'}")
         self.process.kill()
         self.world.roster.died(self.node_id)

@@ -140,6 +140,7 @@ class Simulation:
             self.checker.ages = AgeWatch(self.loop.time, swarm.retention_ms)
         for node in self.nodes.values():
             node.on_left = self.checker.left
+            node.on_crash = self.checker.before_crash
         network.tap(self.checker.sent)
         self.loop.after_turn = self.checker.after_turn
         self.workload = Workload(
@@ -246,6 +247,7 @@ class Simulation:
 
     def _joined(self, node: SimNode) -> None:
         node.on_left = self.checker.left
+        node.on_crash = self.checker.before_crash
         self.nemesis.add(node)
 
     def run(self) -> Result:

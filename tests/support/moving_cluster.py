@@ -105,6 +105,7 @@ class MovingCluster:
         loop.after_turn = self._after_turn
         for node in self.nodes.values():
             node.on_left = self.checker.left
+            node.on_crash = self.checker.before_crash
         self.machines.on_join = self._joined
         self._operator = Process("operator")
 
@@ -122,6 +123,7 @@ class MovingCluster:
 
     def _joined(self, node: SimNode) -> None:
         node.on_left = self.checker.left
+        node.on_crash = self.checker.before_crash
 
     # -- what happens to nodes -----------------------------------------------------------------
 
