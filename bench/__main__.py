@@ -7,10 +7,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from bench.coordination import measure_coordination
 from bench.discovery import measure_discovery
 from bench.eventsourcing import measure_eventsourcing
 from bench.eventstore import measure_eventstore
 from bench.figures import FULL, QUICK, Figure, Scale
+from bench.groups import measure_groups
 from bench.partitions import measure_partitions
 from bench.peers import measure_peers
 from bench.replicated import measure_replicated
@@ -31,6 +33,8 @@ PARTS: Final[dict[str, Callable[[Path, Scale], Report]]] = {
     "eventstore": _table_of(measure_eventstore),
     "eventsourcing": _table_of(measure_eventsourcing),
     "replicated": _table_of(measure_replicated),
+    "coordination": _table_of(measure_coordination),
+    "groups": _table_of(measure_groups),
     "partitions": _table_of(measure_partitions),
     "discovery": _table_of(measure_discovery),
     "peers": measure_peers,

@@ -8,7 +8,7 @@ import contextlib
 import shutil
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -94,23 +94,50 @@ def etcd_version() -> str:
 
 
 class EtcdClient:
-    """Puts under one key; one connection, any number of calls at a time."""
+    """One connection, any number of calls at a time."""
 
     def __init__(self, address: str) -> None:
         self._channel = open_channel(address, CLIENT_OPTIONS)
         self._put = self._channel.unary_unary(_PUT)
+        self._range = self._channel.unary_unary("/etcdserverpb.KV/Range")
+        self._lock = self._channel.unary_unary("/v3lockpb.Lock/Lock")
+        self._unlock = self._channel.unary_unary("/v3lockpb.Lock/Unlock")
 
-    async def put(self, value: bytes) -> None:
+    async def put(self, value: bytes, key: bytes = b"bench") -> None:
         """Returns when a majority has it on disk."""
-        await self._put(_put_request(b"bench", value))
+        await self._put(_field(1, key) + _field(2, value))
+
+    async def get(self, key: bytes) -> object:
+        """A linearizable read. The response is not decoded."""
+        return await self._range(_field(1, key))
+
+    async def grant(self, ttl_s: int) -> int:
+        """The id of a new lease."""
+        grant = self._channel.unary_unary("/etcdserverpb.Lease/LeaseGrant")
+        return int(_fields(await grant(_field(1, ttl_s)))[2])
+
+    async def lock(self, name: bytes, lease: int) -> bytes:
+        """Wait for a lock, and return the key that releases it."""
+        return bytes(_fields(await self._lock(_field(1, name) + _field(2, lease)))[2])
+
+    async def unlock(self, key: bytes) -> None:
+        await self._unlock(_field(1, key))
+
+    async def watch(self, key: bytes) -> Callable[[], Awaitable[object]]:
+        """Begin a watch. The result waits for its next response."""
+        call = self._channel.stream_stream("/etcdserverpb.Watch/Watch")()
+        await call.write(_field(1, _field(1, key)))
+        await call.read()
+        return call.read  # type: ignore[no-any-return]
 
     async def close(self) -> None:
         await self._channel.close()
 
 
-def _put_request(key: bytes, value: bytes) -> bytes:
-    """``PutRequest{bytes key = 1; bytes value = 2}``."""
-    return b"\x0a" + _varint(len(key)) + key + b"\x12" + _varint(len(value)) + value
+def _field(number: int, value: bytes | int) -> bytes:
+    if isinstance(value, int):
+        return bytes([number << 3]) + _varint(value)
+    return bytes([number << 3 | 2]) + _varint(len(value)) + value
 
 
 def _leads(status: bytes) -> bool:
