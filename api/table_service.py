@@ -15,7 +15,7 @@ from quorumlog.api.status import CallContext, aborting
 from quorumlog.broker.port import BrokerPort
 from quorumlog.broker.tables import NodeTables
 from quorumlog.broker.topic_id import TopicId
-from quorumlog.errors import InvalidArgument, QuorumlogError, RecordTooLarge
+from quorumlog.errors import InvalidArgument, QuorumlogError, RecordTooLarge, UnknownTopic
 from quorumlog.rpc_status import clip, metadata_of
 from quorumlog.tables import limits
 from quorumlog.tables._pb import table_pb2 as pb
@@ -140,7 +140,14 @@ class TableService:
         wait_ms: int = 0,
         writes: bool = False,
     ) -> R:
-        topic_id = TopicId(request.topic_id) or self._broker.metadata.topic_id(request.table)
+        try:
+            topic_id = TopicId(request.topic_id) or self._broker.metadata.topic_id(request.table)
+        except UnknownTopic as error:
+            error.args = (
+                f"table {request.table!r} does not exist: create it with "
+                f"`quorumlog topic create {request.table} --table on`",
+            )
+            raise
 
         async def locally() -> R:
             response: Any = await call(self._tables.table(request.table, topic_id), request)

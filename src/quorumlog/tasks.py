@@ -2,7 +2,9 @@
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any
+from typing import Any, Final
+
+_CLEANUP_S: Final = 1.0
 
 
 class Tasks:
@@ -10,11 +12,13 @@ class Tasks:
 
     def __init__(self) -> None:
         # A dict keeps their order: that in which close() cancels must not depend on hashes.
-        self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._tasks: dict[asyncio.Task[Any], bool] = {}
 
-    def start(self, coroutine: Coroutine[Any, Any, Any], name: str) -> "asyncio.Task[Any]":
+    def start(
+        self, coroutine: Coroutine[Any, Any, Any], name: str, *, is_cleanup: bool = False
+    ) -> "asyncio.Task[Any]":
         task = asyncio.get_running_loop().create_task(coroutine, name=name)
-        self._tasks[task] = None
+        self._tasks[task] = is_cleanup
         task.add_done_callback(self._done)
         return task
 
@@ -24,6 +28,11 @@ class Tasks:
             task.get_loop().call_exception_handler(
                 {"message": f"task {task.get_name()} failed", "exception": error, "task": task}
             )
+
+    async def clean_up(self) -> None:
+        """Give the tasks that were started with ``is_cleanup`` a moment to end."""
+        if tasks := [task for task, is_cleanup in self._tasks.items() if is_cleanup]:
+            await asyncio.wait(tasks, timeout=_CLEANUP_S)
 
     async def close(self) -> None:
         """Cancel the tasks that still run, and wait for them. Can be called again."""

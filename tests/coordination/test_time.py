@@ -1,10 +1,12 @@
 """Expiry, time limits and cancellations, in memory and in a cluster."""
 
 import asyncio
+import os
 from itertools import count
 
 import pytest
 
+import quorumlog
 from quorumlog import Closed, LeaseEnded, LockBusy, LockLost, Unavailable, WrongContext
 from quorumlog.coordination.coordinator import LOCKS_TABLE
 from support.coordinators import (
@@ -221,6 +223,25 @@ async def test_closing_loses_held_locks_and_ends_waiting_calls(client):
     for call in (table.get("a"), table.put("a", b""), table.lease()):
         with pytest.raises(Closed):
             await call
+
+
+async def test_closing_takes_a_cancelled_waiter_out_of_the_queue(tmp_path):
+    async with quorumlog.open_tables_async(tmp_path) as tables:
+        held = await tables.lock("l", ttl_s=600).acquire()
+        waiting = asyncio.create_task(tables.lock("l", ttl_s=600).acquire())
+        await until_queued(tables, "l", 1)
+        waiting.cancel()
+        await asyncio.wait([waiting])
+    async with quorumlog.open_tables_async(tmp_path) as tables:
+        await tables.table("quorumlog-locks").revoke(held.token)
+        assert await tables.lock("l").holders() == []
+
+
+async def test_reading_a_lock_creates_no_table(tmp_path):
+    async with quorumlog.open_tables_async(tmp_path) as tables:
+        assert await tables.table("typo").lock("l").holders() == []
+        assert await tables.election("e").leader() is None
+    assert [each for each in os.listdir(tmp_path) if each != "lock"] == []
 
 
 @in_virtual_time

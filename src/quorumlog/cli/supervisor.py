@@ -25,7 +25,6 @@ _GRACE: Final = 0.8
 """The part of the lease's remaining time that a command has between SIGTERM and SIGKILL."""
 _CHILDREN_GRACE_S: Final = 2.0
 """The same for the processes that a command leaves behind, while the lock is still held."""
-_LEAVE_TIMEOUT_S: Final = 1.0
 
 
 class Supervisor:
@@ -58,7 +57,6 @@ class Supervisor:
         except asyncio.CancelledError:
             if not self._interruption:
                 raise
-            await _leave_queue()
             return 128 + self._interruption
         finally:
             for number in numbers:
@@ -101,10 +99,3 @@ class Supervisor:
                 for number in suspending:
                     loop.remove_signal_handler(number)
         return job.exit_code.result()
-
-
-async def _leave_queue() -> None:
-    """Wait while a cancelled waiter revokes its lease in the background. Closing the client would
-    cancel that, and the lease would hold up the queue until it expires."""
-    if tasks := [task for task in asyncio.all_tasks() if task.get_name().startswith("lease of ")]:
-        await asyncio.wait(tasks, timeout=_LEAVE_TIMEOUT_S)

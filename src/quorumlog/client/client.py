@@ -209,6 +209,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         for consumer in list(self._consumers):
             await consumer.close()
         await self._groups.close()
+        await self._tasks.clean_up()
         self._links.close()
         await self._tasks.close()
         await self._nodes.close()

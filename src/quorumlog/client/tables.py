@@ -172,6 +172,8 @@ class ClusterTable:
 
     async def read_lock(self, request: pb.ReadLockRequest) -> pb.ReadLockResponse:
         kind = pb.ReadLockResponse
+        if not request.wait_ms:
+            return await self._read("ReadLock", request, kind)
         return self._pin(await self._creating(lambda: self._call("ReadLock", request, kind)))
 
     async def write(self, command: pb.Command) -> pb.Result:
@@ -203,8 +205,8 @@ class ClusterTable:
             layout = await calls.leader_calls.identify(name, self.timeout_s)
         return layout.id, layout.partitions
 
-    def start(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
-        return self._calls.tasks.start(work, f"lease of {self.name}")
+    def start(self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> "asyncio.Task[T]":
+        return self._calls.tasks.start(work, f"lease of {self.name}", is_cleanup=is_cleanup)
 
     def now_s(self) -> float:
         return self._calls.clock.monotonic_s()

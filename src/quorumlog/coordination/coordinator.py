@@ -275,7 +275,7 @@ class AsyncCoordinator(AsyncLocks):
         return self._port_of(LOCKS_TABLE)
 
     def table(self, name: str, *, codec: Codec[V] | None = None) -> AsyncTable[V]:
-        """Return a table. It is created with its first write, unless it exists.
+        """Return a table. Its first write or watch creates it, unless it exists.
 
         Args:
             codec: encodes values, for example ``quorumlog.JSON``. Without it, values are bytes.

@@ -200,6 +200,7 @@ class _Store:
             return
         if not self._affinity.is_unusable:
             self._affinity.check_loop(asyncio.get_running_loop())
+        await self.tasks.clean_up()
         self._is_closed = True
         async with self._changing:
             try:
@@ -265,7 +266,8 @@ class _Port:
         return await self._call(lambda server: server.watch(request))
 
     async def read_lock(self, request: pb.ReadLockRequest) -> pb.ReadLockResponse:
-        return await self._call(lambda server: server.read_lock(request))
+        empty = None if request.wait_ms else pb.ReadLockResponse
+        return await self._call(lambda server: server.read_lock(request), empty)
 
     async def write(self, command: pb.Command) -> pb.Result:
         (outcome,) = await self._call(lambda server: server.write([command]))
@@ -297,8 +299,8 @@ class _Port:
             "append records in transactions"
         )
 
-    def start(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
-        return self._store.tasks.start(work, f"lease of {self.name}")
+    def start(self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> "asyncio.Task[T]":
+        return self._store.tasks.start(work, f"lease of {self.name}", is_cleanup=is_cleanup)
 
     def now_s(self) -> float:
         return self._store.clock.monotonic_s()

@@ -126,7 +126,7 @@ class AsyncLease:
             )
         self._is_revoked = True
         self._keeper.cancel()
-        return self.port.start(_revoke(self.port, self.id, self.ttl_s))
+        return self.port.start(_revoke(self.port, self.id, self.ttl_s), is_cleanup=True)
 
     async def __aenter__(self) -> Self:
         if not self.is_valid:
@@ -173,7 +173,7 @@ async def granted(kind: type[L], port: TablePort, grant: pb.Grant) -> tuple[L, b
         try:
             await asyncio.wait([writing])
         except asyncio.CancelledError:
-            port.start(_revoke_granted(port, writing, grant.ttl_ms / 1000))
+            port.start(_revoke_granted(port, writing, grant.ttl_ms / 1000), is_cleanup=True)
             raise
         result = Closed("this client is closed") if writing.cancelled() else writing.result()
         if isinstance(result, QuorumlogError):

@@ -12,8 +12,8 @@ T = TypeVar("T")
 class TablePort(Protocol):
     """The calls of ``table.proto`` for one table. The port sets the fields that name the table.
 
-    Calls retry up to ``timeout_s``. ``get``, ``list`` and ``history`` treat a table that does not
-    exist as empty. The other calls create it.
+    Calls retry up to ``timeout_s``. Reads treat a table that does not exist as empty. Writes, and
+    calls that wait for a change, create it.
     """
 
     @property
@@ -54,8 +54,9 @@ class TablePort(Protocol):
         """The id of a topic and the number of its partitions, for a part of a transaction."""
         ...
 
-    def start(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
-        """Run ``work`` in a task that is cancelled when the table's client is closed."""
+    def start(self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> "asyncio.Task[T]":
+        """Run ``work`` in a task that is cancelled when the table's client is closed. Closing
+        first waits a moment for tasks with ``is_cleanup``."""
         ...
 
     def now_s(self) -> float:

@@ -264,7 +264,7 @@ class Coordinator(Locks):
     def _async_locks(self) -> AsyncCoordinator: ...
 
     def table(self, name: str, *, codec: Codec[V] | None = None) -> Table[V]:
-        """Return a table. It is created with its first write, unless it exists.
+        """Return a table. Its first write or watch creates it, unless it exists.
 
         Args:
             codec: encodes values, for example ``quorumlog.JSON``. Without it, values are bytes.

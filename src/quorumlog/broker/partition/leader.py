@@ -83,8 +83,9 @@ class LedPartition:
 
     def check_room_for(self, checkpoint: str) -> None:
         """Raise InvalidArgument if the checkpoint is new and the partition has too many."""
-        known = self.machine.latest_client_state.checkpoints
-        if checkpoint not in known and len(known) >= MAX_CHECKPOINTS:
+        state = self.machine.latest_client_state
+        is_new = checkpoint not in state.checkpoints
+        if is_new and len(state.checkpoints_of_clients) >= MAX_CHECKPOINTS:
             raise InvalidArgument(
                 f"the partition already has {MAX_CHECKPOINTS} checkpoints, which is the limit: "
                 "delete those that no reader uses any more"
