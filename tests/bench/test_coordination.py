@@ -8,11 +8,11 @@ import pytest
 from bench.coordination import measure_coordination
 from bench.figures import Scale
 from bench.groups import measure_groups
-from support.thorough import THOROUGH
+from support.thorough import IS_THOROUGH
 
 
 @pytest.mark.cluster
-@pytest.mark.skipif(not THOROUGH, reason="starts two clusters and etcd")
+@pytest.mark.skipif(not IS_THOROUGH, reason="starts two clusters and etcd")
 @pytest.mark.parametrize(("measure", "count"), [(measure_coordination, 6), (measure_groups, 4)])
 def test_every_figure_is_measured(measure, count, tmp_path, monkeypatch):
     root = Path(__file__).parents[2]
