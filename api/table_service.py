@@ -1,8 +1,8 @@
 """``quorumlog.tables.v1.Tables``: tables, leases and locks, at any node."""
 
 import uuid
-from collections.abc import Awaitable, Callable
-from itertools import pairwise
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
+from itertools import islice, pairwise
 from typing import Any, Final, TypeVar
 
 import grpc
@@ -11,10 +11,11 @@ from google.protobuf.message_factory import GetMessageClass
 from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.limits import Limits
 from quorumlog.api.log_service import Handlers
-from quorumlog.api.status import CallContext, aborting
+from quorumlog.api.status import CallContext, abort, aborting
 from quorumlog.broker.port import BrokerPort
 from quorumlog.broker.tables import NodeTables
 from quorumlog.broker.topic_id import TopicId
+from quorumlog.call_groups import CallGroups
 from quorumlog.errors import InvalidArgument, QuorumlogError, RecordTooLarge, UnknownTopic
 from quorumlog.rpc_status import clip, metadata_of
 from quorumlog.tables import limits
@@ -24,6 +25,10 @@ from quorumlog.tables.server import Outcome, TableServer
 TABLES: Final = pb.DESCRIPTOR.services_by_name["Tables"]
 
 R = TypeVar("R")
+
+_SHARED_COMMANDS: Final = 8
+_SHARED_REQUESTS: Final = limits.MAX_OPERATIONS // _SHARED_COMMANDS
+"""Small requests of different clients share a batch."""
 
 CallTables = Callable[[str, str, Any, float], Awaitable[Any]]
 """Calls a method of this service at another node: address, method, request, timeout in seconds."""
@@ -45,6 +50,7 @@ class TableService:
         self._relay = relay
         self._call = call
         self._limits = limits
+        self._writes = CallGroups(_write_all, _SHARED_REQUESTS)
         self._queue = tables.queue_of
 
     @aborting
@@ -69,8 +75,29 @@ class TableService:
     ) -> pb.ReadLockResponse:
         return await self._serve("ReadLock", request, TableServer.read_lock, request.wait_ms)
 
+    async def GetStream(
+        self, requests: AsyncIterable[pb.GetRequest], context: CallContext
+    ) -> AsyncIterator[pb.GetResponse]:
+        try:
+            async for request in requests:
+                yield await self._serve("Get", request, TableServer.get)
+        except QuorumlogError as error:
+            await abort(context, error)
+
+    async def WriteStream(
+        self, requests: AsyncIterable[pb.WriteRequest], context: CallContext
+    ) -> AsyncIterator[pb.WriteResponse]:
+        try:
+            async for request in requests:
+                yield await self._serve_write(request)
+        except QuorumlogError as error:
+            await abort(context, error)
+
     @aborting
     async def Write(self, request: pb.WriteRequest, context: CallContext) -> pb.WriteResponse:
+        return await self._serve_write(request)
+
+    async def _serve_write(self, request: pb.WriteRequest) -> pb.WriteResponse:
         limits.check_count(len(request.commands), "commands in one call")
         for command in request.commands[:]:
             for part in command.transaction.parts[:]:
@@ -78,7 +105,15 @@ class TableService:
             if not (request.direct or command.request_id):
                 # This node may have to send the command again.
                 command.request_id = uuid.uuid4().bytes
-        return await self._serve("Write", request, _write, writes=True)
+        return await self._serve("Write", request, self._write, writes=True)
+
+    async def _write(self, server: TableServer, request: pb.WriteRequest) -> pb.WriteResponse:
+        commands = request.commands[:]
+        if len(commands) <= _SHARED_COMMANDS and all(map(_can_share, commands)):
+            outcomes = await self._writes.send(server, commands, request.ByteSize())
+        else:
+            outcomes = await server.write(commands)
+        return pb.WriteResponse(results=map(_result, outcomes))
 
     def _check_sizes(self, part: pb.Part) -> None:
         if part.ByteSize() <= self._limits.max_record_bytes:
@@ -168,8 +203,18 @@ class TableService:
         )
 
 
-async def _write(server: TableServer, request: pb.WriteRequest) -> pb.WriteResponse:
-    return pb.WriteResponse(results=map(_result, await server.write(request.commands[:])))
+def _can_share(command: pb.Command) -> bool:
+    """Whether the command can be repeated, and does not wait for other partitions."""
+    can_repeat = command.request_id or command.renew or command.revoke
+    return bool(can_repeat) and not (command.await_parts or command.transaction.parts)
+
+
+async def _write_all(
+    server: TableServer, requests: Sequence[Sequence[pb.Command]]
+) -> list[Sequence[Outcome]]:
+    """Write the commands of several clients in one batch."""
+    outcomes = iter(await server.write([command for each in requests for command in each]))
+    return [list(islice(outcomes, len(each))) for each in requests]
 
 
 def _result(outcome: Outcome) -> pb.Result:
@@ -186,7 +231,11 @@ def _result(outcome: Outcome) -> pb.Result:
 
 def add_table_service(service: TableService, server: Handlers) -> None:
     handlers = {
-        method.name: grpc.unary_unary_rpc_method_handler(
+        method.name: (
+            grpc.stream_stream_rpc_method_handler
+            if method.client_streaming
+            else grpc.unary_unary_rpc_method_handler
+        )(
             getattr(service, method.name),
             GetMessageClass(method.input_type).FromString,
             GetMessageClass(method.output_type).SerializeToString,

@@ -11,8 +11,8 @@ from google.protobuf.message import Message
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.topic_id import TopicId
+from quorumlog.call_groups import CallGroups
 from quorumlog.client.arguments import checked_offset, count_of
-from quorumlog.client.call_groups import CallGroups
 from quorumlog.client.client_state import token_field
 from quorumlog.client.encoding import encode_within_limit
 from quorumlog.client.leader_calls import LeaderCalls

@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 
 from quorumlog.addresses import parse_address
 from quorumlog.affinity import Affinity
+from quorumlog.client.kept_streams import STREAMS, KeptStreams
 from quorumlog.client.loop_clock import LoopClock
 from quorumlog.client.retry import Backoff, can_retry
 from quorumlog.client.transport import Connection, Connector, MessageT
@@ -80,6 +81,7 @@ class Nodes:
         self._rng = rng
         self._connect_timeout_s = connect_timeout_s
         self._connections: dict[str, Connection] = {}
+        self._streams: dict[str, KeptStreams] = {}
         self._addresses: dict[str, str] = {}
         self._preferred: str | None = None
         self._answered = False
@@ -121,6 +123,7 @@ class Nodes:
         connection = self._connections.get(address)
         if connection is None:
             connection = self._connections[address] = self._connector.connect(address)
+            self._streams[address] = KeptStreams(connection)
         return connection
 
     async def call_once(
@@ -133,9 +136,9 @@ class Nodes:
     ) -> MessageT:
         """Make one attempt at one node, and remember whether it responds."""
         try:
-            response = await self.connection(address).unary(
-                method, request, response_type, timeout_s
-            )
+            connection = self.connection(address)
+            call = self._streams[address].call if method in STREAMS else connection.unary
+            response = await call(method, request, response_type, timeout_s)
         except QuorumlogError as error:
             if type(error) in (Unavailable, OutcomeUnknown):
                 if self._preferred == address:
@@ -224,5 +227,7 @@ class Nodes:
         self._closed = True
         connections = list(self._connections.values())
         self._connections.clear()
+        while self._streams:
+            self._streams.popitem()[1].close()
         for connection in connections:
             await connection.close()

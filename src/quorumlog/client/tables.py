@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
-from quorumlog.client.call_groups import CallGroups
+from quorumlog.call_groups import CallGroups
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
 from quorumlog.client.routes import Routes

@@ -1,4 +1,4 @@
-"""Sends concurrent requests for one partition in one call.
+"""Lets concurrent requests for one partition share a call: of a client, or of a node to a table.
 
 A node accepts one gRPC call per turn of its event loop. So requests in calls of their own hardly
 share writes and messages between nodes, however many of them wait.
