@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -34,8 +35,8 @@ on Linux."""
 
 
 class SystemClock:
-    def monotonic_s(self) -> float:
-        return time.clock_gettime(_CLOCK)
+    # Without a Python function in between, because consumers read it for each record.
+    monotonic_s = staticmethod(partial(time.clock_gettime, _CLOCK))
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000

@@ -81,7 +81,8 @@ class Delivery(Generic[V]):
     def value(self) -> V:
         """Raises UndecodableValue if the queue's codec cannot decode it."""
         if self._codec is None:
-            return cast(V, self.record.value)
+            job = self._message
+            return cast(V, job.value or (b"" if job.HasField("value") else None))
         return next(Decoded([self.record], self._codec)).value
 
     @property
