@@ -50,7 +50,7 @@ def server_of(node: SimNode) -> TableServer:
 
 
 def table_of(node: SimNode) -> TableReplica:
-    return server_of(node)._replica
+    return server_of(node).replica
 
 
 async def sleep_until(when_s: float) -> None:

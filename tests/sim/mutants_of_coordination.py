@@ -76,7 +76,7 @@ def _renewed_in_memory(write: Any) -> Any:
 def _leadership_not_confirmed(before_read: Any) -> Any:
     async def mutant(self: TableServer, local: bool = False) -> None:
         """A leader reads without asking whether it has a successor."""
-        await (before_read(self, local) if local else self._replica.lead())
+        await (before_read(self, local) if local else self.replica.lead())
 
     return mutant
 

@@ -258,5 +258,5 @@ class Coordination:
         for node in self._machines.members:
             if node.ready and (replica := node.host.replicas.get(group)) is not None:
                 log, server, _ = node.broker.tables._open.get(group, (None, None, None))
-                found[node.node_id] = server._replica if log and log.replica is replica else None
+                found[node.node_id] = server.replica if log and log.replica is replica else None
         return found
