@@ -11,6 +11,7 @@ from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.call_groups import CallGroups
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
+from quorumlog.client.producer import LAYOUT_AGE_S
 from quorumlog.client.routes import Routes
 from quorumlog.client.transport import TABLES_SERVICE, MessageT
 from quorumlog.errors import (
@@ -199,10 +200,9 @@ class ClusterTable:
 
     async def topic(self, name: str, *, is_cached: bool) -> tuple[int, int]:
         calls = self._calls
-        if is_cached and calls.routes.topic_id(name):
-            layout = await calls.routes.identify(name)
-        else:
-            layout = await calls.leader_calls.identify(name, self.timeout_s)
+        # As in a producer, keys follow the partitions that were added.
+        layout = calls.routes.recent_layout(name, LAYOUT_AGE_S) if is_cached else None
+        layout = layout or await calls.leader_calls.identify(name, self.timeout_s)
         return layout.id, layout.partitions
 
     def start(self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> "asyncio.Task[T]":
