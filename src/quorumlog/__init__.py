@@ -105,6 +105,7 @@ if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.consumed import ConsumedBatch
     from quorumlog.client.consumer import Consumer
+    from quorumlog.client.deduplication import AppendedOnce
     from quorumlog.client.groups.consumer import GroupConsumer
     from quorumlog.client.groups.jobs import Job, Reject
     from quorumlog.client.groups.models import TopicPartition
@@ -142,6 +143,7 @@ __all__ = [
     "PRESENT",
     "AddressInUse",
     "Appended",
+    "AppendedOnce",
     "AssignmentLost",
     "AsyncClient",
     "AsyncEventStore",
@@ -263,6 +265,7 @@ __all__ = [
 ]
 
 _LAZY = {
+    "AppendedOnce": "quorumlog.client.deduplication",
     "AsyncClient": "quorumlog.client.client",
     "AsyncEventStore": "quorumlog.eventstore.aio",
     "AsyncLog": "quorumlog.embedded.aio",

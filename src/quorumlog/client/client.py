@@ -22,6 +22,7 @@ from quorumlog.client.consumer import (
     Consumer,
     ConsumerOptions,
 )
+from quorumlog.client.deduplication import AppendedOnce, append_once
 from quorumlog.client.fetch_calls import FetchCalls
 from quorumlog.client.groups.admin import Group, Kind, list_groups
 from quorumlog.client.groups.consumer import Callback, Callbacks, GroupConsumer
@@ -341,6 +342,25 @@ class AsyncClient(AdminClient, AsyncCoordinator):
             topic_id,
             checkpoint,
         )
+
+    async def append_once(
+        self, topic: str, records: Mapping[str, RecordLike], *, window_s: float
+    ) -> AppendedOnce:
+        """Append the records whose message ids the topic has not had within their window.
+
+        This holds for all partitions, clients and leaders. Up to 500 records and 1 MiB are appended
+        atomically. After any error, the call can be repeated.
+
+        Args:
+            records: by message id, which has 1 to 256 bytes. The id is not stored in the record.
+            window_s: for how long after this append the new ids count as duplicates.
+
+        Raises:
+            UnknownTopic, RecordTooLarge, InvalidArgument.
+            TableFull: the topic has too many ids in their window.
+            OutcomeUnknown: no answer within the time limit. The records may have been appended.
+        """
+        return await append_once(self._table_calls, topic, records, window_s)
 
     async def newest(
         self, topic: str, key: bytes, *, topic_id: str | None = None

@@ -24,6 +24,7 @@ from quorumlog.client.consumer import (
     DEFAULT_PREFETCH_BYTES,
     DEFAULT_RETRY_TIMEOUT_S,
 )
+from quorumlog.client.deduplication import AppendedOnce
 from quorumlog.client.groups.admin import Kind, SyncGroup
 from quorumlog.client.groups.consumer import Callback, GroupConsumer
 from quorumlog.client.groups.joining import DEFAULT_TTL_S
@@ -417,6 +418,25 @@ class Client(Coordinator):
                 topic_id=topic_id,
             )
         )
+
+    def append_once(
+        self, topic: str, records: Mapping[str, RecordLike], *, window_s: float
+    ) -> AppendedOnce:
+        """Append the records whose message ids the topic has not had within their window.
+
+        This holds for all partitions, clients and leaders. Up to 500 records and 1 MiB are appended
+        atomically. After any error, the call can be repeated.
+
+        Args:
+            records: by message id, which has 1 to 256 bytes. The id is not stored in the record.
+            window_s: for how long after this append the new ids count as duplicates.
+
+        Raises:
+            UnknownTopic, RecordTooLarge, InvalidArgument.
+            TableFull: the topic has too many ids in their window.
+            OutcomeUnknown: no answer within the time limit. The records may have been appended.
+        """
+        return self._background.run(self._client.append_once(topic, records, window_s=window_s))
 
     def newest(
         self, topic: str, key: bytes, *, topic_id: str | None = None
