@@ -21,6 +21,7 @@ from quorumlog.cli.kv import kv
 from quorumlog.cli.lock import elect, lock
 from quorumlog.cli.log_commands import log
 from quorumlog.cli.log_import import import_
+from quorumlog.cli.outbox import outbox
 from quorumlog.cli.output import print_error, take_any_text
 from quorumlog.cli.produce import produce
 from quorumlog.cli.serve import serve
@@ -56,6 +57,7 @@ for command in (
     kv,
     lock,
     elect,
+    outbox,
     cluster,
     log,
     backup,

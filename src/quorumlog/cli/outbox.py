@@ -1,0 +1,119 @@
+"""``quorumlog outbox``: runs the relay of a transactional outbox."""
+
+import asyncio
+import signal
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import click
+
+from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
+from quorumlog.cli.output import plural, print_json
+from quorumlog.errors import ConfigError
+
+if TYPE_CHECKING:
+    from sqlalchemy import Engine
+
+    from quorumlog.client.client import AsyncClient
+    from quorumlog.outbox import AsyncRelay
+
+
+@click.group()
+def outbox() -> None:
+    """Move records from an SQL table to their topics."""
+
+
+@outbox.command()
+@click.option(
+    "--database",
+    required=True,
+    envvar="OUTBOX_DATABASE_URL",
+    metavar="URL",
+    help="Connect to this URL of SQLAlchemy, with a driver that does not need asyncio. "
+    "[default: $OUTBOX_DATABASE_URL]",
+)
+@click.option(
+    "--table",
+    default="quorumlog_outbox",
+    show_default=True,
+    metavar="[SCHEMA.]NAME",
+    help="Read the outbox with this name.",
+)
+@click.option(
+    "--once", is_flag=True, help="Exit after the present rows, with code 1 if rows have failed."
+)
+@client_options
+@pass_context
+def relay(context: CliContext, database: str, table: str, once: bool) -> int:
+    """Append the rows of an outbox to their topics, each exactly once, until SIGTERM or Ctrl-C.
+
+    Several relays can run for one outbox. One of them works, and the others wait.
+    """
+    # First, because it says how to install SQLAlchemy.
+    from quorumlog.outbox import AsyncRelay, Outbox  # isort: skip
+    from sqlalchemy import MetaData
+    from sqlalchemy.exc import SQLAlchemyError
+
+    from quorumlog.node.main import configure_logging
+    from quorumlog.outbox.relay import describe
+
+    schema, _, name = table.rpartition(".")
+    source = Outbox(MetaData(), name, schema=schema or None)
+    engine = _engine_of(database)
+    if not once:
+        configure_logging("info", "json" if context.json else "auto")
+
+    async def work(client: "AsyncClient") -> int:
+        relay = AsyncRelay(source, engine, client)
+        return await (relay.drain() if once else _until_terminated(relay))
+
+    try:
+        appended = with_client(context, work)
+        if not once:
+            return 0
+        with engine.connect() as connection:
+            failed = source.failed(connection)
+    except SQLAlchemyError as error:
+        raise click.ClickException(f"the outbox cannot be used: {describe(error)}") from error
+    finally:
+        engine.dispose()
+    if context.json:
+        print_json({"appended": appended, "failed": [row._asdict() for row in failed]})
+    else:
+        print(f"Appended {plural(appended, 'record')}.")
+        for row in failed:
+            print(f"Row {row.id} has failed: {row.error}")
+    return 1 if failed else 0
+
+
+def _engine_of(url: str) -> "Engine":
+    from sqlalchemy import create_engine, make_url
+    from sqlalchemy.exc import ArgumentError
+
+    try:
+        if make_url(url).get_dialect().is_async:
+            raise ConfigError("the driver in --database needs asyncio: name another one")
+        return create_engine(url, pool_pre_ping=True)
+    except ImportError as error:
+        raise ConfigError(f"the driver of the database is missing: install {error.name}") from error
+    except ConfigError:
+        raise
+    except (ArgumentError, ValueError) as error:
+        # Without the URL, which may contain a password.
+        raise ConfigError(
+            "--database must be a URL of SQLAlchemy, such as postgresql+psycopg://USER@HOST/NAME"
+        ) from error
+
+
+async def _until_terminated(relay: "AsyncRelay") -> int:
+    running = asyncio.create_task(relay.run())
+    loop = asyncio.get_running_loop()
+    loop.add_signal_handler(signal.SIGTERM, running.cancel)
+    try:
+        await asyncio.wait([running])
+    finally:
+        loop.remove_signal_handler(signal.SIGTERM)
+        running.cancel()
+        with suppress(asyncio.CancelledError):
+            await running
+    return 0

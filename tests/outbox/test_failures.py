@@ -1,0 +1,124 @@
+"""A relay that crashes or pauses at each of its steps, while another one continues."""
+
+import asyncio
+import itertools
+
+import pytest
+import sqlalchemy as sql
+
+from quorumlog import OutcomeUnknown
+from quorumlog.coordination import AsyncTable, AsyncTransaction
+from quorumlog.outbox.rows import Rows
+
+
+class Steps:
+    """Stops the task ``victim`` before one of its calls to the database or the cluster."""
+
+    def __init__(self, monkeypatch):
+        monkeypatch.setattr("quorumlog.outbox.rows.BATCH_ROWS", 2)
+        for kind, name in [
+            (AsyncTable, "get"),
+            (Rows, "oldest"),
+            (AsyncTransaction, "commit"),
+            (Rows, "delete"),
+        ]:
+            monkeypatch.setattr(kind, name, self._stopping(getattr(kind, name)))
+        self.victim = None
+
+    def _stopping(self, method):
+        async def call(*arguments):
+            await self._step()
+            return await method(*arguments)
+
+        return call
+
+    async def _step(self):
+        if asyncio.current_task() is self.victim:
+            self.remaining -= 1
+            if self.remaining == 0:
+                self.stopped.set()
+                await self.resumed.wait()
+
+    async def run_until(self, step, work):
+        """Returns False if ``work`` has fewer steps."""
+        self.remaining, self.stopped, self.resumed = step, asyncio.Event(), asyncio.Event()
+        self.victim = asyncio.create_task(work)
+        self.victim.add_done_callback(lambda _, stopped=self.stopped: stopped.set())
+        await self.stopped.wait()
+        return not self.victim.done()
+
+
+@pytest.mark.parametrize("crashes", [True, False], ids=["crash", "pause"])
+async def test_each_row_is_appended_once_wherever_a_relay_stops(shop, monkeypatch, crashes) -> None:
+    steps, expected = Steps(monkeypatch), []
+
+    def add(count):
+        values = [b"%d" % (len(expected) + n) for n in range(count)]
+        shop.add(*values)
+        expected.extend(values)
+
+    for step in itertools.count(1):
+        add(3)
+        if not await steps.run_until(step, shop.relay().drain()):
+            break
+        if crashes:
+            steps.victim.cancel()
+        await shop.relay().drain()
+        # The next rows get the ids of those that the stopped relay knows.
+        with shop.engine.begin() as connection:
+            connection.execute(sql.text("DELETE FROM sqlite_sequence"))
+        if not crashes:
+            add(1)
+            steps.resumed.set()
+            await steps.victim
+    assert step > 8
+    assert await shop.values() == expected
+    assert shop.row_count() == 0
+
+
+async def test_a_batch_that_arrives_after_its_time_limit_counts_once(shop, monkeypatch) -> None:
+    commit, late = AsyncTransaction.commit, []
+
+    async def delayed(transaction):
+        if not late:
+            late.append(transaction)
+            raise OutcomeUnknown("no answer")
+        monkeypatch.setattr(AsyncTransaction, "commit", commit)
+        await commit(late[0])
+        return await commit(transaction)
+
+    monkeypatch.setattr(AsyncTransaction, "commit", delayed)
+    monkeypatch.setattr("quorumlog.outbox.relay._RETRY_S", 0.0)
+    shop.add(b"1", b"2")
+    async with shop.relay():
+        await shop.until_empty()
+    assert await shop.values() == [b"1", b"2"]
+
+
+async def test_a_waiting_relay_takes_over_from_one_without_a_database(shop, monkeypatch) -> None:
+    failing = shop.relay()
+    is_working = asyncio.Event()
+
+    async def oldest(*arguments):
+        is_working.set()
+        raise sql.exc.OperationalError("SELECT", {}, OSError("connection refused"))
+
+    monkeypatch.setattr(failing._rows, "oldest", oldest)
+    shop.add(b"1")
+    async with failing:
+        await is_working.wait()
+        async with shop.relay():
+            await shop.until_empty()
+    assert await shop.values() == [b"1"]
+
+
+async def test_drain_ends_while_rows_keep_arriving(shop, monkeypatch) -> None:
+    delete = Rows.delete
+
+    async def delete_and_add(rows, ids):
+        await delete(rows, ids)
+        shop.add(b"later")
+
+    monkeypatch.setattr(Rows, "delete", delete_and_add)
+    shop.add(b"1")
+    assert await shop.relay().drain() == 1
