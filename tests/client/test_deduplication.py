@@ -103,6 +103,7 @@ def test_ids_and_keys_follow_a_topic_that_another_client_changes() -> None:
         found = {each.value: each.partition for each in await read(other)}
         assert found == {b"new": 0, b"moved": partition_of_key(key, 4)}
         await other.delete_topic(table_of_ids("p"))
+        await asyncio.sleep(1)  # until all nodes know that
         assert (await one.append_once("p", {"a": b"new"}, window_s=60)).appended == ("a",)
 
     run(scenario)
