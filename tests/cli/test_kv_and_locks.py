@@ -146,7 +146,7 @@ def test_other_commands_show_a_table_and_its_own_records(cli: Cli, node: Cluster
     assert lock_module.LOCKS_TABLE == LOCKS_TABLE
     assert cli("lock a -- true").code == 0
     assert ", table on" in cli("topic describe", LOCKS_TABLE).out
-    rows = [line.split() for line in cli("topic list").out.splitlines()]
+    rows = [line.split() for line in cli("topic list --all").out.splitlines()]
     assert [LOCKS_TABLE, "1", "1", "always", "table"] in rows
     consumed = cli("consume --json --count 1", LOCKS_TABLE).out
     assert base64.b64decode(json.loads(consumed)["key_base64"]) == b"\xffl1"

@@ -11,6 +11,7 @@ import click
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
+    from quorumlog.client.sync import Client
     from quorumlog.client.transport import Connector
 
 T = TypeVar("T")
@@ -26,6 +27,7 @@ class CliContext:
 
     Attributes:
         environment: that of the user, without the variables that this process sets for itself.
+        exit_timeout_s: after the command, the process waits no longer than this for its threads.
     """
 
     json: bool = False
@@ -33,6 +35,7 @@ class CliContext:
     timeout_s: float = 30.0
     connector: "Connector | None" = None
     environment: dict[str, str] = field(default_factory=lambda: dict(os.environ))
+    exit_timeout_s: float | None = None
 
 
 class Interrupted(Exception):
@@ -149,14 +152,26 @@ def servers_of(context: CliContext) -> list[str]:
 
 def new_client(context: CliContext) -> "AsyncClient":
     """Create a client for the running event loop."""
-    from quorumlog.client.client import DEFAULT_CONNECT_TIMEOUT_S, AsyncClient
+    from quorumlog.client.client import AsyncClient
 
-    return AsyncClient(
-        *servers_of(context),
-        connector=context.connector,
-        request_timeout_s=context.timeout_s,
-        connect_timeout_s=min(DEFAULT_CONNECT_TIMEOUT_S, context.timeout_s),
-    )
+    return AsyncClient(*servers_of(context), **_client_settings(context))
+
+
+def new_sync_client(context: CliContext) -> "Client":
+    """Create a client whose leases are renewed while the calling thread blocks."""
+    from quorumlog.client.sync import Client
+
+    return Client(*servers_of(context), **_client_settings(context))
+
+
+def _client_settings(context: CliContext) -> dict[str, Any]:
+    from quorumlog.client.client import DEFAULT_CONNECT_TIMEOUT_S
+
+    return {
+        "connector": context.connector,
+        "request_timeout_s": context.timeout_s,
+        "connect_timeout_s": min(DEFAULT_CONNECT_TIMEOUT_S, context.timeout_s),
+    }
 
 
 def with_client(context: CliContext, work: "Callable[[AsyncClient], Coroutine[Any, Any, T]]") -> T:

@@ -3,6 +3,8 @@
 import asyncio
 import json
 import sys
+import time
+from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, BinaryIO, Final
 
@@ -10,24 +12,31 @@ import click
 
 from quorumlog.cli.connect import (
     CliContext,
+    Interrupted,
     fencing_token_option,
+    new_sync_client,
     pass_context,
     record_options,
     topic_id_option,
     with_client,
 )
 from quorumlog.cli.output import text_or_base64
+from quorumlog.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.consumed import ConsumedBatch
     from quorumlog.client.consumer import Consumer
+    from quorumlog.client.groups.sync_consumer import SyncGroupConsumer
     from quorumlog.client.models import ConsumedRecord
+    from quorumlog.client.sync import Client
     from quorumlog.types import Start
 
 
 _MAX_OFFSET_DIGITS: Final = 19
 _COMMIT_INTERVAL_S: Final = 1.0
+_GROUP_POLL_S: Final = 0.25
+_GROUP_RECORDS: Final = 5000
 
 
 def parse_start(
@@ -99,6 +108,14 @@ def parse_start(
     metavar="NAME",
     help="Continue at the checkpoint NAME, and commit it every second and at the end.",
 )
+@click.option(
+    "--group",
+    metavar="GROUP",
+    help=(
+        "Share the partitions with the other members of this consumer group, and commit the "
+        "printed records. --from applies only if the group has never read the topic."
+    ),
+)
 @fencing_token_option
 @topic_id_option
 @record_options
@@ -113,14 +130,31 @@ def consume(
     follow: bool,
     output: str,
     checkpoint: str | None,
+    group: str | None,
     fencing_token: int | None,
     topic_id: str | None,
 ) -> None:
     """Print the records of TOPIC.
 
     The records of one partition are printed in order. Without --follow and --count, the command
-    exits at the end of the log.
+    exits at the end of the log. With --group, it then exits when the group has read the records
+    that the topic had at the start of the command.
     """
+    if context.json:
+        output = "json"
+    if group is not None:
+        if partition or any(
+            each is not None for each in (end, checkpoint, fencing_token, topic_id)
+        ):
+            raise click.UsageError(
+                "--group excludes --partition, --until, --checkpoint, --fencing-token and "
+                "--topic-id"
+            )
+        try:
+            _consume_in_group(context, topic, group, start, output, count, follow)
+        except KeyboardInterrupt:
+            raise Interrupted from None
+        return
     if fencing_token is not None and checkpoint is None:
         raise click.UsageError("--fencing-token applies to commits: pass --checkpoint too")
 
@@ -137,9 +171,7 @@ def consume(
             topic_id=topic_id,
         )
         async with consumer:
-            await _print(
-                consumer, "json" if context.json else output, count, checkpoint is not None
-            )
+            await _print(consumer, output, count, checkpoint is not None)
 
     with_client(context, work)
 
@@ -172,6 +204,75 @@ async def _print(consumer: "Consumer", output: str, count: int | None, commits: 
         await consumer.commit_positions(positions | unprinted)
 
 
+def _consume_in_group(
+    context: CliContext,
+    topic: str,
+    group: str,
+    start: "Start",
+    output: str,
+    count: int | None,
+    follow: bool,
+) -> None:
+    """Print in this thread, so that a slow reader of the output does not cost the partitions.
+
+    The consumer commits records only after the next ones were asked for, so after their flush.
+    """
+    out = sys.stdout.buffer
+    with (
+        new_sync_client(context) as client,
+        client.group_consumer(
+            topic,
+            group,
+            start=start,
+            auto_commit_s=_COMMIT_INTERVAL_S,
+            retry_timeout_s=context.timeout_s,
+        ) as consumer,
+    ):
+        is_done = None if follow or count else _end_check(client, consumer, topic)
+        while count != 0 and not (is_done and is_done()):
+            records = consumer.getmany(_GROUP_POLL_S, min(count or _GROUP_RECORDS, _GROUP_RECORDS))
+            _write_records(out, records, output)
+            out.flush()
+            if count is not None:
+                count -= len(records)
+
+
+def _end_check(
+    client: "Client", consumer: "SyncGroupConsumer[bytes | None]", topic: str
+) -> Callable[[], bool]:
+    """Return a function that tells whether the group has reached the present end of the topic.
+
+    The consumer's own partitions are not enough: it may get more when another member ends.
+    """
+    ends = {at: each.end for at, each in client.offsets(topic).items() if each.start < each.end}
+    describe_at_s = 0.0
+
+    def is_done() -> bool:
+        nonlocal describe_at_s
+        try:
+            own = {at: consumer.position(topic, at) for _, at in consumer.assignment if at in ends}
+        except InvalidArgument:  # the partitions were lost just now
+            return False
+        if any(position < ends[at] for at, position in own.items()):
+            return False
+        if len(own) < len(ends) and time.monotonic() >= describe_at_s:
+            for each in client.group(consumer.group).describe().partitions:
+                if each.topic == topic and each.position >= ends.get(each.partition, 0):
+                    ends.pop(each.partition, None)
+            describe_at_s = time.monotonic() + _GROUP_POLL_S
+        return ends.keys() <= own.keys()
+
+    return is_done
+
+
+def _write_records(out: BinaryIO, records: "Sequence[ConsumedRecord]", output: str) -> None:
+    if output == "json":
+        out.writelines(_json_line(record) for record in records)
+    elif records:
+        end = b"\n" if output == "value" else b""
+        out.write(end.join([record.value or b"" for record in records]) + end)
+
+
 def _write(out: BinaryIO, batch: "ConsumedBatch", output: str, limit: int | None) -> int:
     """Write at most ``limit`` records of ``batch``, and return their number."""
     if output == "json":
@@ -188,10 +289,14 @@ def _write(out: BinaryIO, batch: "ConsumedBatch", output: str, limit: int | None
 
 
 def _json_line(record: "ConsumedRecord") -> bytes:
+    return json.dumps(record_as_json(record), ensure_ascii=False).encode() + b"\n"
+
+
+def record_as_json(record: "ConsumedRecord") -> dict[str, object]:
     headers: dict[str, str | None] = {}
     for name, content in record.headers.items():
         headers.update(text_or_base64(name, content))
-    line = {
+    return {
         "topic": record.topic,
         "partition": record.partition,
         "offset": record.offset,
@@ -200,4 +305,3 @@ def _json_line(record: "ConsumedRecord") -> bytes:
         **text_or_base64("value", record.value),
         "headers": headers,
     }
-    return json.dumps(line, ensure_ascii=False).encode() + b"\n"

@@ -17,6 +17,7 @@ from quorumlog.cli.cluster import cluster
 from quorumlog.cli.connect import CliContext, Interrupted
 from quorumlog.cli.consume import consume
 from quorumlog.cli.dev import dev
+from quorumlog.cli.group import dead_letters, group, queue
 from quorumlog.cli.kv import kv
 from quorumlog.cli.lock import elect, lock
 from quorumlog.cli.log_commands import log
@@ -25,7 +26,9 @@ from quorumlog.cli.outbox import outbox
 from quorumlog.cli.output import print_error, take_any_text
 from quorumlog.cli.produce import produce
 from quorumlog.cli.serve import serve
+from quorumlog.cli.stopping import exit_within
 from quorumlog.cli.topic import topic
+from quorumlog.cli.work import work
 from quorumlog.errors import ConfigError, QuorumlogError
 from quorumlog.system import open_standard_streams
 
@@ -54,6 +57,10 @@ for command in (
     produce,
     consume,
     checkpoint,
+    group,
+    queue,
+    dead_letters,
+    work,
     kv,
     lock,
     elect,
@@ -70,7 +77,11 @@ for command in (
 def main() -> None:
     """The entry point of the ``quorumlog`` script."""
     open_standard_streams()
-    sys.exit(run(sys.argv[1:]))
+    context = CliContext()
+    code = run(sys.argv[1:], context)
+    if context.exit_timeout_s is not None:
+        exit_within(context.exit_timeout_s, code)
+    sys.exit(code)
 
 
 def run(arguments: Sequence[str], context: CliContext | None = None) -> int:

@@ -27,6 +27,7 @@ EXACT_OFFSETS_TIMEOUT_S = 3.0
 fsync_choice = click.Choice(["always", "interval"])
 Command = TypeVar("Command", bound=Callable[..., Any])
 
+_INTERNAL_PREFIX: Final = "quorumlog-"
 _LIMIT = click.IntRange(-1, 2**63 - 1)
 _SETTING_OPTIONS = (
     click.option(
@@ -182,10 +183,16 @@ def create(
 
 
 @topic.command("list")
+@click.option(
+    "--all",
+    "everything",
+    is_flag=True,
+    help="Include the topics of groups and locks, whose names begin with `quorumlog-`.",
+)
 @client_options
 @pass_context
-def list_topics(context: CliContext) -> None:
-    """List all topics."""
+def list_topics(context: CliContext, everything: bool) -> None:
+    """List the topics. With --json, the list always has all of them."""
     topics = with_client(context, lambda client: client.list_topics())
     if context.json:
         print_json([dataclasses.asdict(item) for item in topics])
@@ -195,6 +202,7 @@ def list_topics(context: CliContext) -> None:
         [
             [item.name, len(item.partitions), item.replicas, item.fsync, _retention(item)]
             for item in topics
+            if everything or not item.name.startswith(_INTERNAL_PREFIX)
         ],
     )
 

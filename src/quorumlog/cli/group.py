@@ -1,0 +1,235 @@
+"""``quorumlog group``, ``queue`` and ``dead-letters``: show and change groups and queues."""
+
+import dataclasses
+import sys
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
+from quorumlog.cli.consume import parse_start, record_as_json
+from quorumlog.cli.output import escaped, plural, print_json, print_table
+from quorumlog.errors import InvalidArgument
+
+if TYPE_CHECKING:
+    from quorumlog.client.client import AsyncClient
+    from quorumlog.client.groups.models import DeadLetter, GroupInfo
+    from quorumlog.types import Start
+
+_SHOWN_BYTES: Final = 100
+
+_group_argument = click.argument("name", metavar="GROUP")
+_topic_option = click.option(
+    "--topic", required=True, metavar="TOPIC", help="Use this topic of the group."
+)
+
+
+@click.group()
+def group() -> None:
+    """Show, reset and delete consumer groups and queues."""
+
+
+@group.command("list")
+@client_options
+@pass_context
+def list_groups(context: CliContext) -> None:
+    """List all consumer groups and queues."""
+    kinds = with_client(context, lambda client: client.list_groups())
+    if context.json:
+        print_json([{"name": name, "kind": kind} for name, kind in kinds.items()])
+    else:
+        print_table(["GROUP", "KIND"], list(kinds.items()))
+
+
+@group.command("describe")
+@_group_argument
+@client_options
+@pass_context
+def describe_group(context: CliContext, name: str) -> None:
+    """Show the members of GROUP, and its position and lag in each partition.
+
+    LAG is the number of records that are not finished, and LAG SECONDS is the age of the oldest.
+    """
+    _print_group(context, with_client(context, lambda client: client.group(name).describe()))
+
+
+def _print_group(context: CliContext, info: "GroupInfo") -> None:
+    if context.json:
+        print_json(dataclasses.asdict(info) | {"lag": info.lag})
+        return
+    is_queue = info.kind == "queue"
+    kind, member = ("queue", "worker") if is_queue else ("consumer group", "member")
+    print(f"{kind} {info.name}: {plural(len(info.members), member)}, lag {info.lag:,}")
+    own = ["DELIVERED", "WAITING"] if is_queue else ["MEMBER"]
+    print_table(
+        ["TOPIC", "PARTITION", "POSITION", "END", "LAG", "LAG SECONDS", *own],
+        [
+            [each.topic, each.partition, each.position, each.end, each.lag, f"{each.lag_s:.1f}"]
+            + ([each.delivered, each.waiting] if is_queue else [each.member])
+            for each in info.partitions
+        ],
+    )
+    for topic, count in info.dead_letters.items():
+        print(f"topic {escaped(topic)}: {plural(count, 'dead letter')}")
+    if info.members:
+        print()
+        print_table(
+            [member.upper(), "CLIENT", "TOPICS", *([] if is_queue else ["INSTANCE"])],
+            [
+                [each.id, each.client, ",".join(each.topics)]
+                + ([] if is_queue else [each.instance])
+                for each in info.members
+            ],
+        )
+
+
+@group.command()
+@_group_argument
+@_topic_option
+@click.option(
+    "--to",
+    "start",
+    callback=parse_start,
+    required=True,
+    metavar="earliest|latest|OFFSET|TIME",
+    help="Continue with this record, in each partition.",
+)
+@click.option(
+    "--partition",
+    type=click.IntRange(0),
+    metavar="N",
+    multiple=True,
+    help="Restrict to this one. Repeatable.",
+)
+@click.option("--dry-run", is_flag=True, help="Show the new positions, and change nothing.")
+@client_options
+@pass_context
+def reset(
+    context: CliContext,
+    name: str,
+    topic: str,
+    start: "Start",
+    partition: tuple[int, ...],
+    dry_run: bool,
+) -> None:
+    """Move the positions of GROUP in a topic.
+
+    Stop its members first. A queue also forgets its unfinished records in these partitions.
+    """
+    resets = with_client(
+        context,
+        lambda client: client.group(name).reset(
+            topic, start, partitions=partition or None, dry_run=dry_run
+        ),
+    )
+    if context.json:
+        partitions = [each._asdict() for each in resets]
+        print_json({"group": name, "topic": topic, "dry_run": dry_run, "partitions": partitions})
+        return
+    print_table(["PARTITION", "BEFORE", "AFTER"], resets)
+    print("nothing was changed" if dry_run else f"group {name} is reset in topic {topic}")
+
+
+@group.command()
+@_group_argument
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@client_options
+@pass_context
+def delete(context: CliContext, name: str, yes: bool) -> None:
+    """Delete GROUP with its positions.
+
+    Stop its members first. The dead-letter topics of a queue remain.
+    """
+    if not yes and sys.stdin.isatty():
+        click.confirm(f"Delete the group {escaped(name)} and its positions?", abort=True, err=True)
+    with_client(context, lambda client: client.group(name).delete())
+    if context.json:
+        print_json({"deleted": name})
+    else:
+        print(f"group {name} is deleted")
+
+
+@click.group()
+def queue() -> None:
+    """Show work queues."""
+
+
+@queue.command("describe")
+@_group_argument
+@client_options
+@pass_context
+def describe_queue(context: CliContext, name: str) -> None:
+    """Show the workers, the lag and the number of dead letters of the queue GROUP.
+
+    LAG is the number of records that are not finished. Of these, workers have the DELIVERED ones.
+    The WAITING ones wait for a time, for an earlier record of their key, or for another attempt.
+    """
+    info = with_client(context, lambda client: client.group(name).describe())
+    if info.kind != "queue":
+        raise InvalidArgument(f"group {name!r} is no queue: use `quorumlog group describe {name}`")
+    _print_group(context, info)
+
+
+@click.group("dead-letters")
+def dead_letters() -> None:
+    """Show the records that a queue has given up, and deliver them again."""
+
+
+@dead_letters.command("list")
+@_group_argument
+@_topic_option
+@click.option("--count", type=click.IntRange(1), metavar="N", help="Print only the oldest N.")
+@client_options
+@pass_context
+def list_dead_letters(context: CliContext, name: str, topic: str, count: int | None) -> None:
+    """Print the dead letters of the queue GROUP that were not redriven, oldest first.
+
+    Each line has the partition and offset of the record, its attempts, the reason, and the first
+    100 bytes of its value. With --json, each line is an object with the whole record.
+    """
+
+    async def work(client: "AsyncClient") -> None:
+        printed = 0
+        async with aclosing(client.group(name).dead_letters(topic)) as letters:
+            async for letter in letters:
+                _print_letter(context, letter)
+                printed += 1
+                if printed == count:
+                    return
+
+    with_client(context, work)
+
+
+def _print_letter(context: CliContext, letter: "DeadLetter") -> None:
+    record = letter.record
+    if context.json:
+        own = {"attempts": letter.attempts, "reason": letter.reason}
+        print_json(record_as_json(record) | own | {"dead_letter_offset": letter.offset})
+        return
+    value = record.value or b""
+    fields = (
+        f"{escaped(record.topic)}/{record.partition}@{record.offset}",
+        plural(letter.attempts, "attempt"),
+        escaped(letter.reason),
+        escaped(value[:_SHOWN_BYTES]) + ("..." if len(value) > _SHOWN_BYTES else ""),
+    )
+    print("\t".join(fields))
+
+
+@dead_letters.command()
+@_group_argument
+@_topic_option
+@click.option("--count", type=click.IntRange(1), metavar="N", help="Redrive only the oldest N.")
+@client_options
+@pass_context
+def redrive(context: CliContext, name: str, topic: str, count: int | None) -> None:
+    """Deliver the dead letters of the queue GROUP again, with new attempts.
+
+    Other groups of the topic do not get them.
+    """
+    redriven = with_client(context, lambda client: client.group(name).redrive(topic, count))
+    if context.json:
+        print_json({"group": name, "topic": topic, "redriven": redriven})
+    else:
+        print(f"redrove {plural(redriven, 'dead letter')}")

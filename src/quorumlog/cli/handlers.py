@@ -1,0 +1,111 @@
+"""Imports the handler and the codec that ``quorumlog work`` names."""
+
+import importlib
+import inspect
+import os
+import sys
+import traceback
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from quorumlog.cli.output import escaped
+from quorumlog.codec import Codec
+from quorumlog.errors import ConfigError
+
+Handler = Callable[[Any], Any]
+
+
+def import_handler(name: str) -> Handler:
+    """Return the function ``module:name``. Raises ConfigError."""
+    handler: Handler = _imported("handler", name)
+    if not callable(handler):
+        raise ConfigError(f"the handler {name!r} must be a function, not {type(handler).__name__}")
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise ConfigError(f"the handler {name!r} is a generator: remove its `yield`")
+    try:
+        inspect.signature(handler, follow_wrapped=False).bind(None)
+    except TypeError:
+        raise ConfigError(f"the handler {name!r} must take one argument, the job") from None
+    except ValueError:
+        pass  # functions in C may have no signature
+    return handler
+
+
+def import_codec(name: str) -> Codec[Any]:
+    """Return the codec ``module:name``. Raises ConfigError."""
+    codec = _imported("codec", name)
+    if not isinstance(codec, Codec):
+        raise ConfigError(
+            f"the codec {name!r} must be a quorumlog.Codec, not {type(codec).__name__}"
+        )
+    return codec
+
+
+def _imported(what: str, name: str) -> Any:
+    module, _, path = name.partition(":")
+    parts = [*module.split("."), *path.split(".")]
+    if module.endswith(".py") or not all(part.isidentifier() for part in parts):
+        raise ConfigError(
+            f"the {what} must be MODULE:NAME, such as shop.tasks:send for shop/tasks.py, "
+            f"not {name!r}"
+        )
+    if os.getcwd() not in sys.path:
+        sys.path.insert(0, os.getcwd())
+    try:
+        found = importlib.import_module(module)
+    except (Exception, SystemExit) as error:
+        raise ConfigError(
+            f"the {what} {name!r} cannot be imported: {_why(module, error)}"
+        ) from error
+    for part in path.split("."):
+        try:
+            found = getattr(found, part)
+        except AttributeError:
+            raise ConfigError(
+                f"the {what} {name!r} does not exist: module {module!r} has no {path!r}"
+            ) from None
+    return found
+
+
+def _why(module: str, error: BaseException) -> str:
+    if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
+        return f"there is no module {error.name!r} in the current directory or on Python's path"
+    text = f"{type(error).__name__}: {error}"
+    if not isinstance(error, SyntaxError):  # its text has the place
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        text += f" ({frame.filename}, line {frame.lineno})"
+    return escaped(text, keep="\n")
+
+
+def is_for_asyncio(handler: Handler) -> bool:
+    """Whether ``handler`` is an ``async def`` function, or a decorator around one."""
+    from quorumlog.client.groups.queue import is_async
+
+    return is_async(handler) or is_async(inspect.unwrap(handler))
+
+
+# `sys.exit` in a handler would end the event loop with all other jobs. It is a failed attempt.
+
+
+def in_task(handler: Handler) -> Callable[[Any], Awaitable[None]]:
+    async def handle(job: Any) -> None:
+        try:
+            await handler(job)
+        except SystemExit as error:
+            raise RuntimeError(f"the handler has called sys.exit({error.code!r})") from error
+
+    return handle
+
+
+def in_thread(handler: Handler) -> Callable[[Any], None]:
+    def handle(job: Any) -> None:
+        try:
+            result = handler(job)
+        except SystemExit as error:
+            raise RuntimeError(f"the handler has called sys.exit({error.code!r})") from error
+        if inspect.iscoroutine(result):
+            # Otherwise the job would be accepted although nothing has run.
+            result.close()
+            raise TypeError("the handler has returned a coroutine: define it with `async def`")
+
+    return handle

@@ -1,0 +1,202 @@
+"""``quorumlog work``: runs a function for each record of a queue."""
+
+import asyncio
+import io
+import logging
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from quorumlog.cli import handlers
+from quorumlog.cli.connect import (
+    CliContext,
+    Seconds,
+    new_sync_client,
+    pass_context,
+    server_options,
+    with_client,
+)
+from quorumlog.cli.consume import parse_start
+from quorumlog.cli.output import print_error
+from quorumlog.cli.stopping import AbandonedThreads, stopped_by_signals
+from quorumlog.codec import JSON
+
+if TYPE_CHECKING:
+    from quorumlog.client.client import AsyncClient
+
+_LEAVE_S: Final = 4.0
+"""The time after --grace for sending the outcomes. With the default, the sum is less than the 30 s
+after which Kubernetes kills a container."""
+_EXIT_S: Final = 2.0
+
+
+@click.command()
+@click.argument("name", metavar="MODULE:HANDLER")
+@click.option("--topic", required=True, metavar="TOPIC", help="Get the records of this topic.")
+@click.option(
+    "--group", required=True, metavar="GROUP", help="Share them with the workers of this queue."
+)
+@click.option(
+    "--concurrency",
+    type=click.IntRange(1, 10_000),
+    default=1,
+    show_default=True,
+    metavar="N",
+    help="Run N handlers at once.",
+)
+@click.option(
+    "--max-attempts",
+    type=click.IntRange(1, 10_000),
+    default=5,
+    show_default=True,
+    metavar="N",
+    help="Make a record a dead letter after N deliveries.",
+)
+@click.option("--ordered", is_flag=True, help="Process the records of each key one after another.")
+@click.option(
+    "--retry-delay",
+    "retry_delay_s",
+    type=Seconds(0),
+    default=1.0,
+    show_default=True,
+    help="Wait this long after the first failed attempt. The delay doubles with each attempt.",
+)
+@click.option(
+    "--max-retry-delay",
+    "max_retry_delay_s",
+    type=Seconds(0),
+    default=600.0,
+    show_default=True,
+    help="Wait no longer than this between two attempts.",
+)
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=Seconds(0.001),
+    help="Cancel a handler after this time, which is a failed attempt. Only for `async def`.",
+)
+@click.option(
+    "--grace",
+    "grace_s",
+    type=Seconds(0),
+    default=25.0,
+    show_default=True,
+    help="Wait this long for the handlers after a signal, and then release their jobs.",
+)
+@click.option(
+    "--ttl",
+    "ttl_s",
+    type=Seconds(0.2),
+    default=10.0,
+    show_default=True,
+    help="Let other workers have the jobs this long after this process has died or is cut off.",
+)
+@click.option("--json-values", is_flag=True, help="Decode `job.value` as JSON.")
+@click.option("--codec", metavar="MODULE:NAME", help="Decode `job.value` with this `Codec`.")
+@click.option(
+    "--start",
+    callback=parse_start,
+    default="earliest",
+    show_default=True,
+    metavar="earliest|latest|OFFSET|TIME",
+    help="Begin here if the group has never read the topic.",
+)
+@server_options
+@pass_context
+def work(
+    context: CliContext,
+    /,
+    name: str,
+    json_values: bool,
+    codec: str | None,
+    timeout_s: float | None,
+    **options: Any,
+) -> None:
+    """Call a Python function for each record of a work queue.
+
+    MODULE is imported from the current directory or Python's path. HANDLER gets one argument, the
+    job. An `async def` function runs in the event loop, and another function in threads. The job is
+    accepted when the handler returns, and is tried again if it raises an exception.
+
+    SIGTERM and Ctrl-C let the running handlers finish, and then the command exits with 0. A second
+    signal ends it at once.
+    """
+    if json_values and codec is not None:
+        raise click.UsageError("--json-values and --codec exclude each other")
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)
+    context.exit_timeout_s = _EXIT_S
+    handler = handlers.import_handler(name)
+    is_async = handlers.is_for_asyncio(handler)
+    if timeout_s is not None and not is_async:
+        raise click.UsageError(
+            "--timeout needs an `async def` handler, because a thread cannot be cancelled"
+        )
+    options["codec"] = handlers.import_codec(codec) if codec else JSON if json_values else None
+    of_work = ("concurrency", "retry_delay_s", "max_retry_delay_s", "grace_s")
+    worker = _Worker(context, {each: options.pop(each) for each in of_work}, options)
+    if not logging.getLogger().handlers:  # otherwise the handler's module has set up its own
+        from quorumlog.node.main import configure_logging
+
+        configure_logging("info", "json" if context.json else "console")
+    if is_async:
+        with_client(context, lambda client: worker.run_tasks(client, handler, timeout_s))
+    else:
+        worker.run_threads(handler)
+
+
+@dataclass(frozen=True, slots=True)
+class _Worker:
+    """Has the arguments of ``Queue.work`` and of ``client.queue``."""
+
+    context: CliContext
+    of_work: dict[str, Any]
+    of_queue: dict[str, Any]
+
+    async def run_tasks(
+        self, client: "AsyncClient", handler: handlers.Handler, timeout_s: float | None
+    ) -> None:
+        loop, stop = asyncio.get_running_loop(), asyncio.Event()
+        loop.set_default_executor(AbandonedThreads())
+        with self._signals(lambda: loop.call_soon_threadsafe(stop.set)):
+            async with client.queue(**self.of_queue) as queue:
+                self._log("worker_started")
+                handle = handlers.in_task(handler)
+                await queue.work(handle, timeout_s=timeout_s, stop=stop, **self.of_work)
+
+    def run_threads(self, handler: handlers.Handler) -> None:
+        stop = threading.Event()
+        with (
+            self._signals(stop.set),
+            new_sync_client(self.context) as client,
+            client.queue(**self.of_queue) as queue,
+        ):
+            self._log("worker_started")
+            queue.work(handlers.in_thread(handler), stop=stop, **self.of_work)
+
+    def _signals(self, stop: Callable[[], object]) -> AbstractContextManager[None]:
+        limit_s = self.of_work["grace_s"] + _LEAVE_S
+
+        def on_signal() -> None:
+            with suppress(RuntimeError):  # the event loop was closed just now
+                stop()
+            self._log("worker_stopping")
+
+        def on_overdue() -> None:
+            message = (
+                f"the worker has not stopped within {limit_s:g} s, because a handler cannot be "
+                "cancelled or the cluster does not answer: its jobs are delivered again"
+            )
+            print_error(message, "FAILED", {}, self.context.json)
+
+        return stopped_by_signals(on_signal, limit_s, on_overdue)
+
+    def _log(self, event: str) -> None:
+        from quorumlog.logger import get_logger
+
+        get_logger(__name__).info(event, topic=self.of_queue["topic"], group=self.of_queue["group"])

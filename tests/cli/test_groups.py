@@ -1,0 +1,276 @@
+"""``group``, ``queue``, ``dead-letters``, ``consume --group`` and ``work``, with a real node."""
+
+import io
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from cli.runner import Outcome
+from quorumlog import Client, deliver_after
+from quorumlog.cli import handlers
+from quorumlog.cli.main import run
+from quorumlog.cli.work import work
+from quorumlog.client.groups import joining, worker
+from quorumlog.groups.keys import QueueSettings
+from quorumlog.testing import Cluster
+
+pytestmark = pytest.mark.cluster
+
+Cli = Callable[[str], Outcome]
+
+TASKS = """
+import asyncio, sys, time
+from quorumlog import Codec, Reject
+
+TEXT = Codec(str.encode, bytes.decode)
+
+async def in_loop(job):
+    print(job.value, job.attempt)
+    if job.value == "exit":
+        sys.exit(3)
+    if job.value == "slow":
+        await asyncio.to_thread(time.sleep, 1000)
+    if job.value == "bad":
+        raise Reject("no such user")
+
+def in_thread(job):
+    print(job.value, flush=True)
+    sys.stdin.readline() if job.value == "short" else time.sleep(1000)
+
+async def blocking(job):
+    print("blocked")
+    time.sleep(1000)
+
+def without_argument(): ...
+
+def generator(job):
+    yield
+"""
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(nodes=1, directory=tmp_path_factory.mktemp("node")) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def client(node: Cluster) -> Iterator[Client]:
+    with node.client() as client:
+        yield client
+
+
+@pytest.fixture
+def cli(node: Cluster, tmp_path: Path, monkeypatch, capfd) -> Iterator[Cli]:
+    """Runs a command line in this process, in a directory with the module ``tasks``."""
+    monkeypatch.setenv("QUORUMLOG_SERVER", node.servers[0])
+    monkeypatch.setattr(sys, "stdin", io.StringIO())
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    monkeypatch.chdir(tmp_path)
+    Path("tasks.py").write_text(TASKS)
+
+    def invoke(line: str) -> Outcome:
+        return Outcome(run(line.split()), *capfd.readouterr())
+
+    yield invoke
+    sys.modules.pop("tasks", None)
+
+
+@pytest.fixture
+def start(cli: Cli) -> Iterator[Callable[[str], subprocess.Popen[str]]]:
+    """Starts ``quorumlog work`` without the current directory on Python's path."""
+    with ExitStack() as stack:
+
+        def start(line: str) -> subprocess.Popen[str]:
+            command = [sys.executable, "-P", "-m", "quorumlog", "work", *line.split()]
+            pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+            process = stack.enter_context(subprocess.Popen(command, text=True, **pipes))
+            stack.callback(process.kill)
+            return process
+
+        yield start
+
+
+def fill(client: Client, topic: str, *partitions: list[bytes]) -> None:
+    client.create_topic(topic, partitions=len(partitions))
+    with client.producer(topic) as producer:
+        for partition, values in enumerate(partitions):
+            for value in values:
+                producer.send(value, partition=partition)
+
+
+def rows(outcome: Outcome) -> list[list[str]]:
+    assert (outcome.code, outcome.err) == (0, "")
+    return [line.split() for line in outcome.out.splitlines()]
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline_s = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.01)
+
+
+def test_a_group_continues_after_the_printed_records(cli: Cli, client: Client) -> None:
+    fill(client, "a", [b"1", b"2", b"3"], [b"4", b"5"], [])
+    first = cli("consume a --group readers --count 1").out
+    described = json.loads(cli("group describe readers --json").out)
+    assert (described["lag"], described["members"]) == (4, [])
+    assert [each["lag_s"] > 0 for each in described["partitions"]] == [True, True, False]
+    rest = cli("consume a --group readers").out
+    assert sorted((first + rest).split()) == ["1", "2", "3", "4", "5"]
+    assert cli("consume a --group readers") == Outcome(0, "", "")
+    assert ["a", "0", "3", "3", "0", "0.0", "-"] in rows(cli("group describe readers"))
+    assert ["readers", "consumer"] in rows(cli("group list"))
+    assert {"name": "readers", "kind": "consumer"} in json.loads(cli("group list --json").out)
+    assert "quorumlog-group.readers" not in cli("topic list").out
+    assert "quorumlog-group.readers" in cli("topic list --all").out
+    assert "quorumlog-group.readers" in cli("topic list --json").out
+
+
+def test_records_that_a_closed_pipe_has_refused_are_not_committed(
+    cli: Cli, client: Client, monkeypatch
+) -> None:
+    fill(client, "b", [b"1", b"2"])
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "w") as pipe, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", pipe)
+        patch.setattr(sys, "stderr", sys.stderr)  # click replaces it
+        assert cli("consume b --group piped").code == 0
+    assert cli("consume b --group piped --output raw").out == "12"
+
+
+def test_a_group_is_reset_and_deleted_only_without_members(cli: Cli, client: Client) -> None:
+    fill(client, "c", [b"1", b"2"], [b"3", b"4"])
+    with client.group_consumer("c", "moved", start="latest", instance="one") as consumer:
+        wait_until(lambda: consumer.getmany() or consumer.assignment)
+        assert rows(cli("group describe moved"))[-1][2:] == ["c", "one"]
+        for line in ("group reset moved --topic c --to 0", "group delete moved"):
+            assert json.loads(cli(f"{line} --json").err)["error"] == "UNSAFE_CHANGE"
+        shown = rows(cli("group reset moved --topic c --to 2020-01-01T00:00Z --dry-run"))
+    assert shown[1:] == [["0", "2", "0"], ["1", "2", "0"], ["nothing", "was", "changed"]]
+    done = json.loads(cli("group reset moved --topic c --to 1 --partition 1 --json").out)
+    assert done["partitions"] == [{"partition": 1, "before": 2, "after": 1}]
+    assert [each.position for each in client.group("moved").describe().partitions] == [2, 1]
+    for line in ("queue describe moved", "dead-letters list moved --topic c"):
+        assert "is no queue" in cli(line).err
+    assert cli("group delete moved") == Outcome(0, "group moved is deleted\n", "")
+    assert json.loads(cli("group describe moved --json").err)["error"] == "UNKNOWN_GROUP"
+
+
+def test_dead_letters_are_listed_safely_and_redriven(cli: Cli, client: Client) -> None:
+    fill(client, "d", [b"\x1b[2J\xff\n", b"x" * 200])
+    with client.producer("d") as producer:
+        producer.send(b"later", headers=deliver_after(3600))
+    with client.queue("d", "dying") as queue:
+        queue.get().reject("first")
+        queue.get().reject("second")
+        wait_until(lambda: client.group("dying").describe().dead_letters == {"d": 2})
+        assert cli("dead-letters list dying --topic d").out.splitlines() == [
+            "d/0@0\t1 attempt\tfirst\t\\x1b[2J\\xff\\n",
+            f"d/0@1\t1 attempt\tsecond\t{'x' * 100}...",
+        ]
+        letter = json.loads(cli("dead-letters list dying --topic d --count 1 --json").out)
+        assert (letter["value_base64"], letter["reason"]) == ("G1sySv8K", "first")
+        shown = cli("queue describe dying").out
+        assert shown.startswith("queue dying: 1 worker, lag 1\n")
+        assert "topic d: 2 dead letters\n" in shown
+        redriven = cli("dead-letters redrive dying --topic d --count 1")
+        assert redriven.out == "redrove 1 dead letter\n"
+        assert queue.get().offset == 0
+    assert json.loads(cli("dead-letters redrive dying --topic d --json").out)["redriven"] == 1
+    assert cli("dead-letters list dying --topic d") == Outcome(0, "", "")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("tasks", "must be MODULE:NAME"),
+        ("tasks.py:in_loop", "must be MODULE:NAME"),
+        ("absent.sub:f", "there is no module 'absent'"),
+        ("tasks:absent", "module 'tasks' has no 'absent'"),
+        ("tasks:TEXT", "must be a function, not Codec"),
+        ("tasks:without_argument", "must take one argument"),
+        ("tasks:generator", "is a generator"),
+        ("needy:f", "No module named 'absent' ("),
+        ("exiting:f", "exiting.py, line 1)"),
+        ("tasks:in_thread --timeout 1", "--timeout needs an `async def` handler"),
+        ("tasks:in_loop --codec tasks:in_loop", "must be a quorumlog.Codec"),
+        ("tasks:in_loop --codec tasks:TEXT --json-values", "exclude each other"),
+    ],
+)
+def test_a_wrong_handler_is_an_error_of_one_line(cli: Cli, arguments: str, message: str) -> None:
+    Path("needy.py").write_text("import absent")
+    Path("exiting.py").write_text("raise SystemExit(0)")
+    outcome = cli(f"work {arguments} --topic t --group g")
+    assert (outcome.code, len(outcome.error_lines)) == (2, 1)
+    assert message in outcome.err
+
+
+def test_a_group_chooses_the_partitions_of_consume(cli: Cli) -> None:
+    assert cli("consume a --group g --partition 0").code == 2
+    assert cli("consume a --group g --until 0").code == 2
+
+
+def test_a_function_that_returns_a_coroutine_does_not_accept_its_job() -> None:
+    async def handle(job: object) -> None: ...
+
+    with pytest.raises(TypeError, match="async def"):
+        handlers.in_thread(lambda job: handle(job))(None)
+
+
+def test_the_defaults_of_work_are_those_of_the_api() -> None:
+    defaults = {each.name: each.default for each in work.params}
+    assert defaults["retry_delay_s"] == worker.DEFAULT_RETRY_DELAY_S
+    assert defaults["max_retry_delay_s"] == worker.DEFAULT_MAX_RETRY_DELAY_S
+    assert defaults["grace_s"] == worker.DEFAULT_GRACE_S
+    assert defaults["ttl_s"] == joining.DEFAULT_TTL_S
+    assert defaults["max_attempts"] == QueueSettings().max_attempts
+
+
+def test_workers_retry_and_end_although_their_handlers_hang(client: Client, start) -> None:
+    """In one test, because the processes then start and end at the same time."""
+    fill(client, "e", [b'"good"', b'"bad"', b"{", b'"exit"', b'"slow"'])
+    fill(client, "f", [b"short", b"endless"])
+    retrying = start(
+        "tasks:in_loop --topic e --group e --json-values --max-attempts 2 --retry-delay 0 "
+        "--timeout 0.1 --json"
+    )
+    threads = start(
+        "tasks:in_thread --topic f --group f --codec tasks:TEXT --concurrency 2 --grace 1"
+    )
+    blocked = start("tasks:blocking --topic f --group blocked")
+
+    printed = ""
+    while not ("short" in printed and "endless" in printed):
+        printed += threads.stdout.readline() or pytest.fail(threads.stderr.read())
+    threads.terminate()
+    assert any("worker_stopping" in line for line in threads.stderr)
+    print(file=threads.stdin, flush=True)
+
+    assert retrying.stdout.readline() == "good 1\n"
+    wait_until(lambda: client.group("e").describe().dead_letters == {"e": 4})
+    retrying.send_signal(signal.SIGINT)
+    letters = {each.record.value: each for each in client.group("e").dead_letters("e")}
+    assert [letters[each].attempts for each in (b'"bad"', b"{", b'"slow"')] == [1, 1, 2]
+    assert letters[b'"exit"'].reason == "RuntimeError: the handler has called sys.exit(3)"
+
+    assert blocked.stdout.readline() == "blocked\n"
+    blocked.terminate()
+    assert any("worker_stopping" in line for line in blocked.stderr)
+    blocked.terminate()
+    assert blocked.wait(30) == 128 + signal.SIGTERM
+
+    assert retrying.wait(30) == threads.wait(30) == 0
+    assert "job_failed" in {json.loads(line)["event"] for line in retrying.stderr}
+    stopped = client.group("f").describe()
+    assert (stopped.members, stopped.lag, stopped.partitions[0].waiting) == ((), 1, 1)
