@@ -1,5 +1,6 @@
 """The consumer of a group, for asyncio."""
 
+import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable
 from typing import Final, Generic, NamedTuple, Self
@@ -72,6 +73,8 @@ class GroupConsumer(Generic[V]):
         self.group = member.group
         self.member = member
         self.callbacks = callbacks
+        self._task: object = None
+        """The task that has iterated last."""
         for name, callback in callbacks._asdict().items():
             if not (callback is None or callable(callback)):
                 raise InvalidArgument(
@@ -98,12 +101,17 @@ class GroupConsumer(Generic[V]):
 
     async def close(self) -> None:
         """Call ``on_revoked``, commit if commits are automatic, and leave the group. Can be called
-        again. The last record that was returned counts as processed."""
+        again. The last record that was returned counts as processed.
+
+        If another task has got that record, and has not asked for the next one, the
+        record does not count, and no callback is called.
+        """
+        is_reader = self._task is asyncio.current_task()
         try:
-            if self.assignment:
+            if self.assignment and (is_reader or not self.member.is_processing):
                 await self._call(self.callbacks.revoked, self.assignment)
         finally:
-            await self.member.close(has_finished=True)
+            await self.member.close(has_finished=is_reader)
 
     @property
     def assignment(self) -> list[TopicPartition]:
@@ -160,7 +168,7 @@ class GroupConsumer(Generic[V]):
         return self.member.take_many(max_records)
 
     async def _step(self, timeout_s: float | None) -> None:
-        member = self.member
+        member, self._task = self.member, asyncio.current_task()
         while (rebalance := await member.step(timeout_s)) is not None:
             await self._call(getattr(self.callbacks, rebalance.kind), rebalance.partitions)
             await member.finish(rebalance)

@@ -7,7 +7,7 @@ between two records, and only then does the program see an assignment change.
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Any, Final, Generic, Literal, NamedTuple
 
@@ -25,6 +25,7 @@ from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.models import Change
 from quorumlog.coordination.transactions import AsyncTransaction
+from quorumlog.coordination.watches import AsyncWatch
 from quorumlog.errors import (
     AssignmentLost,
     Closed,
@@ -90,6 +91,7 @@ class _Owned:
     """
     Attributes:
         key: the key that assigns the partition. ``epoch`` is its revision.
+        committed: the position that the group has, or the first offset if it has none.
         position: after the last record that was returned, without the present batch.
         processed: ``position`` when the program last asked for more, and so had finished.
     """
@@ -98,11 +100,14 @@ class _Owned:
     source: Source
     key: str
     epoch: int
+    committed: int
     position: int
     processed: int
-    committed: int | None
     reader: PartitionReader | None = None
     reading: "asyncio.Task[None] | None" = None
+
+    def skip_removed(self, offset: int) -> int:
+        return offset if self.reader is None else self.reader.skip_removed(offset)
 
 
 class Member(Generic[V]):
@@ -111,7 +116,9 @@ class Member(Generic[V]):
     Attributes:
         current: the batch whose records are being returned.
         step_at_s: from this time of ``now_s`` on, no record may be returned before a ``step``.
-        generation: grows whenever positions are dropped or moved.
+        generation: grows when records that the program has got can no longer be committed.
+        known_generation: ``generation`` at the end of the last commit or abort. The program has no
+            outputs for records from before that.
     """
 
     def __init__(
@@ -123,7 +130,7 @@ class Member(Generic[V]):
         self.now_s = services.tables.clock.monotonic_s
         self.current: BatchCursor[V] | None = None
         self.step_at_s = -inf
-        self.generation = 0
+        self.generation = self.known_generation = 0
         self._services = services
         self._topics = topics
         self._topic_ids: dict[str, TopicId] = {}
@@ -136,13 +143,15 @@ class Member(Generic[V]):
         self._lost: list[TopicPartition] = []
         self._unprocessed: dict[_Owned, None] = {}
         self._rebalance: Rebalance | None = None
-        self._undecodable: UndecodableValue | None = None
         self._error: QuorumlogError | None = None
         self._wakeup = Wakeup()
         self._tasks = Tasks()
         self._following: asyncio.Task[None] | None = None
         self._opening = asyncio.Lock()
+        self._closing = asyncio.Lock()
         self._committing = asyncio.Lock()
+        self._storing: asyncio.Task[Any] | None = None
+        """The last commit."""
         self._is_open = self._is_closed = False
 
     # -- membership ----------------------------------------------------------------------------
@@ -197,6 +206,8 @@ class Member(Generic[V]):
             self._following.cancel()
         self._lease, self._rebalance = None, None
         self._lost += self._owned
+        if self.current is not None and not self.current.is_finished:
+            self.generation += 1  # a thread may be taking its next record
         self._drop(list(self._owned))
         self._offered.clear()
         self._notify()
@@ -210,9 +221,8 @@ class Member(Generic[V]):
             while True:
                 due_s = self.now_s() + (_IDLE_S if interval_s is None else interval_s)
                 while (remaining_s := due_s - self.now_s()) > 0:
-                    await self._apply(lease, await watch.poll(remaining_s))
-                if interval_s is not None:
-                    await self._store({each: each.processed for each in self._owned.values()})
+                    await self._apply(lease, await _poll(watch, remaining_s))
+                await self._store(self._automatic(self._owned.values()))
         except QuorumlogError as error:
             if can_retry(error) or isinstance(error, AssignmentLost | RevisionCompacted):
                 self.leave(str(error), lease)
@@ -224,7 +234,7 @@ class Member(Generic[V]):
         recalled: list[TopicPartition] = []
         for change in changes:
             parsed = keys.parse_seat_key(change.key)
-            if parsed is None or change.is_deleted:
+            if parsed is None or change.is_deleted or parsed[2].topic not in self._topic_ids:
                 continue
             _, what, source = parsed
             if what == GIVES:
@@ -245,21 +255,18 @@ class Member(Generic[V]):
             self._notify()
         await self._store({}, unseen)
 
-    async def _offer(self, source: Source, change: Change[bytes], stored: int | None) -> None:
-        place, topic_id = (
-            TopicPartition(source.topic, source.partition),
-            self._topic_ids[source.topic],
-        )
+    async def _offer(self, source: Source, change: Change[bytes], position: int | None) -> None:
+        place = TopicPartition(source.topic, source.partition)
+        topic_id = self._topic_ids[source.topic]
         if source.number < first_group_of(topic_id):
             return  # the group's leader does not know yet that this topic was deleted
         if source.number > first_group_of(topic_id):
             current = await self._services.layout(source.topic)
             raise TopicRecreated(source.topic, text_of(topic_id), text_of(current.id))
-        position = stored
         if position is None:
             position = await self._services.offset(place, topic_id, "earliest")
         self._offered[place] = _Owned(
-            place, source, change.key, change.revision, position, position, stored
+            place, source, change.key, change.revision, position, position, position
         )
 
     def _fail(self, error: QuorumlogError) -> None:
@@ -277,22 +284,23 @@ class Member(Generic[V]):
         """
         if self._services.readers.nodes.affinity.is_unusable:
             return
-        was_closed, self._is_closed = self._is_closed, True
+        self._is_closed = True
         self._notify()
-        try:
-            if self.options.auto_commit_s is not None and self._owned and not was_closed:
-                if has_finished:
-                    self.mark_processed()
+        if has_finished:
+            self.mark_processed()
+        # The task that iterates gets `Closed` and also closes, which must not cancel the commit.
+        async with self._closing:
+            try:
                 with suppress(AssignmentLost):
-                    await self._store({each: each.processed for each in self._owned.values()})
-        finally:
-            lease, self._lease, self.current = self._lease, None, None
-            revoking = None if lease is None else lease.abandon()
-            self._services.members.pop(self, None)
-            self._owned.clear()
-            await self._tasks.close()
-            if revoking is not None:
-                await asyncio.wait([revoking])
+                    await self._store(self._automatic(self._owned.values()))
+            finally:
+                lease, self._lease, self.current = self._lease, None, None
+                revoking = None if lease is None else lease.abandon()
+                self._services.members.pop(self, None)
+                self._owned.clear()
+                await self._tasks.close()
+                if revoking is not None:
+                    await asyncio.wait([revoking])
 
     # -- records -------------------------------------------------------------------------------
 
@@ -328,9 +336,6 @@ class Member(Generic[V]):
             raise self._error
         if self._lease is not None and not self._lease.is_valid:
             self.leave("no renewal of its lease was confirmed")
-        if self._undecodable is not None:
-            error, self._undecodable = self._undecodable, None
-            raise error
         self._rebalance = self._rebalance or self._next_rebalance()
         if self._rebalance is not None:
             self.step_at_s = -inf
@@ -359,10 +364,8 @@ class Member(Generic[V]):
         elif rebalance.kind == "revoked":
             self.mark_processed()
             released = self._drop(rebalance.partitions)
-            commits = self.options.auto_commit_s is not None
-            positions = {each: each.processed for each in released if commits}
             with suppress(QuorumlogError):  # the member has left, which releases them too
-                await self._store(positions, released)
+                await self._store(self._automatic(released), released)
 
     def _read(self, owned: _Owned) -> None:
         topic, partition = owned.place
@@ -379,8 +382,9 @@ class Member(Generic[V]):
         owned.reading = self._tasks.start(owned.reader.run(), f"consume-{topic}-{partition}")
 
     def _drop(self, places: Iterable[TopicPartition]) -> list[_Owned]:
-        self.generation += 1
+        self._note_position()
         dropped = [self._owned.pop(place) for place in places]
+        self.generation += any(map(_is_uncommitted, dropped))
         for owned in dropped:
             self._stop_reading(owned)
             self._recalled.pop(owned.place, None)
@@ -435,7 +439,9 @@ class Member(Generic[V]):
                 if not records:
                     cursor.position = error.record.offset + 1
                     raise
-                self._undecodable, self.step_at_s, max_records = error, -inf, 0
+                # The next call raises it. Until then, the position must not pass that record.
+                self.current = BatchCursor(replace(cursor.batch, start=error.record.offset))
+                break
             if len(records) > before:
                 cursor.position = records[-1].offset + 1
             header = cursor.batch.batch.header
@@ -453,11 +459,20 @@ class Member(Generic[V]):
     def mark_processed(self) -> None:
         self._note_position()
         for owned in self._unprocessed:
-            owned.processed = self._position_of(owned)
+            owned.processed = owned.position
         self._unprocessed.clear()
 
-    def _position_of(self, owned: _Owned) -> int:
-        return owned.position if owned.reader is None else owned.reader.skip_removed(owned.position)
+    @property
+    def is_processing(self) -> bool:
+        """Whether the program has got records since it last asked for more."""
+        self._note_position()
+        return any(each.processed != each.position for each in self._unprocessed)
+
+    def _automatic(self, partitions: Iterable[_Owned]) -> dict[_Owned, int]:
+        """The positions of an automatic commit."""
+        if self.options.auto_commit_s is None:
+            return {}
+        return {each: each.skip_removed(each.processed) for each in partitions}
 
     def _of(self, place: TopicPartition) -> _Owned:
         if place not in self._owned:
@@ -468,28 +483,46 @@ class Member(Generic[V]):
 
     def position(self, place: TopicPartition) -> int:
         self._note_position()
-        return self._position_of(self._of(place))
+        owned = self._of(place)
+        return owned.skip_removed(owned.position)
 
     async def seek(self, place: TopicPartition, start: Start) -> None:
         owned = self._of(place)
         offset = await self._services.offset(place, self._topic_ids[place.topic], start)
         if self._owned.get(place) is not owned:
             raise AssignmentLost(self.group)
+        self._move(owned, offset)
+
+    def _move(self, owned: _Owned, offset: int) -> None:
         self._stop_reading(owned)
         owned.position = owned.processed = offset
         self._read(owned)
         self._notify()
+
+    def rewind(self) -> None:
+        """Continue at the positions that the group has."""
+        self._note_position()
+        if self._storing is not None and not self._storing.done():
+            self.leave("a transaction was aborted while a commit was on its way")
+        elif not self._is_closed:
+            for owned in filter(_is_uncommitted, self._owned.values()):
+                self._move(owned, owned.committed)
+                self.generation += 1
+        self.known_generation = self.generation
 
     async def commit(
         self, outputs: AsyncTransaction[bytes] | None = None
     ) -> dict[TopicPartition, int]:
         """Commit the positions after the records that were returned, together with ``outputs``."""
         await self.open()
-        if self._lost or self._lease is None:
-            raise AssignmentLost(self.group)
-        self.mark_processed()
-        positions = {each: self._position_of(each) for each in self._owned.values()}
-        return await self._store(positions, (), outputs)
+        try:
+            if self._lost or self._lease is None:
+                raise AssignmentLost(self.group)
+            self.mark_processed()
+            positions = {each: each.skip_removed(each.position) for each in self._owned.values()}
+            return await self._store(positions, (), outputs)
+        finally:
+            self.known_generation = self.generation
 
     async def _store(
         self,
@@ -503,6 +536,7 @@ class Member(Generic[V]):
         if lease is None or not (positions or released or outputs):
             return {}
         storing = self._tasks.start(self._try(lease, positions, released, outputs), self.group)
+        self._storing = storing
         await asyncio.wait([storing])
         if storing.cancelled():
             raise Closed("this consumer is closed")
@@ -540,6 +574,21 @@ class Member(Generic[V]):
             for owned, position in moved.items():
                 owned.committed = position
             return {owned.place: position for owned, position in moved.items()}
+
+
+def _is_uncommitted(owned: _Owned) -> bool:
+    return owned.skip_removed(owned.position) != owned.skip_removed(owned.committed)
+
+
+async def _poll(watch: AsyncWatch[bytes], timeout_s: float) -> list[Change[bytes]]:
+    """While the table cannot be reached, only the lease decides whether the member stays."""
+    try:
+        return await watch.poll(timeout_s)
+    except QuorumlogError as error:
+        if not can_retry(error):
+            raise
+    await asyncio.sleep(_REJOIN_S)
+    return []
 
 
 def _chunks(items: Sequence[Any]) -> list[Sequence[Any]]:

@@ -22,7 +22,7 @@ class Outputs:
                 "would skip records whose outputs are not written"
             )
         self._member = member
-        self._generation = member.generation
+        self._generation = member.known_generation
         self._transaction = member.table.transaction()
         self._is_done = False
         self.is_committed = False
@@ -59,8 +59,8 @@ class Outputs:
             raise InvalidArgument("this transaction has ended: begin a new one")
         self._is_done, member = True, self._member
         if self._generation != member.generation:
-            # The outputs may be those of a partition whose position this member cannot commit.
-            member.leave("the assignment has changed during a transaction")
+            # Some outputs may be those of records that will be delivered again.
+            member.rewind()
             raise AssignmentLost(member.group)
         positions = await member.commit(self._transaction)
         self.is_committed = True
@@ -69,7 +69,7 @@ class Outputs:
     async def _abort(self) -> None:
         if not self._is_done:
             self._is_done = True
-            self._member.leave("a transaction was aborted")
+            self._member.rewind()
 
     async def _end(self, error: type[BaseException] | None) -> None:
         """At the end of a block. After a lost assignment, the inputs are delivered again."""

@@ -1,0 +1,154 @@
+"""The positions that a consumer of a group stores."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from quorumlog import JSON, Closed, InvalidArgument, OffsetOutOfRange, UndecodableValue
+from support.coordinators import new_client, on_nodes
+from support.group_members import Reader, fill, positions, records_of, send
+from support.waiting import until
+
+
+async def two_batches(client):
+    await fill(client, "in", 1, 3)
+    await send(client, "in", [b"3", b"4", b"5"])
+
+
+@on_nodes(1)
+async def test_automatic_commits_never_pass_what_the_program_is_processing(cluster, client):
+    await two_batches(client)
+    for group, read, first in (
+        ("records", anext, 1),
+        ("batches", lambda consumer: consumer.next_batch(), 3),
+        ("many", lambda consumer: consumer.getmany(5, max_records=2), 2),
+    ):
+        with suppress(KeyError):
+            async with client.group_consumer("in", group, auto_commit_s=0.1) as consumer:
+                for expected in (0, first):
+                    await read(consumer)
+                    await asyncio.sleep(0.3)
+                    assert await positions(client, group) == [expected]
+                raise KeyError
+        assert await positions(client, group) == [first]
+
+
+@on_nodes(1)
+async def test_break_commits_the_last_record_and_not_the_rest_of_its_batch(cluster, client):
+    await two_batches(client)
+    async with client.consumer("in", group="g") as consumer:
+        async for record in consumer:
+            if record.offset == 3:
+                break
+    assert await positions(client) == [4]
+
+
+@on_nodes(1)
+async def test_the_record_of_another_task_is_not_committed_at_the_end(cluster, client):
+    async def read(consumer, seen):
+        async for record in consumer:
+            seen.append(record)
+            await asyncio.sleep(1)
+
+    await two_batches(client)
+    for group in ("cancelled", "running"):
+        seen, revoked = [], []
+        async with client.group_consumer("in", group, on_revoked=revoked.append) as consumer:
+            task = asyncio.create_task(read(consumer, seen))
+            await until(lambda: len(seen) == 2)  # noqa: B023
+            if group == "cancelled":
+                task.cancel()
+                await asyncio.wait([task])
+        assert (await positions(client, group), revoked) == ([1], [])
+        await asyncio.gather(task, return_exceptions=True)
+
+
+@on_nodes(1)
+async def test_closing_from_another_task_commits_and_ends_the_iteration(cluster, client):
+    async def read():
+        async with consumer:
+            async for record in consumer:
+                seen.append(record)
+
+    await two_batches(client)
+    seen, revoked = [], []
+    consumer = client.group_consumer("in", "g", on_revoked=revoked.append)
+    task = asyncio.create_task(read())
+    await until(lambda: len(seen) == 6)
+    await consumer.close()
+    with pytest.raises(Closed):
+        await task
+    assert (await positions(client), revoked) == ([6], [[("in", 0)]])
+
+
+@on_nodes(1)
+async def test_closing_the_client_commits_and_leaves_the_group(cluster, client):
+    await two_batches(client)
+    async with new_client(cluster, "member") as own:
+        consumer = own.consumer("in", group="g")
+        await consumer.next_batch()
+        await consumer.next_batch()
+    assert (await positions(client), (await client.group("g").describe()).members) == ([3], ())
+    with pytest.raises(Closed):
+        await anext(consumer)
+
+
+@on_nodes(1)
+async def test_an_undecodable_record_that_ends_the_block_is_not_committed(cluster, client):
+    async def read(consumer, step):
+        async with consumer:
+            while True:
+                await step(consumer)
+                await asyncio.sleep(0.1)
+
+    await fill(client, "in", 1)
+    await send(client, "in", [b"0", b"1", b"{"])
+    for group, step in (("records", anext), ("many", lambda consumer: consumer.getmany(5))):
+        with pytest.raises(UndecodableValue):
+            await read(client.consumer("in", group=group, codec=JSON), step)
+        assert await positions(client, group) == [2]
+
+
+@on_nodes(1)
+async def test_a_program_can_continue_after_an_undecodable_record(cluster, client):
+    await fill(client, "in", 1)
+    await send(client, "in", [b"0", b"{", b"2"])
+    async with client.consumer("in", group="g", codec=JSON) as consumer:
+        assert [each.value for each in await consumer.getmany(5)] == [0]
+        with pytest.raises(UndecodableValue):
+            await consumer.getmany()
+        assert [each.value for each in await consumer.getmany()] == [2]
+
+
+@on_nodes(1)
+async def test_seek_continues_after_records_that_retention_has_deleted(cluster, client):
+    await two_batches(client)
+    async with client.consumer("in", group="g"):
+        pass
+    await client.delete_before("in", 0, 4)
+    async with client.consumer("in", group="g") as consumer:
+        with pytest.raises(OffsetOutOfRange) as raised:
+            await anext(consumer)
+        await consumer.seek(raised.value.topic, raised.value.partition, "earliest")
+        assert [(await anext(consumer)).offset for _ in range(2)] == [4, 5]
+        await consumer.seek("in", 0, 5)
+        assert (consumer.position("in", 0), await consumer.commit()) == (5, {("in", 0): 5})
+        with pytest.raises(InvalidArgument, match="not assigned"):
+            await consumer.seek("in", 1, 0)
+
+
+@on_nodes(1)
+async def test_lag_reaches_zero_when_compaction_has_removed_all_records(cluster, client):
+    async def is_empty():
+        await asyncio.sleep(1)
+        return not await records_of(client, "in")
+
+    config = {"tombstone_retention_ms": 1, "min_compaction_lag_ms": 0, "max_compaction_lag_ms": 1}
+    await fill(client, "in", 1, cleanup="compact", config=config)
+    await send(client, "in", [(b"k", b""), (b"k", None)])
+    await until(is_empty, 80)
+    async with Reader(client, auto_commit_s=0.1), client.queue("in", "q") as queue:
+        with pytest.raises(TimeoutError):
+            await queue.get(1)
+        assert [(await client.group(each).describe()).lag for each in "gq"] == [0, 0]
