@@ -11,16 +11,13 @@ records. It begins with the field ``offset_deltas``: the offset of each remainin
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
 from itertools import islice
 from operator import ge
 from types import MappingProxyType
-from typing import Final
-
-from google.protobuf.message import DecodeError
+from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import InvalidArgument, InvalidBatch, RecordTooLarge
-from quorumlog.log._pb.record_pb2 import Record as RecordMessage
-from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.batch import CODEC_NONE, MAX_BODY_BYTES, SPARSE, BatchHeader
 from quorumlog.log.compression import decompress
 from quorumlog.log.record_cut import KEY_TAG, RECORD_TAG, VALUE_TAG, Unusual, cut_field, cut_record
@@ -32,6 +29,10 @@ from quorumlog.types import (
     RecordData,
     RecordLike,
 )
+
+if TYPE_CHECKING:
+    from quorumlog.log._pb.record_pb2 import Record as RecordMessage
+    from quorumlog.log._pb.record_pb2 import RecordBatch
 
 _VARINTS = [bytes([n]) for n in range(128)] + [
     bytes([n & 0x7F | 0x80, n >> 7]) for n in range(128, 1 << 14)
@@ -204,7 +205,8 @@ def encode_sparse_body(records: Sequence[tuple[int, bytes]]) -> bytes:
     """
     if not records:
         return b""
-    deltas = RecordBatch(offset_deltas=[delta for delta, _ in records]).SerializeToString()
+    batch, _, _ = _protobuf()
+    deltas = batch(offset_deltas=[delta for delta, _ in records]).SerializeToString()
     return deltas + b"".join([encoded for _, encoded in records])
 
 
@@ -273,7 +275,7 @@ def decode_records(header: BatchHeader, body: Buffer, start: int = 0) -> Iterato
 
 def parse_records(
     header: BatchHeader, body: Buffer
-) -> tuple[Sequence[int], Sequence[RecordMessage]]:
+) -> tuple[Sequence[int], Sequence["RecordMessage"]]:
     """All records of a batch at once: their offsets minus base_offset, and their messages.
 
     Raises:
@@ -452,12 +454,12 @@ def _keyed_rest(
         yield delta, *_key_of(record), _field(b"\x0a", record.SerializeToString())
 
 
-def _key_of(record: RecordMessage) -> tuple[bytes | None, bool]:
+def _key_of(record: "RecordMessage") -> tuple[bytes | None, bool]:
     """A record's key, and whether it is a tombstone."""
     return record.key if record.HasField("key") else None, not record.HasField("value")
 
 
-def _parse_rest(data: bytes, deltas: Sequence[int], number: int) -> Sequence[RecordMessage]:
+def _parse_rest(data: bytes, deltas: Sequence[int], number: int) -> Sequence["RecordMessage"]:
     """The records in ``data``. There must be as many as ``deltas`` from ``number`` on."""
     records = _parse_dense(data).records
     if number + len(records) != len(deltas):
@@ -465,25 +467,37 @@ def _parse_rest(data: bytes, deltas: Sequence[int], number: int) -> Sequence[Rec
     return records
 
 
-def _parse_dense(data: bytes) -> RecordBatch:
+def _parse_dense(data: bytes) -> "RecordBatch":
     batch = parse_body(data)
     if batch.offset_deltas:
         raise InvalidBatch("the body has offset deltas, but the batch is not sparse")
     return batch
 
 
-def parse_body(data: Buffer) -> RecordBatch:
+@cache
+def _protobuf() -> "tuple[type[RecordBatch], type[RecordMessage], type[Exception]]":
+    """Imported when it is first needed: that takes longer than opening a log and appending."""
+    from google.protobuf.message import DecodeError
+
+    from quorumlog.log._pb import record_pb2
+
+    return record_pb2.RecordBatch, record_pb2.Record, DecodeError
+
+
+def parse_body(data: Buffer) -> "RecordBatch":
     """The message in a plain body. Raises InvalidBatch."""
+    batch, _, undecodable = _protobuf()
     try:
-        return RecordBatch.FromString(bytes(data))
-    except DecodeError as error:
+        return batch.FromString(bytes(data))
+    except undecodable as error:
         raise InvalidBatch(f"the body is not an encoded RecordBatch: {error}") from error
 
 
-def _parse_record(data: bytes) -> RecordMessage:
+def _parse_record(data: bytes) -> "RecordMessage":
+    _, record, undecodable = _protobuf()
     try:
-        return RecordMessage.FromString(data)
-    except DecodeError as error:
+        return record.FromString(data)
+    except undecodable as error:
         raise InvalidBatch(f"a record is not an encoded Record: {error}") from error
 
 

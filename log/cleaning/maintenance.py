@@ -2,10 +2,9 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorumlog.errors import Closed, InvariantViolation, LogFenced, QuorumlogError
-from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
 from quorumlog.log.cleaning.compaction_plan import should_roll_to_compact
 from quorumlog.log.cleaning.record_ages import RecordAges
 from quorumlog.log.cleaning.retention import Retention, find_deletable
@@ -13,6 +12,9 @@ from quorumlog.log.log import Log
 from quorumlog.log.segment_maintenance import SegmentInfo
 from quorumlog.ports import Clock
 from quorumlog.types import Offset
+
+if TYPE_CHECKING:
+    from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
 
 _FIRST_PAUSE_S: Final = 60.0
 _LONGEST_PAUSE_S: Final = 600.0
@@ -39,7 +41,7 @@ class MaintenanceReport:
     start_offset: Offset
     segments_removed: int
     is_rolled: bool
-    compaction: CompactionReport | None
+    compaction: "CompactionReport | None"
     errors: tuple[QuorumlogError, ...]
 
 
@@ -50,7 +52,7 @@ class MaintenanceTask:
         self,
         log: Log,
         retention: Retention,
-        compactor: Compactor | None,
+        compactor: "Compactor | None",
         clock: Clock,
         flush: Callable[[], object] | None = None,
     ) -> None:
@@ -139,8 +141,8 @@ class MaintenanceTask:
             raise damage
 
     def _compact(
-        self, compactor: Compactor
-    ) -> tuple[CompactionReport | None, QuorumlogError | None]:
+        self, compactor: "Compactor"
+    ) -> tuple["CompactionReport | None", QuorumlogError | None]:
         """The report of the pass, if there was one, and the error of this pass or of the last
         one."""
         if self._pass_error is not None and self._clock.monotonic_s() < self._retry_at_s:

@@ -1,6 +1,5 @@
 """Implements the interfaces for clock, disk and worker with the operating system."""
 
-import asyncio
 import contextlib
 import errno
 import fcntl
@@ -10,7 +9,6 @@ import shutil
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -339,11 +337,16 @@ class ThreadWorker:
     """Runs blocking functions in its own ``threads`` threads."""
 
     def __init__(self, threads: int) -> None:
+        # Imported here, because an embedded log for threads does not need them.
+        from asyncio import wrap_future
+        from concurrent.futures import ThreadPoolExecutor
+
+        self._awaitable = wrap_future
         self._pool = ThreadPoolExecutor(threads, thread_name_prefix="quorumlog-disk")
 
     def run(self, function: Callable[[], T]) -> Awaitable[T]:
         """Start ``function`` in a thread. Cancelling the await does not stop it."""
-        return asyncio.wrap_future(self._pool.submit(function))
+        return self._awaitable(self._pool.submit(function))
 
     def close(self) -> None:
         """Wait for running functions, and end the threads. After this, ``run`` raises

@@ -417,9 +417,13 @@ def test_records_are_synced_after_the_interval_despite_a_full_disk(
     log.close()
 
 
-def test_importing_the_package_loads_no_grpc() -> None:
-    script = "import quorumlog, sys; quorumlog.open; print('grpc' in sys.modules)"
+def test_the_first_append_loads_no_large_module(tmp_path: Path) -> None:
+    large = {"grpc", "asyncio", "structlog", "google.protobuf", "quorumlog.log.cleaning.compaction"}
+    script = (
+        f"import quorumlog, sys; quorumlog.open({str(tmp_path)!r}).append(b''); "
+        f"print(*sys.modules.keys() & {large})"
+    )
     result = subprocess.run(
         [sys.executable, "-c", script], capture_output=True, text=True, check=True
     )
-    assert result.stdout.strip() == "False"
+    assert result.stdout.strip() == ""

@@ -3,19 +3,20 @@
 from collections.abc import Callable
 from queue import Empty, SimpleQueue
 from threading import Lock, Thread
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorumlog.embedded.commit import GroupCommit
 from quorumlog.embedded.options import Options
 from quorumlog.errors import Closed, DiskFull, InvariantViolation, LogFenced, QuorumlogError
-from quorumlog.log.cleaning.compaction import Compactor
-from quorumlog.log.cleaning.compaction_pass import OnRemoved
 from quorumlog.log.cleaning.maintenance import MaintenanceReport, MaintenanceTask
 from quorumlog.log.cleaning.retention import Retention
 from quorumlog.log.config import LogConfig
 from quorumlog.log.inspection.damage import Finding
 from quorumlog.log.log import Log
 from quorumlog.ports import Clock, Disk
+
+if TYPE_CHECKING:
+    from quorumlog.log.cleaning.compaction_pass import OnRemoved
 
 MAX_FINDINGS: Final = 1000
 
@@ -104,12 +105,14 @@ def create_maintenance(
     options: Options,
     clock: Clock,
     stop: Stop,
-    on_removed: OnRemoved | None,
+    on_removed: "OnRemoved | None",
 ) -> MaintenanceTask:
     """The task that applies the retention and compaction of ``options``. ``stop`` interrupts it.
     ``on_removed``: see :class:`Compactor`."""
     compactor = None
     if options.compaction is not None:
+        from quorumlog.log.cleaning.compaction import Compactor
+
         compactor = Compactor(
             log,
             disk,
