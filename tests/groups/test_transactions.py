@@ -143,3 +143,27 @@ async def test_an_abort_also_ends_the_other_open_transactions(cluster, client):
         assert (await anext(consumer)).offset == 0
     with pytest.raises(InvalidArgument, match="auto_commit_s=None"):
         client.consumer("in", group="g").transaction()
+
+
+@on_nodes(1)
+async def test_a_commit_that_waits_for_a_failing_one_skips_no_outputs(cluster, client):
+    async def delay(*args):
+        command = args[2].commands[0] if args[1] == "Write" else None
+        if command and command.revoke:
+            await asyncio.sleep(1)
+        elif command and command.transaction.parts and not failed:
+            failed.append(command)
+            await asyncio.sleep(0.1)
+            raise OutcomeUnknown("no answer")
+        return await call(*args)
+
+    failed = []
+    async with await prepare(client, records=2) as consumer:
+        first = copy(consumer.transaction(), [await anext(consumer)])
+        call, client._table_calls.call = client._table_calls.call, delay
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(first.commit(), 0.01)
+        with pytest.raises(AssignmentLost):
+            await copy(consumer.transaction(), [await anext(consumer)]).commit()
+        await copy(consumer.transaction(), await consumer.getmany(5)).commit()
+    assert await outputs(client) == ["0@0", "0@1"]

@@ -553,6 +553,10 @@ class Member(Generic[V]):
         outputs: AsyncTransaction[bytes] | None,
     ) -> dict[TopicPartition, int] | QuorumlogError:
         async with self._committing:
+            if lease is not self._lease:
+                # The table may still have the lease. But an earlier commit may have failed, and
+                # these positions would skip its outputs.
+                return AssignmentLost(self.group)
             moved = {each: at for each, at in positions.items() if at != each.committed}
             leaving = dict.fromkeys(released)
             touched = list({**moved, **leaving})
