@@ -391,7 +391,7 @@ class SimNode:
         limits = self.world.settings.limits
         services = quorumlog_pb2.DESCRIPTOR.services_by_name
         server.add(_LOG, LogService(broker, limits))
-        server.add(services["Admin"], AdminService(broker))
+        server.add(services["Admin"], AdminService(broker, limits))
         plain = plain_pb2.DESCRIPTOR.services_by_name["Records"]
         server.add(plain, RecordsService(broker, relay, limits))
         tables = TableService(broker, broker.tables, relay, calls.call_tables, limits)

@@ -3,7 +3,7 @@
 import asyncio
 import random
 from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import quorumlog
@@ -110,3 +110,25 @@ class Reader:
         await self.consumer.close()
         if not self.task.cancelled():
             self.task.result()
+
+
+async def take(queue: Any, count: int) -> list[Any]:
+    return [await queue.get(10) for _ in range(count)]
+
+
+async def drain(queue: Any, idle_s: float = 0.3) -> list[tuple[int, int]]:
+    """Accept jobs until there is none for ``idle_s``. Returns the offset and attempt of each."""
+    found = []
+    with suppress(TimeoutError):
+        while True:
+            job = await queue.get(idle_s)
+            await job.accept()
+            found.append((job.offset, job.attempt))
+    return found
+
+
+async def letters(client: Any, topic: str = "in") -> list[tuple[int, int, str]]:
+    """The first offset, the attempts and the reason of each dead letter of the queue ``g``."""
+    await asyncio.sleep(0.3)
+    found = client.group("g").dead_letters(topic)
+    return [(each.record.offset, each.attempts, each.reason) async for each in found]

@@ -2,15 +2,17 @@
 
 from typing import Final
 
+from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.groups import headers, keys
 from quorumlog.groups.control import IDLE_S, POLL_S, control, rows_of
 from quorumlog.groups.keys import Death, Source
 from quorumlog.groups.pending import Content
 from quorumlog.groups.ports import Topics
-from quorumlog.groups.reading import read_again, warn_of_deletion
+from quorumlog.groups.reading import Rereader, warn_of_deletion
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.commands import write_parts
 from quorumlog.tables.replica import TableReplica
+from quorumlog.tables.rows import Row
 
 MAX_BACKLOG: Final = 10_000
 """If this number of records waits for the dead-letter topic, the queue delivers no more."""
@@ -39,36 +41,68 @@ class DeadLetters:
         self.is_backed_up = len(rows) == MAX_BACKLOG
         if not rows or len(replica.state.parts) >= _MAX_TRANSACTIONS:
             return POLL_S if rows else IDLE_S
-        parts: dict[str, pb.Part] = {}
-        moved, size_bytes = [], 0
-        read: tuple[Source | None, dict[int, Content]] = None, {}
-        for key, row in rows[:_RECORDS]:
-            parsed, death = keys.parse_numbered(key, keys.DEAD), keys.decode(Death, row.value)
-            if parsed is not None and death and not self._topics.is_deleted(parsed[0].number):
-                source, offset = parsed
-                if read[0] != source or offset not in read[1]:
-                    read = source, await read_again(self._topics, source, offset)
-                if (content := read[1].get(offset)) is None:
-                    warn_of_deletion(source, 1)
-                else:
-                    size_bytes += len(content.encoded) + len(row.value or b"")
-                    if parts and size_bytes > _BYTES:
-                        break
-                    topic = keys.dead_letter_topic(death.topic, self._group)
-                    part = parts.setdefault(topic, pb.Part(topic=topic))
-                    _fill(part.records.add(), content, source, offset, death)
-            moved.append((key.encode(), row))
+        letters = _Letters(self._group, self._topics)
+        for key, row in rows:
+            if len(letters.moved) == _RECORDS or not await letters.add(key, row):
+                break
         await replica.lead()
-        if all(replica.state.rows.get(key) is row for key, row in moved):
-            for part in parts.values():
+        if all(replica.state.rows.get(key) is row for key, row in letters.moved.items()):
+            for part in letters.parts.values():
                 self._topics.resolve(part)
             changes = replica.new_changes()
             changes.begin()
-            for moved_key, _ in moved:
+            for moved_key in letters.moved:
                 changes.write(moved_key, None)
-            write_parts(changes, list(parts.values()))
+            write_parts(changes, list(letters.parts.values()))
             replica.append(changes)
+        for error in letters.errors.values():
+            raise error
         return POLL_S
+
+
+class _Letters:
+    """The contents of one transaction.
+
+    Attributes:
+        errors: of partitions that cannot be read, or whose dead-letter topic is missing. Their
+            records wait, and hold up no others.
+    """
+
+    def __init__(self, group: str, topics: Topics) -> None:
+        self.moved: dict[bytes, Row] = {}
+        self.parts: dict[str, pb.Part] = {}
+        self.errors: dict[tuple[Source, str], QuorumlogError] = {}
+        self._group = group
+        self._topics = topics
+        self._reader = Rereader(topics)
+        self._size_bytes = 0
+
+    async def add(self, key: str, row: Row) -> bool:
+        """Returns False if the transaction has no room for the record of this key."""
+        parsed, death = keys.parse_numbered(key, keys.DEAD), keys.decode(Death, row.value)
+        if parsed is not None and death and not self._topics.is_deleted(parsed[0].number):
+            source, offset = parsed
+            if (source, death.topic) in self.errors:
+                return True
+            topic = keys.dead_letter_topic(death.topic, self._group)
+            try:
+                if (part := self.parts.get(topic)) is None:
+                    self._topics.resolve(part := pb.Part(topic=topic))
+                content = await self._reader.read(source, offset)
+            except InvariantViolation:
+                raise
+            except QuorumlogError as error:
+                self.errors[source, death.topic] = error
+                return True
+            if content is None:
+                warn_of_deletion(source, 1)
+            else:
+                self._size_bytes += len(content.encoded) + len(row.value or b"")
+                if self.parts and self._size_bytes > _BYTES:
+                    return False
+                _fill(self.parts.setdefault(topic, part).records.add(), content, *parsed, death)
+        self.moved[key.encode()] = row
+        return True
 
 
 def _fill(record: pb.Record, content: Content, source: Source, offset: int, death: Death) -> None:

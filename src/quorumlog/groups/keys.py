@@ -59,7 +59,11 @@ class Source(NamedTuple):
         topic, *numbers = text.split("/")
         if len(numbers) != 2 or not all(map(_is_number, numbers)):
             return None
-        return Source(topic, int(numbers[0]), int(numbers[1]))
+        source = Source(topic, int(numbers[0]), int(numbers[1]))
+        # Each source has one key, and its numbers fit into requests.
+        return (
+            source if str(source) == text and source.number | source.partition < 1 << 32 else None
+        )
 
 
 class Member(NamedTuple):

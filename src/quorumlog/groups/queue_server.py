@@ -9,13 +9,13 @@ from typing import Final, TypeVar
 
 from quorumlog.errors import InvalidArgument, LeaseEnded, Unavailable, UnknownTopic
 from quorumlog.groups import keys
-from quorumlog.groups.control import IDLE_S, POLL_S, control, value_of
+from quorumlog.groups.control import IDLE_S, POLL_S, control, rows_of, value_of
 from quorumlog.groups.dead_letters import DeadLetters
 from quorumlog.groups.keys import QueueSettings, Source
-from quorumlog.groups.pending import WAS_LOST, Content, Pending
+from quorumlog.groups.pending import WAS_LOST, Pending
 from quorumlog.groups.ports import Topics
 from quorumlog.groups.queue_state import QueueState
-from quorumlog.groups.reading import LaneReader, read_again, warn_of_deletion
+from quorumlog.groups.reading import LaneReader, Rereader, warn_of_deletion
 from quorumlog.ports import Clock
 from quorumlog.tables import limits
 from quorumlog.tables._pb import table_pb2 as pb
@@ -128,16 +128,15 @@ class QueueServer:
         self, request: pb.ReceiveRequest, queue: _Open, given: Sequence[Pending]
     ) -> pb.ReceiveResponse:
         response = pb.ReceiveResponse(is_delivered=True)
-        read: tuple[Source | None, dict[int, Content]] = None, {}
+        reader = Rereader(self._topics)
         removed = []
         for record in given:
             source, content = record.source, record.content
             if content is None:
-                if read[0] != source or record.offset not in read[1]:
-                    read = source, await read_again(self._topics, source, record.offset)
-                    for offset, each in read[1].items():
+                batch, content = reader.batch, await reader.read(source, record.offset)
+                if reader.batch is not batch:
+                    for offset, each in reader.batch.items():
                         queue.state.cache(source, offset, each)
-                content = read[1].get(record.offset)
             if content is None:
                 removed.append(record)
                 continue
@@ -187,6 +186,8 @@ class QueueServer:
         for settlement in request.settlements:
             source = lanes.get((settlement.is_redriven, settlement.partition))
             if source is None:
+                if settlement.is_redriven and self._has_lost_redriven(request.topic):
+                    continue
                 raise Unavailable(f"this node does not know partition {settlement.partition} yet")
             outcome, sequence = settlement.outcome, settlement.sequence
             delay_ms = min(settlement.delay_ms, limits.MAX_TTL_MS)
@@ -210,6 +211,15 @@ class QueueServer:
             ]:
                 state.give_back(record)
             self._write_receipt(changes, lease, max(abandoned, self._receipt(lease)))
+
+    def _has_lost_redriven(self, topic: str) -> bool:
+        """Whether each dead-letter topic that was ever redriven is known to be deleted."""
+        rows = rows_of(self._replica.state, f"{keys.REDRIVE}{self._dead_letter_topic(topic)}/")
+        sources = (Source.parse(key.removeprefix(keys.REDRIVE)) for key, _ in rows)
+        return all(self._topics.is_deleted(each.number) for each in sources if each)
+
+    def _dead_letter_topic(self, topic: str) -> str:
+        return keys.dead_letter_topic(topic, self._table.removeprefix(keys.QUEUE_TABLE))
 
     def _receipt(self, lease: int) -> int:
         return keys.number_of(value_of(self._replica.state, f"{keys.RECEIPT}{lease}")) or 0
@@ -238,7 +248,8 @@ class QueueServer:
             raise Unavailable(f"table {self._table!r} is not open on this node")
         rows, settings_key = replica.state.rows, f"{keys.SETTINGS}{topic}"
         settings = value_of(replica.state, settings_key)
-        stamp = replica.courier, layout.number, settings, rows.get(keys.RESET.encode())
+        dead, reset = self._topics.layout(self._dead_letter_topic(topic)), keys.RESET.encode()
+        stamp = replica.courier, layout.number, dead and dead.number, settings, rows.get(reset)
         queue = self._open.get(topic)
         if queue is None or queue.stamp != stamp:
             self._close(topic)
@@ -254,7 +265,7 @@ class QueueServer:
             Source(topic, queue.number, partition): None
             for partition in range(0 if layout is None else layout.partitions)
         }
-        name = keys.dead_letter_topic(topic, self._table.removeprefix(keys.QUEUE_TABLE))
+        name = self._dead_letter_topic(topic)
         if (dead := self._topics.layout(name)) is not None:
             source = Source(name, dead.number, 0)
             ends[source] = lambda: keys.number_of(value_of(table, f"{keys.REDRIVE}{source}")) or 0

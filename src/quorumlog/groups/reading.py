@@ -123,7 +123,22 @@ def _due_ms(record: Record, timestamp_ms: int) -> int:
     return due_ms
 
 
-async def read_again(topics: Topics, source: Source, offset: int) -> dict[int, Content]:
+class Rereader:
+    """Reads records by their offsets, and keeps the last batch."""
+
+    def __init__(self, topics: Topics) -> None:
+        self.batch: dict[int, Content] = {}
+        self._topics = topics
+        self._source: Source | None = None
+
+    async def read(self, source: Source, offset: int) -> Content | None:
+        """None: retention or compaction has removed the record."""
+        if source != self._source or offset not in self.batch:
+            self.batch, self._source = await _read_batch(self._topics, source, offset), source
+        return self.batch.get(offset)
+
+
+async def _read_batch(topics: Topics, source: Source, offset: int) -> dict[int, Content]:
     """The records of the batch with ``offset``. Retention or compaction may have removed it."""
     try:
         data = await topics.fetch(source, offset, 1, 0.0)

@@ -1,7 +1,6 @@
 """Describes, resets and deletes a group, and reads and redrives the dead letters of a queue."""
 
 import asyncio
-import time
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import suppress
 from typing import Final, Literal
@@ -88,7 +87,8 @@ class Group:
             sources = [] if layout is None else sources_of(topic, layout)
             if layout is None or sources[0] not in stored.positions:
                 continue  # the topic was deleted
-            end = stored.redriven.get(sources[0])
+            if (end := stored.redriven.get(sources[0])) is not None:
+                del sources[1:]  # dead letters are only in partition 0
             for first in range(0, len(sources), _PARALLEL):
                 some = sources[first : first + _PARALLEL]
                 partitions += await asyncio.gather(
@@ -111,7 +111,7 @@ class Group:
             oldest = max(min([position, *(each.offset for each in pending)]), start)
             with suppress(OffsetOutOfRange):
                 for batch in (await self._fetch(source, layout, oldest, 1))[:1]:
-                    lag_s = max(time.time() - batch.timestamp_ms / 1000, 0.0)
+                    lag_s = max(services.tables.clock.wall_ms() - batch.timestamp_ms, 0) / 1000
         delivered = sum(each.holder in stored.ids for each in pending)
         member = stored.owners.get(source)
         return GroupPartition(
