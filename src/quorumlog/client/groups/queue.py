@@ -25,6 +25,7 @@ from quorumlog.errors import Closed, InvalidArgument, QuorumlogError
 from quorumlog.groups import keys
 from quorumlog.groups.keys import QueueSettings
 from quorumlog.logger import get_logger
+from quorumlog.names import MAX_NAME_CHARACTERS
 from quorumlog.tasks import Tasks
 from quorumlog.types import Start, V
 
@@ -94,6 +95,11 @@ class Queue(Generic[V]):
                 await joining.check_kind(services, self.group, keys.GROUP_TABLE, "a consumer group")
                 layout = await services.layout(topic)
                 dead_letters = keys.dead_letter_topic(topic, self.group)
+                if len(dead_letters) > MAX_NAME_CHARACTERS:
+                    raise InvalidArgument(
+                        f"the name of the dead-letter topic must have at most {MAX_NAME_CHARACTERS}"
+                        f" characters, not {len(dead_letters)}: use a shorter topic or group"
+                    )
                 if await services.find(dead_letters) is None:
                     await services.create_topic(dead_letters)
                 await joining.store_start(services, self._table, topic, layout, self._options.start)
@@ -236,6 +242,8 @@ class Queue(Generic[V]):
             raise InvalidArgument(
                 "handler must be an `async def` function: use `Client` for handlers in threads"
             )
+        if not isinstance(stop, asyncio.Event | None):
+            raise InvalidArgument(f"stop must be an asyncio.Event, not {stop!r:.80}")
         await self.open()
         await Worker(self.__anext__, handler, options, self.rng).run(stop or asyncio.Event())
 

@@ -1,6 +1,7 @@
 """A work queue, for programs without asyncio."""
 
 import asyncio
+import inspect
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -23,6 +24,9 @@ from quorumlog.errors import Closed, InvalidArgument
 from quorumlog.types import V
 
 _STOP_CHECK_S: Final = 0.05
+_NOT_FOR_THREADS: Final = (
+    "handler must be a function without `async`: use `AsyncClient` for coroutines"
+)
 
 
 class SyncJob(Delivery[V]):
@@ -133,7 +137,7 @@ class SyncQueue(Generic[V]):
 
         A job is accepted when its handler returns, rejected when it raises ``Reject`` or the value
         cannot be decoded, and released when it raises another exception. A handler can also settle
-        its job itself.
+        its job itself. ``sys.exit`` in a handler stops the work, and is then raised here.
 
         Args:
             concurrency: the number of threads.
@@ -144,21 +148,43 @@ class SyncQueue(Generic[V]):
         """
         options = WorkOptions(concurrency, retry_delay_s, max_retry_delay_s, None, grace_s)
         if is_async(handler) or not callable(handler):
-            raise InvalidArgument(
-                "handler must be a function without `async`: use `AsyncClient` for coroutines"
-            )
+            raise InvalidArgument(_NOT_FOR_THREADS)
+        stop = threading.Event() if stop is None else stop
+        if not hasattr(stop, "wait") or is_async(stop.wait):
+            raise InvalidArgument(f"stop must be a threading.Event, not {stop!r:.80}")
         self.open()
         threads = ThreadPoolExecutor(concurrency, "quorumlog-worker")
         stopping = asyncio.Event()
 
+        fatal: list[BaseException] = []
+
+        def call(job: SyncJob[V]) -> BaseException | None:
+            """Returns the error: asyncio cannot pass on StopIteration or SystemExit."""
+            try:
+                result = handler(job)
+            except BaseException as error:
+                if not isinstance(error, Exception | asyncio.CancelledError):
+                    fatal.append(error)
+                return error
+            if inspect.iscoroutine(result):
+                result.close()
+                fatal.append(InvalidArgument(_NOT_FOR_THREADS))
+                return fatal[-1]
+            return None
+
         async def handle(job: SyncJob[V]) -> None:
-            await asyncio.wrap_future(threads.submit(handler, job))
+            error = await asyncio.wrap_future(threads.submit(call, job))
+            if error in fatal:
+                worker.stop_taking()
+                raise RuntimeError(f"the handler has ended the worker: {error!r}")
+            if error is not None:
+                raise error
 
         worker = Worker(self._take, handle, options, self._queue.rng)
         running = self._background.start(worker.run(stopping))
         try:
             try:
-                while not running.done() and not (stop or threading.Event()).wait(_STOP_CHECK_S):
+                while not running.done() and not stop.wait(_STOP_CHECK_S):
                     pass
             finally:
                 self._background.call(stopping.set)
@@ -166,3 +192,5 @@ class SyncQueue(Generic[V]):
         finally:
             running.cancel()
             threads.shutdown(wait=False)
+        if fatal:
+            raise fatal[0]

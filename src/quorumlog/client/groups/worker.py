@@ -79,6 +79,10 @@ class Worker(Generic[J]):
             if isinstance(outcome, Exception):
                 raise outcome
 
+    def stop_taking(self) -> None:
+        """For a handler: as ``stop``, from the moment at which that handler ends."""
+        self._is_stopping = True
+
     async def _serve(self) -> None:
         task = asyncio.current_task()
         while not self._is_stopping:
@@ -93,11 +97,12 @@ class Worker(Generic[J]):
                     job.settle_soon(outcome)
 
     async def _outcome_of(self, job: J) -> Outcome:
+        limit_s, timeout = self._options.timeout_s, None
         try:
-            if self._options.timeout_s is None:
+            if limit_s is None:
                 await self._handler(job)
             else:
-                async with asyncio.timeout(self._options.timeout_s):
+                async with asyncio.timeout(limit_s) as timeout:
                     await self._handler(job)
         except Reject as error:
             return rejected(str(error))
@@ -107,7 +112,10 @@ class Worker(Generic[J]):
             _log.warning("job_failed", job=repr(job), error=error_text(error), exc_info=error)
             if isinstance(error, UndecodableValue) and error.record is job.record:
                 return rejected(str(error))
-            return released(self._delay_s(job.attempt), f"{type(error).__name__}: {error}")
+            reason = f"{type(error).__name__}: {error}".removesuffix(": ")
+            if timeout is not None and timeout.expired():
+                reason = f"the handler has not ended within {limit_s:g} s"
+            return released(self._delay_s(job.attempt), reason)
         return ACCEPTED
 
     def _delay_s(self, attempt: int) -> float:
