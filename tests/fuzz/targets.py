@@ -10,6 +10,7 @@ from fuzz.group_targets import GROUP_TARGETS
 from fuzz.log_targets import LOG_TARGETS
 from fuzz.message_targets import MESSAGE_TARGETS
 from fuzz.node_targets import NODE_TARGETS
+from fuzz.queue_targets import QUEUE_TARGETS
 from fuzz.serf_targets import SERF_TARGETS
 from fuzz.storage_targets import STORAGE_TARGETS
 from fuzz.table_targets import TABLE_TARGETS
@@ -27,4 +28,5 @@ TARGETS: Final = (
     *EVENT_TARGETS,
     *NODE_TARGETS,
     *TABLE_TARGETS,
+    *QUEUE_TARGETS,
 )

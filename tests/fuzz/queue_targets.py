@@ -1,0 +1,81 @@
+"""The keys and values of consumer groups and queues, which users can also write."""
+
+from typing import Final
+
+from fuzz.target import Target, expect
+from quorumlog.errors import InvalidArgument
+from quorumlog.groups import keys
+from quorumlog.groups.keys import Death, Member, Owner, QueueSettings, Source
+from quorumlog.groups.pending import WAS_LOST, Pending, decode_chunk, encode_chunk
+from quorumlog.groups.queue_state import QueueState
+from quorumlog.tables.changes import Changes
+from quorumlog.tables.state import TableState
+
+_SOURCE: Final = Source("t", 3, 1)
+_VALUES: Final = (Member("@a", ["t"], "ü", 5), Owner(7, 0), QueueSettings(), Death("t", 2, "no"))
+
+
+def _check_key(data: bytes) -> None:
+    key = data.decode(errors="replace")
+    seat, numbered = keys.parse_seat_key(keys.SEAT + key), keys.parse_numbered(key, keys.DEAD)
+    if seat is not None:
+        expect(keys.seat_key(*seat) == keys.SEAT + key, "an assignment has one key")
+    elif numbered is not None:
+        expect(numbered[0].partition < 1 << 32 and numbered[1] < 1 << 63, "numbers fit requests")
+    else:
+        raise InvalidArgument("the key is ignored")
+
+
+def _check_value(data: bytes) -> None:
+    found = [
+        each
+        for each in (
+            keys.decode(Member, data),
+            keys.decode(Owner, data),
+            keys.decode(QueueSettings, data),
+            keys.decode(Death, data),
+        )
+        if each is not None
+    ]
+    if not found:
+        raise InvalidArgument("the value is ignored")
+    for value in found:
+        expect(keys.decode(type(value), keys.encode(value)) == value, "it can be written again")
+
+
+def _check_chunk(data: bytes) -> None:
+    if not (records := list(decode_chunk(_SOURCE, 1, data))):
+        raise InvalidArgument("the value is ignored")
+    changes, queue = Changes(TableState(), 0), QueueState("t", QueueSettings(2, True))
+    changes.begin()
+    changes.write(f"{keys.POSITION}{_SOURCE}".encode(), b"128")
+    changes.write(f"{keys.PENDING}{_SOURCE}/1".encode(), data)
+    lane = queue.add_lane(changes.state, _SOURCE)
+    for _ in range(2 * len(records)):
+        queue.pass_time(1 << 64, 1 << 64)
+        queue.deliver(1, 1, 64, 0)
+        queue.write(changes)
+        for record in [each for held in queue.held.values() for each in held]:
+            queue.release(record, 0, "", WAS_LOST)
+        queue.write(changes)
+    for _ in records:
+        for record in queue.deliver(1, 1, 64, 0):
+            queue.accept(record)
+    expect(not lane.count, "each record can be finished")
+
+
+QUEUE_TARGETS: Final = (
+    Target(
+        "group-key",
+        _check_key,
+        (InvalidArgument,),
+        lambda: [b"@a/owns/t/3/1", b"7/gives/t/3/10", b"dead/t/3/1/0000000000000000007"],
+    ),
+    Target("group-value", _check_value, (InvalidArgument,), lambda: [*map(keys.encode, _VALUES)]),
+    Target(
+        "queue-states",
+        _check_chunk,
+        (InvalidArgument,),
+        lambda: [encode_chunk(Pending(_SOURCE, at, at, 1, 9, 5, at % 2, 1, at) for at in range(3))],
+    ),
+)
