@@ -237,3 +237,20 @@ async def test_cluster_status_asks_other_nodes_if_the_first_has_no_majority() ->
         cluster.kill("n3:7400")
         found = await client.cluster_status()
         assert (found.node_id, found.has_majority) == ("node1", False)
+
+
+@simulated
+async def test_removed_nodes_do_not_count_for_the_majority_that_lacks_a_topic() -> None:
+    cluster = FakeCluster()
+    usual = cluster._GetMetadata
+
+    def metadata(address: str, request: pb.MetadataRequest) -> pb.Metadata:
+        answer = usual(address, request)
+        for number in (4, 5, 6):
+            answer.nodes.add(id=f"node{number}", address=f"n{number}:7400", standing="removed")
+        return answer
+
+    cluster._GetMetadata = metadata
+    async with AsyncClient("n1:7400", connector=cluster) as client:
+        with pytest.raises(UnknownTopic):
+            await client.offset("missing", 0, "latest")

@@ -309,7 +309,9 @@ class Routes:
             if not metadata.nodes:
                 last_error = Unavailable(f"{address} has not joined its cluster yet")
                 continue
-            self._nodes.learn({node.id: node.address for node in metadata.nodes})
+            # Gossip remembers removed nodes for some time. They must not count for the majority.
+            members = (node for node in metadata.nodes if node.standing != "removed")
+            self._nodes.learn({node.id: node.address for node in members})
             self._max_record_bytes = max(metadata.max_record_bytes, MAX_RECORD_BYTES)
             for message in metadata.topics:
                 if message.name == topic:
