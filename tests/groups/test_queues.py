@@ -16,12 +16,14 @@ from quorumlog import (
     deliver_at,
 )
 from quorumlog.groups import queue_state
+from quorumlog.log.batch import Draft
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.types import RecordData
 from sim.clock import SimClock
 from sim.rpc import SimConnection
 from support.coordinators import dead_holder, new_client, on_nodes
 from support.group_members import drain, fail_leader, fill, in_process, letters, send, take
+from support.moving_cluster import RECORDS, TOPIC
 from support.thorough import times
 from support.waiting import until
 
@@ -78,6 +80,28 @@ async def test_outcomes_attempts_and_order_survive_a_killed_leader_and_a_power_l
         assert await drain(queue, 3) == [(3, 1)]
         await c.accept()
         assert await drain(queue) == [(4, 1)]
+
+
+@on_nodes(1)
+async def test_a_worker_keeps_its_jobs_during_an_outage_that_its_lease_outlasts(cluster, client):
+    await fill(client, "in", 1, 1)
+    async with new_client(cluster, "worker", timeout_s=1) as own:
+        queue = own.queue("in", "g", ttl_s=60)
+        job = await queue.get()
+        cluster.crash(cluster.nodes["n1"])
+        cluster.restart(cluster.nodes["n1"], 8)
+        assert await asyncio.gather(job.accept(), drain(queue, 9)) == [None, []]
+
+
+@on_nodes(1)
+async def test_unknown_fields_of_a_record_do_not_become_those_of_its_job(cluster, client):
+    record = pb.Job(value=b"v", partition=7, offset=7, is_redriven=True).SerializeToString()
+    leader = await cluster.led()
+    async with client.queue(TOPIC, "g", start="latest") as queue:
+        draft = Draft.of(b"\x0a%c%b" % (len(record), record), 1)
+        await leader.process.context().run(cluster.replica(leader, cluster.group).propose, draft)
+        assert await drain(queue) == [(RECORDS, 1)]
+    assert (await client.group("g").describe()).lag == 0
 
 
 @on_nodes(1)
@@ -212,7 +236,8 @@ async def test_records_that_retention_has_deleted_are_skipped(cluster, client):
 @on_nodes(1)
 async def test_a_worker_learns_that_its_topic_was_deleted(cluster, client):
     await fill(client, "in", 1, 2)
-    async with client.queue("in", "g", start="latest") as queue:
+    async with new_client(cluster, "worker", timeout_s=1) as own:
+        await (queue := own.queue("in", "g", start="latest")).open()
         await client.delete_topic("in")
         with pytest.raises(UnknownTopic, match="'in'"):
             await queue.get(30)

@@ -149,8 +149,8 @@ class QueueServer:
                 record.attempts,
             )
             job.timestamp_ms = content.timestamp_ms
-            if source.number != queue.number:
-                job.is_redriven = True
+            # Also if it is false: a record may have an unknown field with this number.
+            job.is_redriven = source.number != queue.number
         if removed:
             warn_of_deletion(removed[0].source, len(removed))
             gone = pb.SettleRequest(topic=request.topic, lease=request.lease)

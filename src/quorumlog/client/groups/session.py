@@ -4,10 +4,11 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from quorumlog.client.retry import can_retry
 from quorumlog.client.tables import ClusterTable
+from quorumlog.client.transport import MessageT
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import AssignmentLost, LeaseEnded, QuorumlogError
@@ -20,6 +21,7 @@ _RATE_S: Final = 0.2
 leave the records to other processes, and fast ones do not wait for the network."""
 _UNUSED_S: Final = 1.0
 """Records that no handler has begun after this time are given back."""
+_RETRY_S: Final = 0.2
 
 
 class Outcome(NamedTuple):
@@ -45,8 +47,8 @@ class Settlements:
 
 
 class Session:
-    """Has one request for records and one with outcomes in flight. After an error it ends, and the
-    cluster delivers its records again.
+    """Has one request for records and one with outcomes in flight. When its lease is lost it
+    ends, and the cluster delivers its records again.
 
     Attributes:
         received: the records that no handler has begun, each with the sequence of its request.
@@ -91,7 +93,6 @@ class Session:
             self._wants.set()
 
     async def _receive(self) -> None:
-        port = self._port
         while True:
             count = min(self._waiting() + self._recently_settled() - len(self.received), 1000)
             if count <= 0:
@@ -106,7 +107,7 @@ class Session:
                 wait_ms=int(HOLD_S * 1000),
             )
             try:
-                response = await port.call("Receive", request, pb.ReceiveResponse)
+                response = await self._call("Receive", request, pb.ReceiveResponse)
             except QuorumlogError as error:
                 return self._end(error)
             if response.is_delivered:
@@ -163,11 +164,21 @@ class Session:
                 settled += 0 if outcome is GIVEN_BACK else len(offsets)
             self._settled.append((self._port.now_s(), settled))
             try:
-                await self._port.call("Settle", request, pb.SettleResponse)
+                await self._call("Settle", request, pb.SettleResponse)
             except QuorumlogError as error:
                 return self._end(error)
             self._sending = None
             call.done.set()
+
+    async def _call(self, method: str, request: Any, kind: type[MessageT]) -> MessageT:
+        """Both calls can be repeated. So only the lease decides when the records are lost."""
+        while True:
+            try:
+                return await self._port.call(method, request, kind)
+            except QuorumlogError as error:
+                if not can_retry(error):
+                    raise
+            await asyncio.sleep(_RETRY_S)
 
     def _end(self, error: QuorumlogError) -> None:
         if self.error is not None:
