@@ -8,6 +8,7 @@ import pytest
 from quorumlog import JSON, Closed, InvalidArgument, OffsetOutOfRange, UndecodableValue
 from support.coordinators import new_client, on_nodes
 from support.group_members import Reader, fill, positions, records_of, send
+from support.virtual_time import block
 from support.waiting import until
 
 
@@ -80,6 +81,30 @@ async def test_closing_from_another_task_commits_and_ends_the_iteration(cluster,
     with pytest.raises(Closed):
         await task
     assert (await positions(client), revoked) == ([6], [[("in", 0)]])
+
+
+@on_nodes(1)
+async def test_closing_twice_at_once_calls_the_callback_once_and_lets_it_commit(cluster, client):
+    async def revoked(partitions):
+        await asyncio.sleep(1)
+        commits.append(await consumer.commit())
+
+    await two_batches(client)
+    commits, consumer = [], client.group_consumer("in", "g", auto_commit_s=None, on_revoked=revoked)
+    await asyncio.gather(consumer.getmany(5), consumer.open())
+    await consumer.getmany()
+    await asyncio.gather(consumer.close(), consumer.close())
+    assert commits == [{("in", 0): 6}]
+
+
+@on_nodes(1)
+async def test_closing_reports_partitions_that_were_lost_as_lost(cluster, client):
+    await two_batches(client)
+    reader = Reader(client, ttl_s=1)
+    async with reader.consumer:
+        await anext(reader.consumer)
+        block(2)
+    assert (reader.events[1:], await positions(client)) == ([("lost", [0])], [0])
 
 
 @on_nodes(1)

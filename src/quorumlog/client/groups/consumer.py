@@ -7,7 +7,7 @@ from typing import Final, Generic, NamedTuple, Self
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consumed import ConsumedBatch
-from quorumlog.client.groups.member import Member, WaitOver
+from quorumlog.client.groups.member import Member, Rebalance, WaitOver
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
@@ -26,6 +26,10 @@ class Callbacks(NamedTuple):
     assigned: Callback | None
     revoked: Callback | None
     lost: Callback | None
+
+    def call(self, rebalance: Rebalance) -> object:
+        callback = getattr(self, rebalance.kind)
+        return None if callback is None else callback(list(rebalance.partitions))
 
 
 class GroupTransaction(Outputs):
@@ -75,6 +79,8 @@ class GroupConsumer(Generic[V]):
         self.callbacks = callbacks
         self._task: object = None
         """The task that has iterated last."""
+        self._closing = asyncio.Lock()
+        self._closer: object = None
         for name, callback in callbacks._asdict().items():
             if not (callback is None or callable(callback)):
                 raise InvalidArgument(
@@ -106,12 +112,18 @@ class GroupConsumer(Generic[V]):
         If another task has got that record, and has not asked for the next one, the
         record does not count, and no callback is called.
         """
-        is_reader = self._task is asyncio.current_task()
-        try:
-            if self.assignment and (is_reader or not self.member.is_processing):
-                await self._call(self.callbacks.revoked, self.assignment)
-        finally:
-            await self.member.close(has_finished=is_reader)
+        member, task = self.member, asyncio.current_task()
+        if self._closer is task:
+            return  # from its own callback
+        is_reader = self._task is task
+        async with self._closing:
+            self._closer = task
+            try:
+                if (is_reader or not member.is_processing) and (last := member.last_rebalance()):
+                    await self._call(last)
+            finally:
+                self._closer = None
+                await member.close(has_finished=is_reader)
 
     @property
     def assignment(self) -> list[TopicPartition]:
@@ -170,11 +182,11 @@ class GroupConsumer(Generic[V]):
     async def _step(self, timeout_s: float | None) -> None:
         member, self._task = self.member, asyncio.current_task()
         while (rebalance := await member.step(timeout_s)) is not None:
-            await self._call(getattr(self.callbacks, rebalance.kind), rebalance.partitions)
+            await self._call(rebalance)
             await member.finish(rebalance)
 
-    async def _call(self, callback: Callback | None, partitions: list[TopicPartition]) -> None:
-        if callback is not None and inspect.isawaitable(result := callback(list(partitions))):
+    async def _call(self, rebalance: Rebalance) -> None:
+        if inspect.isawaitable(result := self.callbacks.call(rebalance)):
             await result
 
     def position(self, topic: str, partition: int) -> int:

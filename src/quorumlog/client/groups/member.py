@@ -54,6 +54,7 @@ _STEP_S: Final = 0.05
 _RENEWAL_S: Final = 0.01
 _REJOIN_S: Final = 0.2
 _IDLE_S: Final = 3600.0
+_NOT_RENEWED: Final = "no renewal of its lease was confirmed"
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +153,7 @@ class Member(Generic[V]):
         self._committing = asyncio.Lock()
         self._storing: asyncio.Task[Any] | None = None
         """The last commit."""
-        self._is_open = self._is_closed = False
+        self._is_open = self._has_announced_end = self._is_closed = False
 
     # -- membership ----------------------------------------------------------------------------
 
@@ -182,7 +183,7 @@ class Member(Generic[V]):
         )
         self._lease = lease
         self._following = self._tasks.start(self._follow(lease, seat, revision), self.group)
-        lease.on_loss(lambda: self.leave("no renewal of its lease was confirmed", lease))
+        lease.on_loss(lambda: self.leave(_NOT_RENEWED, lease))
 
     async def _join_again(self) -> None:
         while True:
@@ -277,6 +278,21 @@ class Member(Generic[V]):
         self.step_at_s = -inf
         self._wakeup.notify()
 
+    def last_rebalance(self) -> Rebalance | None:
+        """What to tell the program before ``close``. It is returned only once."""
+        is_unusable = self._services.readers.nodes.affinity.is_unusable
+        if self._has_announced_end or self._is_closed or is_unusable:
+            return None
+        self._has_announced_end = True
+        self._check_lease()
+        if self._lost:
+            return Rebalance("lost", sorted(self._lost))
+        return Rebalance("revoked", self.assignment) if self._owned else None
+
+    def _check_lease(self) -> None:
+        if self._lease is not None and not self._lease.is_valid:
+            self.leave(_NOT_RENEWED)
+
     async def close(self, *, has_finished: bool = False) -> None:
         """Commit if that is automatic, and leave the group.
 
@@ -334,8 +350,7 @@ class Member(Generic[V]):
             raise Closed("this consumer is closed")
         if self._error is not None:
             raise self._error
-        if self._lease is not None and not self._lease.is_valid:
-            self.leave("no renewal of its lease was confirmed")
+        self._check_lease()
         self._rebalance = self._rebalance or self._next_rebalance()
         if self._rebalance is not None:
             self.step_at_s = -inf

@@ -92,10 +92,14 @@ class SyncGroupConsumer(Generic[V]):
         From another thread than the one that iterates, that record does not count, and no callback
         is called.
         """
-        is_reader = self._thread in (None, threading.get_ident())
+        is_reader = self._thread == threading.get_ident()
+        last = None
         try:
-            if is_reader and self._callbacks.revoked and (partitions := self.assignment):
-                self._callbacks.revoked(partitions)
+            if is_reader:
+                with suppress(Closed):
+                    last = self._background.call(self._member.last_rebalance)
+            if last is not None:
+                self._callbacks.call(last)
         finally:
             self._close(has_finished=is_reader)
 
@@ -169,8 +173,7 @@ class SyncGroupConsumer(Generic[V]):
     def _step(self, timeout_s: float | None) -> None:
         member, self._thread = self._member, threading.get_ident()
         while (rebalance := self._background.run(member.step(timeout_s))) is not None:
-            if (callback := getattr(self._callbacks, rebalance.kind)) is not None:
-                callback(list(rebalance.partitions))
+            self._callbacks.call(rebalance)
             self._background.run(member.finish(rebalance))
 
     def position(self, topic: str, partition: int) -> int:
