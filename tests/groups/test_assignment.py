@@ -6,6 +6,7 @@ import pytest
 
 from quorumlog import AssignmentLost, InvalidArgument, TopicRecreated, UnknownTopic
 from quorumlog.client.groups import member
+from quorumlog.groups import keys
 from support.coordinators import new_client, on_nodes
 from support.group_members import Reader, fail_leader, fill, in_process, positions, send
 from support.thorough import times
@@ -187,6 +188,19 @@ async def test_a_second_member_with_the_same_name_waits_until_the_first_has_died
             assert second.events == []
             process.kill()
             await until(lambda: second.count == 2, timeout_s=1.5)
+
+
+@on_nodes(1)
+async def test_a_member_that_joins_later_with_an_older_lease_does_not_take_a_seat(cluster, client):
+    await fill(client, "in", 2)
+    table = client.table(keys.GROUP_TABLE + "g")
+    async with table.lease(10) as lease, Reader(client, instance="a") as first:
+        await until(lambda: first.count == 2)
+        owners = list(await table.list(keys.SEAT))
+        late = keys.encode(keys.Member("@a", ["in"], "host:1", 1000))
+        await table.put(f"{keys.MEMBER}{lease.id}", late, lease=lease)
+        await asyncio.sleep(2)
+        assert list(await table.list(keys.SEAT)) == owners
 
 
 @on_nodes(1)

@@ -68,14 +68,17 @@ class Assignor:
 
 
 def _seated(state: TableState) -> dict[str, tuple[int, Member]]:
-    """The oldest member of each seat, with its token."""
+    """The member of each seat that has joined first, with its token.
+
+    Tokens have another order, because a member gets its lease before it joins.
+    """
     members = []
     for key, row in rows_of(state, keys.MEMBER):
         token, member = keys.number_of(key[len(keys.MEMBER) :]), keys.decode(Member, row.value)
         if token and member is not None and row.lease and 0 < len(member.seat) < 256:
-            members.append((token, member))
+            members.append((row.created_revision, token, member))
     seated: dict[str, tuple[int, Member]] = {}
-    for token, member in sorted(members):
+    for _, token, member in sorted(members):
         if "/" not in member.seat:
             seated.setdefault(member.seat, (token, member))
     return seated
