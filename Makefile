@@ -19,7 +19,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help
 help: ## Show this list
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-9s %s\n", $$1, $$2}'
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  %-10s %s\n", $$1, $$2}'
 
 .PHONY: setup
 setup: $(STAMP) ## Make .venv and install quorumlog and its tools in it
@@ -84,6 +84,14 @@ docs: pages ## Build the site of the documentation in site/, and install its gen
 format: setup ## Put code into the form that `check` demands
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
+
+FASTSTREAM := packages/quorumlog-faststream
+
+.PHONY: faststream
+faststream: setup ## Install the FastStream broker, and check its types and run its tests
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable $(FASTSTREAM)
+	MYPYPATH=$(FASTSTREAM)/src $(BIN)/mypy --package quorumlog_faststream
+	$(BIN)/python -m pytest -q $(FASTSTREAM)
 
 .PHONY: cluster
 cluster: setup ## The tests with real processes only

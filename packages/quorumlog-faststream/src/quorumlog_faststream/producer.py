@@ -1,0 +1,195 @@
+"""Encodes the messages of FastStream, and appends them."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final, Self
+
+from faststream._internal.parser import BatchCodecProto, CodecProto, DefaultCodec
+from faststream._internal.types import AsyncCallable
+from faststream.exceptions import FeatureNotSupportedException
+from faststream.response import PublishCommand, PublishType, Response
+from faststream.response.response import BatchPublishCommand
+
+from quorumlog import NotFound, Producer, QuorumlogError, RecordData
+from quorumlog.client.models import RecordMetadata
+from quorumlog.groups.headers import DELAY_MS, DELIVER_AT_MS, deliver_after
+from quorumlog_faststream import message
+from quorumlog_faststream.config import QuorumlogConfig
+
+_MAX_PRODUCERS: Final = 1000
+"""Replies can go to any number of topics."""
+
+
+class QuorumlogCommand(BatchPublishCommand):
+    """One or several messages for a topic, as middlewares see them."""
+
+    def __init__(
+        self,
+        *bodies: Any,
+        topic: str = "",
+        key: bytes | str | None = None,
+        partition: int | None = None,
+        headers: dict[str, Any] | None = None,
+        correlation_id: str | None = None,
+        reply_to: str = "",
+        delay_s: float | None = None,
+    ) -> None:
+        first, *others = bodies or (None,)
+        super().__init__(
+            # The base class would drop a first None from a batch. Both are encoded alike.
+            b"" if first is None and others else first,
+            *others,
+            _publish_type=PublishType.PUBLISH,
+            destination=topic,
+            headers=dict(headers or {}),
+            correlation_id=correlation_id,
+            reply_to=reply_to,
+        )
+        self.key = key
+        self.partition = partition
+        if delay_s is not None:
+            self.headers |= deliver_after(delay_s)
+
+    @classmethod
+    def from_cmd(cls, cmd: PublishCommand, *, batch: bool = False) -> Self:
+        """Return a copy, because all publishers of a handler may get the same command."""
+        body = cmd.body
+        is_many = batch and isinstance(body, Sequence) and not isinstance(body, str | bytes)
+        return cls(
+            *(body if is_many else [body]),
+            key=getattr(cmd, "key", None),
+            partition=getattr(cmd, "partition", None),
+            headers=cmd.headers,
+            correlation_id=cmd.correlation_id,
+        )
+
+
+class QuorumlogResponse(Response):
+    """A message with its own key and headers: the result of a handler, or an item of a batch."""
+
+    def __init__(
+        self,
+        body: Any,
+        *,
+        key: bytes | str | None = None,
+        headers: dict[str, Any] | None = None,
+        correlation_id: str | None = None,
+    ) -> None:
+        super().__init__(body, headers=headers, correlation_id=correlation_id)
+        self.key = key
+
+    def get_publish_key(self) -> bytes | str | None:
+        return self.key
+
+    def as_publish_command(self) -> QuorumlogCommand:
+        return QuorumlogCommand(
+            self.body, key=self.key, headers=self.headers, correlation_id=self.correlation_id
+        )
+
+
+class QuorumlogProducer:
+    """Implements FastStream's ``ProducerProto``, with one producer for each topic."""
+
+    def __init__(self, config: QuorumlogConfig) -> None:
+        self.codec: CodecProto = config.broker_codec or DefaultCodec()
+        self._parser: AsyncCallable = message.parse
+        self._decoder: AsyncCallable = message.decode
+        self._config = config
+        self._producers: dict[str, Producer] = {}
+
+    async def publish(self, cmd: QuorumlogCommand) -> RecordMetadata:
+        item = _response(cmd.body)
+        encoded = await self.codec.encode(item.body, self._config.fd_config._serializer)
+        return (await self._send(cmd, [_record(cmd, item, *encoded)]))[0]
+
+    async def publish_batch(self, cmd: QuorumlogCommand) -> list[RecordMetadata]:
+        items = [_response(body) for body in cmd.batch_bodies]
+        serializer = self._config.fd_config._serializer
+        if isinstance(self.codec, BatchCodecProto):
+            encoded = await self.codec.encode_batch([item.body for item in items], serializer)
+        else:
+            encoded = [await self.codec.encode(item.body, serializer) for item in items]
+        records = [_record(cmd, item, *each) for item, each in zip(items, encoded, strict=True)]
+        return await self._send(cmd, records)
+
+    async def request(self, cmd: QuorumlogCommand) -> Any:
+        raise no_requests()
+
+    async def close(self) -> None:
+        """Wait for the records of calls that were cancelled."""
+        while self._producers:
+            await self._close(next(iter(self._producers)))
+
+    async def _send(
+        self, cmd: QuorumlogCommand, records: Sequence[RecordData]
+    ) -> list[RecordMetadata]:
+        producer = await self._producer_of(cmd.destination)
+        futures = []
+        try:
+            for each in records:
+                futures.append(
+                    await producer.submit(
+                        each.value, key=each.key, headers=each.headers, partition=cmd.partition
+                    )
+                )
+            sent = await asyncio.gather(*futures)
+        except NotFound:
+            # A producer does not continue with a topic that was created again.
+            if self._producers.get(cmd.destination) is producer:
+                await self._close(cmd.destination)
+            raise
+        await self._config.connection.hooks.published(
+            [
+                metadata
+                for metadata, each in zip(sent, records, strict=True)
+                if {DELAY_MS, DELIVER_AT_MS}.isdisjoint(each.headers or ())
+            ]
+        )
+        return sent
+
+    async def _producer_of(self, topic: str) -> Producer:
+        connection = self._config.connection
+        if topic not in self._producers:
+            await connection.hooks.before_use(connection.client, topic)
+            if len(self._producers) >= _MAX_PRODUCERS:
+                await self._close(next(iter(self._producers)))
+        # The last one that was used is the last in the dict.
+        producer = self._producers.pop(topic, None) or connection.client.producer(topic)
+        self._producers[topic] = producer
+        return producer
+
+    async def _close(self, topic: str) -> None:
+        with suppress(QuorumlogError):  # the calls that have sent the records raise it
+            await self._producers.pop(topic).close()
+
+
+def no_requests() -> FeatureNotSupportedException:
+    return FeatureNotSupportedException(
+        "quorumlog has no requests: publish with `reply_to`, and subscribe to that topic"
+    )
+
+
+def _response(body: Any) -> Response:
+    return body if isinstance(body, Response) else Response(body)
+
+
+def _record(
+    cmd: QuorumlogCommand, item: Response, value: bytes, content_type: str | None
+) -> RecordData:
+    standard = {
+        message.CONTENT_TYPE: content_type,
+        message.CORRELATION_ID: item.correlation_id or cmd.correlation_id,
+        message.REPLY_TO: cmd.reply_to,
+    }
+    headers = {name: each for name, each in standard.items() if each} | cmd.headers | item.headers
+    key = item.get_publish_key()
+    key = cmd.key if key is None else key
+    return RecordData(
+        value,
+        key.encode() if isinstance(key, str) else key,
+        {
+            name: each if isinstance(each, bytes) else str(each).encode()
+            for name, each in headers.items()
+        },
+    )

@@ -1,0 +1,162 @@
+"""Where a subscriber gets its records, and what ack, nack and reject do there."""
+
+import asyncio
+from abc import ABC, abstractmethod
+from contextlib import suppress
+from typing import Final
+
+from quorumlog import AssignmentLost, ConsumedRecord, InvalidArgument
+from quorumlog.client.groups.consumer import GroupConsumer
+from quorumlog.client.groups.jobs import Job
+from quorumlog.client.groups.queue import Queue
+from quorumlog.client.multi_topic import MultiTopicConsumer
+
+MAX_RETRY_DELAY_S: Final = 300.0
+
+
+class Delivery(ABC):
+    """One record for one handler. It is the ``raw_message`` of FastStream.
+
+    Attributes:
+        attempt: how often the record was delivered, including this time.
+        is_settled: whether it was accepted, released or rejected.
+    """
+
+    def __init__(self, record: ConsumedRecord, attempt: int, retry_delay_s: float) -> None:
+        self.record = record
+        self.attempt = attempt
+        self.is_settled = False
+        doubled_s = retry_delay_s * 2.0 ** min(attempt - 1, 40)
+        self.retry_delay_s = max(min(doubled_s, MAX_RETRY_DELAY_S), retry_delay_s)
+
+    @abstractmethod
+    async def accept(self) -> None: ...
+
+    @abstractmethod
+    async def release(self, delay_s: float, reason: str) -> None: ...
+
+    @abstractmethod
+    async def reject(self, reason: str) -> None: ...
+
+    @abstractmethod
+    async def skip(self) -> None:
+        """The handler has ended without an outcome, as after ``SkipMessage``."""
+
+
+class Source(ABC):
+    @abstractmethod
+    async def open(self) -> None: ...
+
+    @abstractmethod
+    async def get(self) -> Delivery:
+        """Wait for the next record. A cancelled call loses none."""
+
+    @abstractmethod
+    async def close(self) -> None:
+        """Leave the group. Records that are not finished are delivered again."""
+
+
+class QueueSource(Source):
+    """A work queue. Any number of tasks can get records."""
+
+    def __init__(self, queue: Queue, retry_delay_s: float) -> None:
+        self._queue = queue
+        self._retry_delay_s = retry_delay_s
+
+    async def open(self) -> None:
+        await self._queue.open()
+
+    async def get(self) -> Delivery:
+        return _JobDelivery(await self._queue.get(), self._retry_delay_s)
+
+    async def close(self) -> None:
+        await self._queue.close()
+
+
+class _JobDelivery(Delivery):
+    def __init__(self, job: Job, retry_delay_s: float) -> None:
+        super().__init__(job.record, job.attempt, retry_delay_s)
+        self._job = job
+
+    async def accept(self) -> None:
+        await self._job.accept()
+
+    async def release(self, delay_s: float, reason: str) -> None:
+        await self._job.release(delay_s, reason)
+
+    async def reject(self, reason: str) -> None:
+        await self._job.reject(reason)
+
+    async def skip(self) -> None:
+        await self._job.release(self.retry_delay_s, "the handler has not acknowledged the message")
+
+
+class LogSource(Source):
+    """A consumer, with or without a group. Getting a record finishes the one before it, unless that
+    was released: then the consumer goes back to it."""
+
+    def __init__(
+        self,
+        consumer: GroupConsumer | MultiTopicConsumer,
+        retry_delay_s: float,
+        commits_each: bool,
+    ) -> None:
+        self._consumer = consumer
+        self._retry_delay_s = retry_delay_s
+        self._commits_each = commits_each
+        self._last: _LogDelivery | None = None
+        self._released: dict[int, tuple[int, int]] = {}
+        """By partition: the offset of the record that was released, and its attempt."""
+
+    async def open(self) -> None:
+        await self._consumer.open()
+
+    async def get(self) -> Delivery:
+        if (last := self._last) is not None and last.again_at_s is not None:
+            await asyncio.sleep(last.again_at_s - asyncio.get_running_loop().time())
+            record = last.record
+            # The next owner of a lost partition begins at or before this record.
+            with suppress(AssignmentLost, InvalidArgument):
+                await self._consumer.seek(record.topic, record.partition, record.offset)
+            self._released[record.partition] = record.offset, last.attempt
+        self._last = None
+        record = await anext(self._consumer)
+        offset, attempts = self._released.pop(record.partition, (None, 0))
+        attempt = attempts + 1 if offset == record.offset else 1
+        self._last = _LogDelivery(self, record, attempt, self._retry_delay_s)
+        return self._last
+
+    async def commit(self, delivery: "_LogDelivery") -> None:
+        # A commit covers all records that were returned, so a late one would cover a later record.
+        if self._commits_each and delivery is self._last:
+            await self._consumer.commit()
+
+    async def close(self) -> None:
+        if self._last is None or self._last.is_finished:
+            await self._consumer.close()
+        else:
+            # After an exception, the last record does not count as processed.
+            await self._consumer.__aexit__(asyncio.CancelledError, None, None)
+
+
+class _LogDelivery(Delivery):
+    def __init__(
+        self, source: LogSource, record: ConsumedRecord, attempt: int, retry_delay_s: float
+    ) -> None:
+        super().__init__(record, attempt, retry_delay_s)
+        self.is_finished = False
+        self.again_at_s: float | None = None
+        self._source = source
+
+    async def accept(self) -> None:
+        self.is_finished = True
+        await self._source.commit(self)
+
+    async def release(self, delay_s: float, reason: str) -> None:
+        self.again_at_s = asyncio.get_running_loop().time() + delay_s
+
+    async def reject(self, reason: str) -> None:
+        await self.accept()
+
+    async def skip(self) -> None:
+        self.is_finished = True

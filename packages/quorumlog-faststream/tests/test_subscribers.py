@@ -1,0 +1,257 @@
+"""Groups, queues and their acknowledgements, on a node in memory."""
+
+import asyncio
+
+import pytest
+from faststream import AckPolicy
+from faststream.exceptions import NackMessage, RejectMessage, SetupError, SkipMessage, StopConsume
+
+from quorumlog import UnknownTopic
+from quorumlog.testing import MemoryNode
+from quorumlog_faststream import (
+    QuorumlogBroker,
+    QuorumlogMessage,
+    QuorumlogRouter,
+    TestQuorumlogBroker,
+)
+
+
+@pytest.fixture
+def broker():
+    return QuorumlogBroker(logger=None, graceful_timeout=0.2)
+
+
+async def until(condition):
+    while not condition():  # noqa: ASYNC110
+        await asyncio.sleep(0.005)
+
+
+async def dead_letters(broker, count):
+    while True:
+        found = [each async for each in broker.client.group("q").dead_letters("t")]
+        if len(found) >= count:
+            return found
+        await asyncio.sleep(0.01)
+
+
+async def lag(broker, group):
+    return (await broker.client.group(group).describe()).lag
+
+
+async def test_members_of_a_group_share_records_and_other_subscribers_get_all(broker) -> None:
+    seen = {name: [] for name in ("first", "second", "other", "plain")}
+    for name, group in zip(seen, ("g", "g", "other", None), strict=True):
+
+        def handler_of(numbers):
+            async def handle(number: int) -> None:
+                numbers.append(number)
+
+            return handle
+
+        broker.subscriber("t", group=group)(handler_of(seen[name]))
+    async with TestQuorumlogBroker(broker, partitions=2):
+        count = 0
+        while not (seen["first"] and seen["second"]):
+            await broker.publish(count, "t", partition=count % 2)
+            count += 1
+    assert sorted(seen["first"] + seen["second"]) == list(range(count))
+    assert seen["other"] == seen["plain"] == list(range(count))
+
+
+@pytest.mark.parametrize("options", [{"group": "g"}, {}], ids=["group", "plain"])
+async def test_a_nack_repeats_the_record_before_the_next_one(broker, options) -> None:
+    seen = []
+
+    @broker.subscriber("t", ack_policy=AckPolicy.NACK_ON_ERROR, retry_delay_s=0.01, **options)
+    async def handle(body: str, message: QuorumlogMessage) -> None:
+        seen.append((body, message.attempt))
+        if body == "a" and message.attempt < 3:
+            raise OSError
+
+    async with TestQuorumlogBroker(broker):
+        await broker.publish_batch("a", "b", topic="t")
+    assert seen == [("a", 1), ("a", 2), ("a", 3), ("b", 1)]
+
+
+@pytest.mark.parametrize(
+    ("policy", "error", "expected_lag"),
+    [
+        (AckPolicy.REJECT_ON_ERROR, OSError(), 0),
+        (AckPolicy.ACK, OSError(), 0),
+        (AckPolicy.ACK_FIRST, None, 0),
+        (AckPolicy.NACK_ON_ERROR, OSError(), 1),
+        (AckPolicy.NACK_ON_ERROR, None, 1),
+        (AckPolicy.NACK_ON_ERROR, asyncio.CancelledError(), 1),
+        (AckPolicy.MANUAL, OSError(), 1),
+    ],
+)
+@pytest.mark.parametrize("kind", ["group", "queue"])
+async def test_a_stop_stores_only_what_is_finished(broker, kind, policy, error, expected_lag):
+    """Without an error, the handler never ends, and is cancelled."""
+    began = asyncio.Event()
+    subscriber = broker.subscriber("t", ack_policy=policy, retry_delay_s=60, **{kind: "g"})
+
+    @subscriber
+    async def handle(body: str) -> None:
+        began.set()
+        if error is None:
+            await asyncio.Event().wait()
+        raise error
+
+    async with TestQuorumlogBroker(broker, wait_s=None):
+        await broker.publish("a", "t")
+        await began.wait()
+        await subscriber.stop()
+        assert await lag(broker, "g") == expected_lag
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+async def test_a_stop_waits_for_the_handler_and_a_restart_continues_after_it(kind) -> None:
+    broker, seen = QuorumlogBroker(logger=None), []
+    subscriber = broker.subscriber("t", **{kind: "g"})
+    may_end = asyncio.Event()
+
+    @subscriber
+    async def handle(body: str, message: QuorumlogMessage) -> None:
+        seen.append((body, message.attempt))
+        await may_end.wait()
+
+    async with TestQuorumlogBroker(broker, wait_s=None):
+        await broker.publish_batch("a", "b", topic="t")
+        await until(lambda: seen)
+        stopping = asyncio.create_task(subscriber.stop())
+        await until(lambda: not subscriber.running)
+        may_end.set()
+        await stopping
+        assert seen == [("a", 1)]
+        await subscriber.start()
+        await until(lambda: len(seen) == 2)
+    assert seen == [("a", 1), ("b", 1)]
+
+
+async def test_a_queue_retries_and_keeps_dead_letters_with_their_reasons(broker) -> None:
+    errors = {
+        "fails": ValueError("no such user"),
+        "rejected": RejectMessage(reason="spam"),
+        "nacked": NackMessage(delay_s=0, reason="busy"),
+        "skipped": SkipMessage(),
+    }
+
+    @broker.subscriber("t", queue="q", max_attempts=2, retry_delay_s=0.01)
+    async def handle(body: str) -> None:
+        if body in errors:
+            raise errors[body]
+
+    async with TestQuorumlogBroker(broker):
+        await broker.publish_batch(*errors, "good", topic="t")
+        found = await dead_letters(broker, 4)
+        assert handle.mock.call_count == 8
+    assert {each.record.value: (each.attempts, each.reason) for each in found} == {
+        b"fails": (2, "ValueError: no such user"),
+        b"rejected": (1, "spam"),
+        b"nacked": (2, "busy"),
+        b"skipped": (2, "the handler has not acknowledged the message"),
+    }
+
+
+async def test_a_message_that_cannot_be_decoded_becomes_a_dead_letter(broker) -> None:
+    @broker.subscriber("t", queue="q", ack_policy=AckPolicy.REJECT_ON_ERROR)
+    async def handle(body: int) -> None: ...
+
+    async with TestQuorumlogBroker(broker):
+        await broker.publish(b"{", "t", headers={"content-type": "application/json", "h": b"\xff"})
+        assert "JSONDecodeError" in (await dead_letters(broker, 1))[0].reason
+
+
+async def test_workers_of_a_queue_run_at_once_on_one_partition(broker) -> None:
+    barrier = asyncio.Barrier(3)
+
+    @broker.subscriber("t", queue="q", max_workers=3)
+    async def handle(body: int) -> None:
+        await barrier.wait()
+
+    async with TestQuorumlogBroker(broker):
+        await broker.publish(0, "t", delay_s=60)
+        await broker.publish_batch(1, 2, 3, topic="t")
+        assert await lag(broker, "q") == 1
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+async def test_a_router_gets_the_manual_policy_of_its_broker(kind) -> None:
+    router = QuorumlogRouter()
+
+    @router.subscriber("t", **{kind: "g"})
+    async def handle(body: str, message: QuorumlogMessage) -> None:
+        if body == "ack":
+            await message.ack()
+            await message.nack()
+
+    broker = QuorumlogBroker(logger=None, ack_policy=AckPolicy.MANUAL, routers=[router])
+    async with TestQuorumlogBroker(broker):
+        await broker.publish_batch("ack", "no ack", topic="t")
+        assert await lag(broker, "g") == 1
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+async def test_a_subscriber_without_a_handler_returns_its_messages(broker, kind) -> None:
+    subscriber = broker.subscriber("t", **{kind: "g"})
+    async with TestQuorumlogBroker(broker):
+        assert await subscriber.get_one(timeout=0.01) is None
+        await broker.publish({"n": 1}, "t")
+        await (await subscriber.get_one()).nack(delay_s=0)
+        async for message in subscriber:
+            assert (await message.decode(), message.attempt) == ({"n": 1}, 2)
+            await message.ack()
+            await subscriber.stop()
+        assert await lag(broker, "g") == 0
+
+
+async def test_a_handler_can_stop_its_subscriber(broker) -> None:
+    @broker.subscriber("t", queue="q")
+    async def handle(body: int) -> None:
+        raise StopConsume
+
+    async with TestQuorumlogBroker(broker):
+        await broker.publish_batch(1, 2, topic="t")
+        handle.mock.assert_called_once_with(1)
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+async def test_a_subscriber_needs_its_topic_and_follows_a_new_one(kind, monkeypatch) -> None:
+    monkeypatch.setattr("quorumlog_faststream.subscriber._REOPEN_S", 0.01)
+    async with MemoryNode() as node:
+        broker, seen = QuorumlogBroker(node.address, logger=None), []
+
+        @broker.subscriber("t", **{kind: "g"})
+        async def handle(body: str) -> None:
+            seen.append(body)
+
+        with pytest.raises(UnknownTopic):
+            await broker.start()
+        assert not await broker.ping()
+        async with broker:
+            await broker.client.create_topic("t")
+            await broker.start()
+            assert await broker.ping()
+            await broker.publish("old", "t")
+            await until(lambda: seen)
+            await broker.client.delete_topic("t")
+            with pytest.raises(UnknownTopic):
+                await broker.publish("lost", "t")
+            await broker.client.create_topic("t")
+            await broker.publish("new", "t")
+            await until(lambda: "new" in seen)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"group": "g", "queue": "q"},
+        {"group": "g", "max_workers": 2},
+        {"max_attempts": 3},
+        {"queue": "q", "max_workers": 0},
+    ],
+)
+def test_options_that_do_not_fit_are_refused(broker, options) -> None:
+    with pytest.raises(SetupError):
+        broker.subscriber("t", **options)
