@@ -45,8 +45,12 @@ def test_consumers_in_lock_step_at_the_end_of_the_log_warn_once_each() -> None:
             await both_process(RECORDS)
             with pytest.warns(RuntimeWarning, match="'c' of t/0 .* `group=`") as caught:
                 await both_process(RECORDS + 1)
-            assert len(caught) == 2
-            await both_process(RECORDS + 2)
+            assert len(caught) == 1
+            # The second consumer has taken one commit for a late one of its predecessor.
+            with pytest.warns(RuntimeWarning) as caught:
+                await both_process(RECORDS + 2)
+            assert len(caught) == 1
+            await both_process(RECORDS + 3)
 
     MovingCluster(3).run(scenario)
 
@@ -70,6 +74,20 @@ def test_successors_repeated_commits_and_other_names_do_not_warn() -> None:
                 await step(consumer)
                 await lead_at(cluster, first_leader)
                 await step(consumer)
+
+    MovingCluster(3).run(scenario)
+
+
+def test_a_late_commit_of_the_predecessor_does_not_warn() -> None:
+    async def scenario(cluster):
+        await cluster.start("n1")
+        async with new_client(cluster) as client:
+            first, second = (client.consumer(TOPIC, checkpoint="c") for _ in range(2))
+            await step(first)
+            await step(second)
+            first._committer.predecessors.clear()  # it has ended, and gets no response
+            await step(first)
+            await step(second)
 
     MovingCluster(3).run(scenario)
 

@@ -22,12 +22,18 @@ class Committer:
     def __init__(self) -> None:
         # Not from the client's generator: two clients may have the same seed.
         self.id = uuid.uuid4().int >> 64
-        self.partitions: set[int] = set()
-        """Where a commit has succeeded. Before that, another consumer may be its predecessor."""
+        self.predecessors: dict[int, int] = {}
+        """For each partition where a commit has succeeded: the consumer before this one, or 0."""
         self._has_warned = False
 
-    def warn(self, topic: str, partition: int, name: str) -> None:
-        if not self._has_warned:
+    def check(self, topic: str, partition: int, name: str, previous_id: int) -> None:
+        """Check the response to a commit that began after an earlier one had succeeded."""
+        if previous_id in (0, self.id):
+            return
+        if previous_id == self.predecessors[partition]:
+            # Its last request may arrive after it has ended.
+            self.predecessors[partition] = 0
+        elif not self._has_warned:
             self._has_warned = True
             warnings.warn(
                 f"another consumer commits checkpoint {name!r} of {topic}/{partition} at the same "
@@ -87,7 +93,7 @@ class ClientStateCalls:
         token = token_field(fencing_token)
         own_id = committer.id if committer else 0
         # A copy, because a concurrent first commit may end before this one.
-        committed_before = set(committer.partitions if committer else ())
+        committed_before = set(committer.predecessors if committer else ())
         responses = await asyncio.gather(
             *(
                 self._set(topic_id, topic, partition, name, offset, rewind, token, own_id)
@@ -96,10 +102,11 @@ class ClientStateCalls:
         )
         by_partition = dict(zip(positions, responses, strict=True))
         if committer:
-            committer.partitions.update(positions)
-            for partition in committed_before & by_partition.keys():
-                if by_partition[partition].previous_consumer_id not in (0, own_id):
-                    committer.warn(topic, partition, name)
+            for partition, response in by_partition.items():
+                if partition in committed_before:
+                    committer.check(topic, partition, name, response.previous_consumer_id)
+                else:
+                    committer.predecessors.setdefault(partition, response.previous_consumer_id)
         return {partition: response.offset for partition, response in by_partition.items()}
 
     async def _set(
