@@ -132,10 +132,12 @@ class LogSource(Source):
             await self._consumer.commit()
 
     async def close(self) -> None:
-        if self._last is None or self._last.is_finished:
-            await self._consumer.close()
-        else:
-            # After an exception, the last record does not count as processed.
+        is_finished = self._last is not None and self._last.is_finished
+        try:
+            if is_finished and isinstance(self._consumer, GroupConsumer) and not self._commits_each:
+                await self._consumer.commit()
+        finally:
+            # As after an exception, so that closing does not count the last record as processed.
             await self._consumer.__aexit__(asyncio.CancelledError, None, None)
 
 
