@@ -7,6 +7,7 @@ from typing import Any
 
 import quorumlog
 from quorumlog import coordination
+from quorumlog.client.groups import admin, consumer, models
 
 HIDDEN = {"Client", "JSON", "NodeConfig", "RecordLike", "__version__"}
 """Names that have the methods of another one, a page of their own, or no docstring."""
@@ -17,6 +18,17 @@ COORDINATION = {
     if f"Async{name}" not in coordination.__all__ and name != "AsyncCoordinator"
 }
 """The classes that tables and locks return. Those for threads have the same methods."""
+
+GROUPS = {
+    "client.group": admin.Group,
+    "GroupTransaction": consumer.GroupTransaction,
+    "GroupInfo": models.GroupInfo,
+    "GroupMember": models.GroupMember,
+    "GroupPartition": models.GroupPartition,
+    "DeadLetter": models.DeadLetter,
+    "Reset": models.Reset,
+}
+"""The classes that groups and queues return. ``quorumlog.Group`` is another class."""
 
 SECTION = re.compile(r"(Args|Attributes|Raises|Returns|Yields)\b.*:")
 
@@ -71,7 +83,8 @@ def reference() -> str:
     """A section for each name, with its methods."""
     parts = ["## Details\n"]
     values = {name: getattr(quorumlog, name) for name in set(quorumlog.__all__) - HIDDEN}
-    for name, value in sorted((values | COORDINATION).items(), key=lambda item: item[0].lower()):
+    values |= COORDINATION | GROUPS
+    for name, value in sorted(values.items(), key=lambda item: item[0].lower()):
         if isinstance(value, type) and issubclass(value, BaseException):
             continue
         call = f"`{name}{signature(value)}`\n\n" if inspect.isfunction(value) else ""

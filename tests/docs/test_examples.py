@@ -11,14 +11,14 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
 from docs.examples import PAGES, ROOT, STATIC, Example, examples
 from examples.local_cluster import free_address
-from quorumlog import Client
+from quorumlog import Client, UnknownTopic
 from quorumlog.cli.main import cli, run
 from quorumlog.node.config import load_config
 from quorumlog.testing import Cluster
@@ -161,7 +161,8 @@ def test_the_examples_of_a_page_run(page: Path, nodes: tuple[Path, str], reader:
     data, servers = nodes
     with Client(*servers.split(",")) as client:
         for topic in client.list_topics():
-            client.delete_topic(topic.name)
+            with suppress(UnknownTopic):  # the previous page has deleted it just now
+                client.delete_topic(topic.name)
     reader.read(page, data, servers)
 
 
