@@ -15,7 +15,6 @@ import pytest
 
 from cli.runner import Outcome
 from quorumlog import Client, deliver_after
-from quorumlog.cli import handlers
 from quorumlog.cli.main import run
 from quorumlog.cli.work import work
 from quorumlog.client.groups import joining, worker
@@ -27,7 +26,7 @@ pytestmark = pytest.mark.cluster
 Cli = Callable[[str], Outcome]
 
 TASKS = """
-import asyncio, sys, time
+import asyncio, os, signal, sys, time
 from quorumlog import Codec, Reject
 
 TEXT = Codec(str.encode, bytes.decode)
@@ -46,6 +45,13 @@ def in_thread(job):
     sys.stdin.readline() if job.value == "short" else time.sleep(1000)
 
 async def blocking(job):
+    if child := os.fork():
+        os.waitpid(child, 0)
+    else:
+        signal.raise_signal(signal.SIGTERM)  # it must not stop the worker
+        os._exit(0)
+    # As in a call of a C library, Python cannot run a signal handler.
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
     print("blocked")
     time.sleep(1000)
 
@@ -219,13 +225,6 @@ def test_a_wrong_handler_is_an_error_of_one_line(cli: Cli, arguments: str, messa
 def test_a_group_chooses_the_partitions_of_consume(cli: Cli) -> None:
     assert cli("consume a --group g --partition 0").code == 2
     assert cli("consume a --group g --until 0").code == 2
-
-
-def test_a_function_that_returns_a_coroutine_does_not_accept_its_job() -> None:
-    async def handle(job: object) -> None: ...
-
-    with pytest.raises(TypeError, match="async def"):
-        handlers.in_thread(lambda job: handle(job))(None)
 
 
 def test_the_defaults_of_work_are_those_of_the_api() -> None:

@@ -84,7 +84,7 @@ def is_for_asyncio(handler: Handler) -> bool:
     return is_async(handler) or is_async(inspect.unwrap(handler))
 
 
-# `sys.exit` in a handler would end the event loop with all other jobs. It is a failed attempt.
+# `sys.exit` in a handler is a failed attempt, so that one record cannot end all workers.
 
 
 def in_task(handler: Handler) -> Callable[[Any], Awaitable[None]]:
@@ -97,15 +97,11 @@ def in_task(handler: Handler) -> Callable[[Any], Awaitable[None]]:
     return handle
 
 
-def in_thread(handler: Handler) -> Callable[[Any], None]:
-    def handle(job: Any) -> None:
+def in_thread(handler: Handler) -> Handler:
+    def handle(job: Any) -> object:
         try:
-            result = handler(job)
+            return handler(job)
         except SystemExit as error:
             raise RuntimeError(f"the handler has called sys.exit({error.code!r})") from error
-        if inspect.iscoroutine(result):
-            # Otherwise the job would be accepted although nothing has run.
-            result.close()
-            raise TypeError("the handler has returned a coroutine: define it with `async def`")
 
     return handle

@@ -7,9 +7,11 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from queue import Empty, SimpleQueue
 from typing import Final
 
+_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+_BY_HANDLER: Final = 128
+"""Is added to the number of a signal that the handler in Python reports."""
 _FLUSH_S: Final = 0.2
 
 
@@ -23,36 +25,53 @@ def stopped_by_signals(
     signal N ends the process at once, with 128 + N. None of this needs the event loop, which a
     handler may block.
     """
-    # A signal handler must not take locks, but it can put into this queue.
-    has_ended: SimpleQueue[bool] = SimpleQueue()
-    received: list[int] = []
-
-    def on_signal(number: int, frame: object) -> None:
-        if received:
-            os._exit(128 + number)
-        received.append(number)
-        has_ended.put(False)
+    # Python runs signal handlers only when the main thread executes bytecode. The wakeup descriptor
+    # gets the signals without that. The handler writes them too, because a program may replace it.
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    overdue = threading.Timer(min(limit_s, threading.TIMEOUT_MAX), _exit, [1, on_overdue])
+    overdue.daemon = True
+    of_loop = signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+    before = {
+        number: signal.signal(number, lambda got, _: _write(writer, got + _BY_HANDLER))
+        for number in _SIGNALS
+    }
 
     def watch() -> None:
-        if not has_ended.get():
-            stop()
-            try:
-                has_ended.get(timeout=min(limit_s, threading.TIMEOUT_MAX))
-            except Empty:
-                _exit(1, on_overdue)
+        counts = [0, 0]
+        while data := os.read(reader, 1):
+            source, number = divmod(data[0], _BY_HANDLER)
+            if number not in _SIGNALS:
+                _write(of_loop, number)
+                continue
+            counts[source] += 1
+            if counts[source] > 1:
+                os._exit(128 + number)
+            if sum(counts) == 1:
+                overdue.start()
+                threading.Thread(target=stop, daemon=True).start()
+        os.close(reader)
 
+    def restore(descriptor: int) -> None:
+        if before:
+            signal.set_wakeup_fd(descriptor)
+        while before:
+            signal.signal(*before.popitem())
+
+    # Otherwise a signal to a child process, as from `Pool.terminate`, would stop this one.
+    os.register_at_fork(after_in_child=lambda: restore(-1))
     threading.Thread(target=watch, name="quorumlog-signals", daemon=True).start()
-    before = {
-        number: signal.signal(number, on_signal)
-        for number in (signal.SIGTERM, signal.SIGINT)
-        if signal.getsignal(number) != signal.SIG_IGN
-    }
     try:
         yield
     finally:
-        has_ended.put(True)
-        for number, handler in before.items():
-            signal.signal(number, handler)
+        overdue.cancel()
+        restore(of_loop)
+        os.close(writer)
+
+
+def _write(descriptor: int, byte: int) -> None:
+    with suppress(OSError):
+        os.write(descriptor, bytes([byte]))
 
 
 def exit_within(timeout_s: float, code: int) -> None:
