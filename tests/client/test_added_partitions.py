@@ -31,6 +31,20 @@ async def test_a_producer_uses_added_partitions_after_its_next_acknowledgement()
         assert {(await producer.send(b"v")).partition for _ in range(8)} == set(range(8))
 
 
+@simulated
+async def test_keyed_appends_use_added_partitions() -> None:
+    cluster = FakeCluster()
+    partitions = cluster.add_topic("t")
+    key = next(each for each in KEYS if partition_of_key(each, 8))
+    async with client_of(cluster) as client:
+        await client.append_keyed("t", [(key, b"before")])
+        cluster.add_partitions("t", 8)
+        await asyncio.sleep(LAYOUT_AGE_S + 1)
+        await client.append_keyed("t", [(key, b"after")])
+        assert partitions[0].values() == [b"before"]
+        assert (await client.offsets("t"))[partition_of_key(key, 8)].end == 1
+
+
 @RELEASES
 def test_a_producer_finds_added_partitions_in_time_without_acknowledgements(
     checks_ids: bool,

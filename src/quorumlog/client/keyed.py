@@ -16,6 +16,7 @@ from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.client_state import token_field
 from quorumlog.client.encoding import encode_within_limit
 from quorumlog.client.leader_calls import LeaderCalls
+from quorumlog.client.producer import LAYOUT_AGE_S
 from quorumlog.client.routes import Routes, TopicLayout
 from quorumlog.client.transport import LOG_SERVICE, MessageT
 from quorumlog.errors import (
@@ -237,9 +238,9 @@ class KeyedCalls:
         )
 
     async def _layout(self, topic: str) -> TopicLayout:
-        if self._routes.topic_id(topic):
-            return await self._routes.identify(topic)
-        return await self._leader_calls.identify(topic, self._request_timeout_s)
+        # As in a producer, keys follow the partitions that were added.
+        layout = self._routes.recent_layout(topic, LAYOUT_AGE_S)
+        return layout or await self._leader_calls.identify(topic, self._request_timeout_s)
 
     async def _partition_of(self, topic: str, keys: set[bytes]) -> int:
         """The partition of all ``keys``. Raises InvalidArgument if they have several, or if there
