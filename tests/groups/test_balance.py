@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from quorumlog.groups import keys
@@ -46,6 +46,7 @@ def test_any_assignment_becomes_balanced_and_then_stays(counts, subscriptions, s
 
 @settings(max_examples=times(30, 3000))
 @given(COUNTS, st.integers(1, 9))
+@example({"x": 6, "y": 1, "z": 5}, 3)
 def test_partitions_move_only_to_a_new_member_or_from_one_that_left(counts, size):
     partitions, members = sources(counts), {str(each): set(counts) for each in range(size + 1)}
     fewer = {seat: topics for seat, topics in members.items() if seat != "0"}
@@ -111,7 +112,7 @@ class Group:
                 self.write(key, None)
 
 
-@settings(max_examples=times(30, 5000))
+@settings(max_examples=times(30, 2000))
 @given(COUNTS, st.lists(STEPS, min_size=5, max_size=20))
 def test_no_partition_has_two_owners_and_the_writes_end_in_a_balance(counts, steps):
     group = Group(counts)

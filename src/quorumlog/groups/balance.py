@@ -35,8 +35,11 @@ def balanced(
                 loads[seat] += len(kept)
     for topic, seats in held.items():
         _distribute(free[topic], seats, loads)
-    # Topics take turns, so that a new member gets a share of each.
-    while sum(_move_one(seats, loads) for seats in held.values()):
+    # Topics take turns, so that a new member gets a share of each. The heaviest seats give first.
+    # Otherwise a seat could give a partition away, and then need another one.
+    while sum(_move_one(seats, loads, max(loads.values())) for seats in held.values()):
+        pass
+    while sum(_move_one(seats, loads, 0) for seats in held.values()):
         pass
     return {
         source: seat for seats in held.values() for seat, kept in seats.items() for source in kept
@@ -52,10 +55,11 @@ def _distribute(free: list[Source], seats: dict[str, list[Source]], loads: dict[
         loads[seat] += 1
 
 
-def _move_one(seats: dict[str, list[Source]], loads: dict[str, int]) -> bool:
+def _move_one(seats: dict[str, list[Source]], loads: dict[str, int], min_load: int) -> bool:
+    """Move a partition of one topic, from a seat with at least ``min_load`` partitions."""
     lightest = min(seats, key=loads.__getitem__)
     heaviest = max((seat for seat in seats if seats[seat]), key=loads.__getitem__, default=lightest)
-    if loads[heaviest] - loads[lightest] < 2:
+    if loads[heaviest] < max(loads[lightest] + 2, min_load):
         return False
     seats[lightest].append(seats[heaviest].pop())
     loads[heaviest] -= 1
