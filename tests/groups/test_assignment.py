@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorumlog import AssignmentLost, InvalidArgument, TopicRecreated, UnknownTopic
+from quorumlog import AssignmentLost, InvalidArgument, TopicRecreated, Unavailable, UnknownTopic
 from quorumlog.client.groups import member
 from quorumlog.groups import keys
 from support.coordinators import new_client, on_nodes
@@ -50,6 +50,20 @@ async def test_a_handler_of_an_hour_keeps_its_partition(cluster, client):
             assert len(await slow.commit()) == 1
             await slow.getmany()
             await until(lambda: other.count == 1)
+
+
+@on_nodes(1)
+async def test_joining_without_a_cluster_fails_instead_of_hanging(cluster, client):
+    await fill(client, "in", 1)
+    consumer, queue = client.consumer("in", group="g"), client.queue("in", "q")
+    cluster.crash(cluster.nodes["n1"])
+    await asyncio.sleep(0.1)
+    for opening in (consumer, queue):
+        with pytest.raises(Unavailable):
+            await opening.open()
+    cluster.restart(cluster.nodes["n1"])
+    async with consumer, queue:
+        assert await client.list_groups() == {"g": "consumer", "q": "queue"}
 
 
 @on_nodes(1)
