@@ -39,6 +39,7 @@ from sim.faults import QUIET_LINK
 from sim.mutant import Mutant
 from sim.mutants_of_compaction import COMPACTION_MUTANTS
 from sim.mutants_of_coordination import COORDINATION_MUTANTS
+from sim.mutants_of_groups import GROUP_MUTANTS
 from sim.mutants_of_keys import KEY_MUTANTS
 from sim.mutants_of_machines import MACHINE_MUTANTS
 from sim.mutants_of_members import MEMBER_MUTANTS
@@ -470,6 +471,7 @@ MUTANTS: Final = (
     *KEY_MUTANTS,
     *COMPACTION_MUTANTS,
     *COORDINATION_MUTANTS,
+    *GROUP_MUTANTS,
     *STATE_MUTANTS,
     *MEMBER_MUTANTS,
     *MACHINE_MUTANTS,

@@ -27,6 +27,7 @@ from sim.compaction import COMPACTED_TOPIC, CompactedTopic, with_compaction
 from sim.coordination.workload import Coordination, with_coordination
 from sim.disk import SimulatedCrash
 from sim.faults import QUIET_LINK, Nemesis
+from sim.groups.workload import GROUP_SEEDS, Groups, with_groups
 from sim.history import Violation
 from sim.holders import HELD_TOPIC, Holders
 from sim.isolation import captured_logs, garbage_collector_disabled
@@ -106,8 +107,14 @@ def run(seed: int, echo: Callable[[str], None] | None = None) -> Result:
 
 def swarm_of(seed: int) -> Swarm:
     """Return the settings with which :func:`run` runs a seed."""
-    swarm = with_coordination(Swarm.drawn(seed))
-    return swarm if swarm.coordination else with_compaction(with_machine_faults(swarm))
+    swarm = Swarm.drawn(seed)
+    if seed not in GROUP_SEEDS:
+        swarm = with_coordination(swarm)
+    if not swarm.coordination:
+        swarm = with_groups(swarm)
+    if swarm.coordination or swarm.groups:
+        return swarm
+    return with_compaction(with_machine_faults(swarm))
 
 
 class Simulation:
@@ -189,6 +196,14 @@ class Simulation:
             lambda topic: self.checker.history(self._group_of(0, topic)),
             self.trace,
         )
+        self.groups = Groups(
+            swarm,
+            self.loop,
+            self._world.fabric,
+            self.machines,
+            lambda topic, partition: self.checker.history(self._group_of(partition, topic)),
+            self.trace,
+        )
         self.recreation = TopicRecreation(
             swarm,
             self.loop,
@@ -237,6 +252,7 @@ class Simulation:
                 *self.keyed.names,
                 *self.compacted.names,
                 *self.coordination.names,
+                *self.groups.names,
                 "operator",
                 "churn",
                 *self.recreation.names,
@@ -254,7 +270,7 @@ class Simulation:
         """Run the simulation. Can be called only once. Raises SimulationFailed."""
         with captured_logs(self.trace if self._verbose else None), garbage_collector_disabled():
             try:
-                with self.coordination.seeded_request_ids():
+                with self.coordination.seeded_request_ids(), self.groups.seeded_identities():
                     self.loop.run_until_complete(self._phases())
             except (SimulationError, SimulatedCrash, Exception) as error:
                 raise SimulationFailed(self.swarm, error, self.trace, self._state()) from error
@@ -269,7 +285,7 @@ class Simulation:
             faults=self.nemesis.injected,
             records=self.workload.consumed,
             elections=sum(len(each.leaders) for each in self.checker.histories.values()),
-            coordination=self.coordination.counts(),
+            coordination=self.coordination.counts() | self.groups.counts(),
         )
 
     async def _phases(self) -> None:
@@ -281,7 +297,7 @@ class Simulation:
             await asyncio.sleep(0.05)
         plain = (TOPIC, *self.survey.topics, *self.holders.topics, *self.recreation.topics)
         topics = {topic: {} for topic in plain} | self.keyed.topics | self.compacted.topics
-        for topic, config in (topics | self.coordination.topics).items():
+        for topic, config in (topics | self.coordination.topics | self.groups.topics).items():
             await self.workload.create_topic(topic, **config)
             while not all(node.metadata.has_topic(topic) for node in self.nodes.values()):
                 await asyncio.sleep(0.05)
@@ -295,6 +311,7 @@ class Simulation:
         self.keyed.start()
         self.compacted.start()
         self.coordination.start()
+        self.groups.start()
         self.recreation.start()
         if self.swarm.moves:
             self.operator.start()
@@ -306,6 +323,7 @@ class Simulation:
         loop.end_s = loop.time() + LIVENESS_S
         self.slow_disks.heal()
         self.nemesis.heal()
+        self.groups.calm()
         await self.operator.stop_draining()
         await self.churn.finish()
         await self.operator.finish()
@@ -315,6 +333,7 @@ class Simulation:
         await self.keyed.finish()
         await self.compacted.finish()
         await self.coordination.finish()
+        await self.groups.finish()
         await self.recreation.finish()
         while not (
             self.checker.converged()

@@ -129,6 +129,8 @@ class Swarm:
     """The setting of a compacted topic (:mod:`sim.compaction`). Empty: there is none."""
     coordination: tuple[str, ...] = ()
     """The kinds of the clients of tables and locks (:mod:`sim.coordination.workload`)."""
+    groups: tuple[str, ...] = ()
+    """The group of each member and worker (:mod:`sim.groups.workload`)."""
     disk_bytes: int = 0
     """The size of each disk (:mod:`sim.machine_faults`). 0: no limit."""
     wrong_clocks: bool = False

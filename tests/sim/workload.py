@@ -67,7 +67,7 @@ class Workload:
     async def create_topic(self, topic: str, **config: Any) -> None:
         """Create ``topic``, and wait until one node knows it.
 
-        Only ``TOPIC`` can have several partitions.
+        ``config`` may also have the number of ``partitions``.
         """
         process = Process("creator")
         await self._loop.spawn(process, self._create(process, topic, config), "create")
@@ -103,7 +103,7 @@ class Workload:
         return AsyncClient(*addresses, connector=connector, connect_timeout_s=600.0, rng=rng)
 
     async def _create(self, process: Process, topic: str, config: dict[str, Any]) -> None:
-        partitions = self._swarm.partitions if topic == TOPIC else 1
+        partitions = self._swarm.partitions if topic == TOPIC else config.pop("partitions", 1)
         async with self._client(process) as client:
             await client.create_topic(
                 topic,
