@@ -110,6 +110,7 @@ if TYPE_CHECKING:
     from quorumlog.client.groups.jobs import Job, Reject
     from quorumlog.client.groups.models import TopicPartition
     from quorumlog.client.groups.queue import Queue
+    from quorumlog.client.groups.sync_queue import SyncJob
     from quorumlog.client.models import ConsumedRecord
     from quorumlog.client.producer import Producer
     from quorumlog.client.sync import Client
@@ -227,6 +228,7 @@ __all__ = [
     "SequenceError",
     "StaleFencingToken",
     "StorageError",
+    "SyncJob",
     "TableFull",
     "TopicConfig",
     "TopicExists",
@@ -292,6 +294,7 @@ _LAZY = {
     "Replicated": "quorumlog.replicated.replicated",
     "ReplicatedConfig": "quorumlog.replicated.config",
     "Retention": "quorumlog.log.cleaning.retention",
+    "SyncJob": "quorumlog.client.groups.sync_queue",
     "TopicConfig": "quorumlog.broker.metadata.model",
     "TopicPartition": "quorumlog.client.groups.models",
     "back_up_node": "quorumlog.node.backup",

@@ -222,6 +222,18 @@ async def test_a_record_that_kills_workers_takes_no_other_one_along(cluster, cli
 
 
 @on_nodes(1)
+async def test_a_worker_takes_no_record_ahead_that_has_only_one_attempt(cluster, client):
+    await fill(client, "in", 1, 50)
+    async with client.queue("in", "g", max_attempts=1) as queue:
+        for _ in range(20):
+            await (await queue.get()).accept()
+        (partition,) = (await client.group("g").describe()).partitions
+    assert (partition.position, partition.delivered) == (20, 0)
+    with pytest.raises(InvalidArgument, match="must have no '\\.'"):
+        client.queue("in", "a.b")
+
+
+@on_nodes(1)
 async def test_records_that_retention_has_deleted_are_skipped(cluster, client):
     await fill(client, "in", 1, 4)
     async with client.queue("in", "g", ordered=True) as queue:

@@ -59,6 +59,9 @@ class Queue(Generic[V]):
         self, services: GroupServices, topic: str, group: str, options: QueueOptions[V]
     ) -> None:
         """Use ``client.queue``."""
+        if "." in group:
+            # Otherwise two queues could have the same dead-letter topic, TOPIC.GROUP.dead-letters.
+            raise InvalidArgument(f"the group of a queue must have no '.' in its name: {group!r}")
         self.topic = topic
         self.group = group
         self.rng = services.tables.rng
@@ -119,6 +122,8 @@ class Queue(Generic[V]):
             self.group,
             self.topic,
             lease,
+            # A crash would use up the only attempt of the records that no handler has begun.
+            self._options.settings.max_attempts > 1,
             lambda: self._waiting,
             self._wake,
             self._ended,

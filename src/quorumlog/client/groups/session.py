@@ -60,12 +60,14 @@ class Session:
         group: str,
         topic: str,
         lease: AsyncLease,
+        reads_ahead: bool,
         waiting: Callable[[], int],
         on_records: Callable[[], None],
         on_end: Callable[[QuorumlogError], None],
     ) -> None:
         """``waiting`` returns the number of handlers that wait for a record."""
         self.lease = lease
+        self._reads_ahead = reads_ahead
         self.received: deque[tuple[pb.Job, int]] = deque()
         self.error: QuorumlogError | None = None
         self._port = port
@@ -121,7 +123,8 @@ class Session:
         settled, since_s = self._settled, self._port.now_s() - _RATE_S
         while settled and settled[0][0] < since_s:
             settled.popleft()
-        self._ahead = min(sum(count for _, count in settled) // 2, 2 * MAX_OPERATIONS)
+        if self._reads_ahead:
+            self._ahead = min(sum(count for _, count in settled) // 2, 2 * MAX_OPERATIONS)
         return self._ahead
 
     def _give_back(self, through_sequence: int) -> None:
