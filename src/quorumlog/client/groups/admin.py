@@ -292,6 +292,8 @@ class _Stored:
         for entry in entries:
             self._add(entry)
         self.ids = {member.id for member in self.members}
+        # The leader deletes the assignments of a member a moment after it has left.
+        self.owners = {each: token for each, token in self.owners.items() if token in self.ids}
 
     def _add(self, entry: Entry[bytes]) -> None:
         kind, slash, rest = entry.key.partition("/")
