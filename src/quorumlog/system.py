@@ -9,7 +9,6 @@ import shutil
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -33,8 +32,8 @@ on Linux."""
 
 
 class SystemClock:
-    # Without a Python function in between, because consumers read it for each record.
-    monotonic_s = staticmethod(partial(time.clock_gettime, _CLOCK))
+    def monotonic_s(self) -> float:
+        return time.clock_gettime(_CLOCK)
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
