@@ -46,7 +46,7 @@ class Lane:
 
     Attributes:
         position: the first offset without a state.
-        fresh: records from ``position`` on. One without content stands for removed offsets.
+        fresh: records from ``position`` on. One without content marks removed offsets.
         ready: a heap of the offsets that can be delivered again.
         by_key: in an ordered queue, the offsets of each key. Only the first can be delivered.
     """
