@@ -2,6 +2,7 @@
 
 import pickle
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -106,7 +107,7 @@ def test_the_keys_cannot_be_in_the_directory_of_the_store(
 
 def test_changed_data_is_not_taken_for_that_of_the_subject() -> None:
     keys = SqliteSubjectKeys(None)
-    with quorumlog.open(None, key_index=True) as log:
+    with quorumlog.open(None, key_index=True) as log, closing(keys):
         store = quorumlog.EventStore(log, subject_keys=keys)
         store.append("a", NewEvent(1, "noted", subject="ann"))
         (record,) = log.read_versioned()
@@ -133,5 +134,6 @@ def test_a_missing_library_is_named(
     open_store: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(__import__("sys").modules, "cryptography.hazmat.primitives.ciphers", None)
-    with pytest.raises(ConfigError, match=r"quorumlog\[encryption\]"):
-        open_store(subject_keys=SqliteSubjectKeys(None))
+    keys = SqliteSubjectKeys(None)
+    with closing(keys), pytest.raises(ConfigError, match=r"quorumlog\[encryption\]"):
+        open_store(subject_keys=keys)

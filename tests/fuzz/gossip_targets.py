@@ -1,11 +1,10 @@
 """Fuzz targets for the labels and the encryption of gossip, and for its key file."""
 
-import os
 from functools import cache
 from random import Random
 from typing import Final
 
-from fuzz.target import Target, expect
+from fuzz.target import Target, expect, file_with
 from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.discovery.wire.codec import encode_message
 from quorumlog.discovery.wire.encryption import GossipCipher
@@ -65,19 +64,8 @@ def _check_message(data: bytes) -> None:
     expect(whole is None, "a message decodes in the same way if it arrives in pieces")
 
 
-@cache
-def _key_file() -> int:
-    """Return a file in memory that only this user may read."""
-    descriptor = os.memfd_create("gossip-keys")
-    os.fchmod(descriptor, 0o600)
-    return descriptor
-
-
 def _check_key_file(data: bytes) -> None:
-    descriptor = _key_file()
-    os.ftruncate(descriptor, 0)
-    os.pwrite(descriptor, data, 0)
-    ring = GossipKeys.load(f"/proc/self/fd/{descriptor}")
+    ring = GossipKeys.load(file_with(data))
     expect(GossipKeys(ring.keys).keys == ring.keys, "the keys of a file are valid keys")
 
 

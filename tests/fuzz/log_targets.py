@@ -10,7 +10,7 @@ from random import Random
 from typing import Final
 
 from fuzz.repair import repair_batches, repair_segment_header, repair_slots
-from fuzz.target import Target, expect
+from fuzz.target import Target, expect, file_with
 from quorumlog.errors import ConfigError, Corrupt, InvalidBatch, OffsetOutOfRange, ProtocolError
 from quorumlog.log.batch import (
     CODEC_NONE,
@@ -152,14 +152,6 @@ def _check_encrypted(data: bytes) -> None:
             expect(known.get(raw) == plain, "only encrypted batches can be decrypted")
 
 
-@cache
-def _key_file() -> int:
-    """Return a file in memory that only this user may read."""
-    descriptor = os.memfd_create("keys")
-    os.fchmod(descriptor, 0o600)
-    return descriptor
-
-
 def _key_files() -> list[bytes]:
     images = []
     with tempfile.TemporaryDirectory() as directory:
@@ -172,10 +164,7 @@ def _key_files() -> list[bytes]:
 
 
 def _check_key_file(data: bytes) -> None:
-    descriptor = _key_file()
-    os.ftruncate(descriptor, 0)
-    os.pwrite(descriptor, data, 0)
-    ring = KeyRing.load(f"/proc/self/fd/{descriptor}")
+    ring = KeyRing.load(file_with(data))
     is_off = ring.active == ""
     expect(is_off or ring.key(ring.active) is not None, "the key ring contains the active key")
 

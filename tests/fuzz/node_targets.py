@@ -1,14 +1,12 @@
 """Fuzz targets for the settings and the identity of a node, and for requests of clients."""
 
-import os
 from dataclasses import asdict
-from functools import cache
 from random import Random
 from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from fuzz.target import Target, expect
+from fuzz.target import Target, expect, file_with
 from quorumlog.addresses import parse_address
 from quorumlog.api._pb import quorumlog_pb2
 from quorumlog.api.convert import draft_of, start_of, topic_config
@@ -65,11 +63,6 @@ def _check_identity(data: bytes) -> None:
     expect(file.load_or_create() == identity, "a saved identity is loaded unchanged")
 
 
-@cache
-def _config_file() -> int:
-    return os.memfd_create("config")
-
-
 def _configs() -> list[bytes]:
     return [
         b'name = "n1"\nlisten = "127.0.0.1:7400"\njoin = ["a:1", "b:2"]\nbootstrap_expect = 3\n',
@@ -79,10 +72,7 @@ def _configs() -> list[bytes]:
 
 
 def _check_config(data: bytes) -> None:
-    descriptor = _config_file()
-    os.ftruncate(descriptor, 0)
-    os.pwrite(descriptor, data, 0)
-    config = load_config({}, {}, f"/proc/self/fd/{descriptor}")
+    config = load_config({}, {}, file_with(data))
     expect(NodeConfig(**asdict(config)) == config, "loaded settings are valid")
 
 

@@ -1,7 +1,10 @@
-"""The type of all fuzz targets."""
+"""The type of all fuzz targets, and what their checks share."""
 
+import os
+import tempfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cache
 
 from quorumlog.errors import QuorumlogError
 
@@ -48,6 +51,21 @@ class Target:
             except self.errors:
                 continue
         return decoded
+
+
+def file_with(data: bytes) -> str:
+    """Return the path of a file with ``data`` that only this user may read, until the next call."""
+    descriptor = _unnamed_file()
+    os.ftruncate(descriptor, 0)
+    os.pwrite(descriptor, data, 0)
+    return f"/proc/self/fd/{descriptor}"
+
+
+@cache
+def _unnamed_file() -> int:
+    descriptor, path = tempfile.mkstemp()
+    os.unlink(path)
+    return descriptor
 
 
 def expect(condition: bool, rule: str) -> None:

@@ -1,10 +1,10 @@
 """Compressed bodies: what comes out went in, and no frame takes more memory than it may."""
 
 import random
+import sys
 import tracemalloc
 
 import pytest
-from backports import zstd
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -12,6 +12,11 @@ from quorumlog.errors import CodecUnavailable, ConfigError, InvalidArgument, Inv
 from quorumlog.log.batch import CODEC_NONE, CODEC_ZSTD, MAX_BODY_BYTES
 from quorumlog.log.compression import compress, decompress, require_codec, shrink
 from support.libraries import without_zstd
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
 
 LIMIT = 10_000
 TEXT = b"the same words again and again, " * 100

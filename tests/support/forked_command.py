@@ -4,6 +4,7 @@ With a new interpreter, a node takes half a second of CPU time until it starts, 
 hundreds. A fork runs the same command line, in its own session and with its own environment.
 """
 
+import ctypes
 import itertools
 import os
 import select
@@ -19,7 +20,16 @@ from typing import IO, Any, Final
 from quorumlog.testing.processes import start_fork_server
 
 _SERVER: Final = str(Path(__file__).with_name("command_server.py"))
+_SYS_PIDFD_OPEN: Final = 434
 _keys: Final = itertools.count()
+
+
+def _pidfd_open(pid: int) -> int:
+    """As ``os.pidfd_open``, which builds of Python for old C libraries lack, such as conda's."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(_SYS_PIDFD_OPEN, pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
 
 
 class ForkedCommand:
@@ -44,7 +54,7 @@ class ForkedCommand:
             os.path.abspath(directory),
             [f"/proc/{os.getpid()}/fd/{stream.fileno()}" for stream in streams],
         )
-        self._end = os.pidfd_open(self.pid)
+        self._end = _pidfd_open(self.pid)
 
     def poll(self) -> int | None:
         return self._wait(0)

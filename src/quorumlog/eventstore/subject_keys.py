@@ -3,7 +3,7 @@
 import os
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from threading import Lock
 from typing import Final, NamedTuple, Protocol
 
@@ -69,14 +69,16 @@ class SqliteSubjectKeys:
         """
         self._path = ":memory:" if path is None else absolute_path("subject_keys", path)
         self._lock = Lock()
-        with self._errors():
+        with self._errors(), ExitStack() as on_error:
             self._connection = sqlite3.connect(self._path, check_same_thread=False)
+            on_error.callback(self._connection.close)
             self._connection.executescript(
                 "PRAGMA secure_delete = ON; PRAGMA synchronous = EXTRA;"
                 "CREATE TABLE IF NOT EXISTS subject_keys ("
                 "  subject TEXT PRIMARY KEY, id BLOB NOT NULL, secret BLOB NOT NULL"
                 ") WITHOUT ROWID"
             )
+            on_error.pop_all()
 
     def find(self, subjects: Collection[str]) -> Mapping[str, SubjectKey]:
         with self._errors():
