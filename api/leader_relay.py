@@ -24,6 +24,7 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.batch import Draft
+from quorumlog.tasks import shielded
 
 RETRY_BUDGET_S: Final = 10.0
 """Time limit for finding a leader that responds. It is enough for several elections."""
@@ -151,7 +152,7 @@ class LeaderRelay:
         async def locally() -> ProduceAck:
             outcome = self._broker.produce(topic, partition, draft, fencing_token, topic_id)
             # A later attempt may wait for the same future.
-            return await asyncio.shield(outcome)
+            return await shielded(outcome)
 
         async def remotely(address: str, limit_s: float) -> ProduceAck:
             request = pb.ProduceRequest(

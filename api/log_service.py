@@ -49,6 +49,7 @@ from quorumlog.errors import (
     WrongExpectedOffset,
 )
 from quorumlog.metrics import RequestMetrics
+from quorumlog.tasks import shielded
 from quorumlog.turn_cache import TurnCache
 from quorumlog.types import MAX_GROUPED_APPENDS, MAX_VERSION
 
@@ -101,7 +102,7 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             TopicId(request.topic_id),
         )
         # If the caller cancels the call, its retry may wait for the same future.
-        return produce_response(await asyncio.shield(outcome), request.request_id)
+        return produce_response(await shielded(outcome), request.request_id)
 
     @aborting
     async def ProduceAt(

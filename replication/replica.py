@@ -52,6 +52,7 @@ from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.state_machine import StateMachine
 from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.wire import decode
+from quorumlog.tasks import shielded
 from quorumlog.types import GroupId, Index, NodeId
 
 _log = get_logger(__name__)
@@ -397,7 +398,7 @@ class Replica:
         Idempotent. If the caller is cancelled, the replica still closes, and the next call waits
         for it.
         """
-        await asyncio.shield(self.stop())
+        await shielded(self.stop())
 
     def stop(self) -> "asyncio.Task[None]":
         """Take no further part from now on. Returns the task that :meth:`close` waits for."""

@@ -30,6 +30,7 @@ from quorumlog.ports import Clock, Disk, Worker
 from quorumlog.replication.core.role import Role
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import LogStart
+from quorumlog.tasks import shielded
 from quorumlog.types import GroupId, Index, NodeId, Offset
 
 if TYPE_CHECKING:
@@ -122,7 +123,7 @@ class SpaceMonitor:
         """Reserve the space. To be called before any group is opened. Further calls do nothing."""
         if self._has_reserve and self._restoring is None and not self._closed:
             self._restoring = asyncio.create_task(self._restore())
-            await asyncio.shield(self._restoring)
+            await shielded(self._restoring)
 
     async def close(self) -> None:
         self._closed = True

@@ -19,6 +19,7 @@ from quorumlog.ports import Worker
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.state_machine import LogStart, StateMachine
+from quorumlog.tasks import shielded
 from quorumlog.types import Index
 
 T = TypeVar("T")
@@ -136,7 +137,7 @@ class Trimmer:
         self._check_open()
         run = partial(compactor.run, order=order, retention=retention)
         self._pass = asyncio.ensure_future(worker.run(run))
-        return await asyncio.shield(self._pass)
+        return await shielded(self._pass)
 
     async def close(self) -> None:
         """Wait for the work in progress, and start nothing more. The log is to be closed next."""
@@ -155,4 +156,4 @@ class Trimmer:
         self._check_open()
         self._work = work = asyncio.ensure_future(self._worker.run(function))
         # It continues if the caller is cancelled. close() waits for it.
-        return await asyncio.shield(work)
+        return await shielded(work)

@@ -1,10 +1,12 @@
-"""Background tasks that end with their owner, and whose failures are logged; how to wake one."""
+"""Background tasks that end with their owner and log their failures; how to await or wake one."""
 
 import asyncio
-from collections.abc import Coroutine
-from typing import Any, Final
+from collections.abc import Awaitable, Coroutine
+from typing import Any, Final, TypeVar
 
 _CLEANUP_S: Final = 1.0
+
+Value = TypeVar("Value")
 
 
 class Tasks:
@@ -46,6 +48,38 @@ class Tasks:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+            # Since Python 3.12, gather() returns at once if all have ended. Their callbacks may
+            # not have run yet, and never would while this loop waits for them.
+            for task in tasks:
+                self._tasks.pop(task, None)
+
+
+def shielded(work: Awaitable[Value]) -> "asyncio.Future[Value]":
+    """Return the outcome of ``work``, which continues if the caller is cancelled.
+
+    This is ``asyncio.shield``, except that the one of Python 3.14 logs a traceback for each error
+    that a cancelled caller has missed, even if others handle it.
+    """
+    inner = asyncio.ensure_future(work)
+    if inner.done():
+        return inner
+    outer: asyncio.Future[Value] = inner.get_loop().create_future()
+
+    def pass_on(_: object) -> None:
+        if inner.cancelled():
+            outer.cancel()
+            return
+        error = inner.exception()
+        if outer.cancelled():
+            return
+        if error is None:
+            outer.set_result(inner.result())
+        else:
+            outer.set_exception(error)
+
+    inner.add_done_callback(pass_on)
+    outer.add_done_callback(lambda _: inner.remove_done_callback(pass_on))
+    return outer
 
 
 class Wakeup:

@@ -4,7 +4,6 @@ Each mutant replaces one function of the product. Bugs of other systems and the 
 paper are good sources for new ones.
 """
 
-import asyncio
 from dataclasses import replace
 from typing import Any, Final
 
@@ -34,6 +33,7 @@ from quorumlog.replication.core.role import Role
 from quorumlog.replication.persister import Persister
 from quorumlog.replication.proposals import Proposals
 from quorumlog.replication.replica import Replica
+from quorumlog.tasks import shielded
 from quorumlog.types import Index
 from sim.faults import QUIET_LINK
 from sim.mutant import Mutant
@@ -277,7 +277,7 @@ def _condition_ignored(append_at: Any) -> Any:
     async def mutant(
         self: Broker, topic: str, partition: int, draft: Draft, expected_end: int, *more: int
     ) -> ProduceAck:
-        return await asyncio.shield(self.produce(topic, partition, draft, *more))
+        return await shielded(self.produce(topic, partition, draft, *more))
 
     return mutant
 
@@ -309,7 +309,7 @@ def _condition_before_retries(append_at: Any) -> Any:
         end = self._led(topic, partition).replica.log.end_offset
         if end != expected_end:
             raise WrongExpectedOffset(expected_end, end)
-        return await asyncio.shield(self.produce(topic, partition, draft, *more))
+        return await shielded(self.produce(topic, partition, draft, *more))
 
     return mutant
 

@@ -54,6 +54,7 @@ from quorumlog.errors import (
 from quorumlog.log.batch import Batch, Draft, Kind, join_batches
 from quorumlog.log.records import decode_records
 from quorumlog.ports import Member, MemberState
+from quorumlog.tasks import shielded
 from quorumlog.types import (
     METADATA_GROUP,
     CheckpointMove,
@@ -289,7 +290,7 @@ class FakeBroker:
         log = self._led(topic, partition, topic_id)
         if log.end_offset != expected_end:
             raise WrongExpectedOffset(expected_end, log.end_offset)
-        return await asyncio.shield(self.produce(topic, partition, draft, fencing_token, topic_id))
+        return await shielded(self.produce(topic, partition, draft, fencing_token, topic_id))
 
     async def append_keyed(
         self,

@@ -51,6 +51,7 @@ from quorumlog.log.batch import Draft
 from quorumlog.ports import Membership, MemberState
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.tasks import shielded
 from quorumlog.turn_cache import TurnCache
 from quorumlog.types import CheckpointMove, ExpectedVersions, GroupId, NodeId
 
@@ -161,7 +162,7 @@ class Broker:
                 draft = self._with_versions(led, draft)
                 outcome = self._append_records(led, draft, fencing_token)
             if outcome is not None:
-                return await asyncio.shield(outcome)
+                return await shielded(outcome)
             # A deposed leader that does not know of its successor may know an old end of the log.
             await led.read_barrier()
             _, end = led.readable

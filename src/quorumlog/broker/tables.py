@@ -23,6 +23,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.server import TableServer
+from quorumlog.tasks import shielded
 from quorumlog.types import Buffer, CheckpointMove, GroupId, NodeId
 
 _OPEN_RETRY_S: Final = 0.2
@@ -232,6 +233,6 @@ class NodeTables:
         if body.records:
             body.DiscardUnknownFields()
             draft = Draft.of(body.SerializeToString(deterministic=True), len(body.records))
-            await asyncio.shield(self._append_moving(led, draft, CheckpointMove(name, has, last)))
+            await shielded(self._append_moving(led, draft, CheckpointMove(name, has, last)))
         elif led.machine.client_state.checkpoints.get(name, 0) < last:
             raise Unavailable("the records of the transaction are appended, but not committed yet")

@@ -38,6 +38,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.records import encode_fields
+from quorumlog.tasks import shielded
 from quorumlog.types import MAX_BATCH_BYTES, RecordLike, V
 
 DEFAULT_BUFFER_BYTES: Final = 32 * 1024 * 1024
@@ -321,7 +322,7 @@ class Producer(Generic[V]):
         while self._buffered_bytes > 0:
             if self._drained is None:
                 self._drained = asyncio.get_running_loop().create_future()
-            await asyncio.shield(self._drained)
+            await shielded(self._drained)
         error, self._unreported = self._unreported, None
         if error is not None:
             raise error

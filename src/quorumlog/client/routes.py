@@ -37,7 +37,7 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
-from quorumlog.tasks import Tasks
+from quorumlog.tasks import Tasks, shielded
 from quorumlog.types import MAX_RECORD_BYTES
 
 METADATA_TIMEOUT_S: Final = 2.0
@@ -277,7 +277,7 @@ class Routes:
             task = self._tasks.start(self._refresh(topic, avoid), f"refresh-{topic}")
             self._refreshing[topic] = task
         try:
-            return await asyncio.shield(task)
+            return await shielded(task)
         except asyncio.CancelledError:
             if task.cancelled():
                 raise Closed("this client is closed") from None

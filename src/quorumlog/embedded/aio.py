@@ -32,6 +32,7 @@ from quorumlog.log.records import encode_fields
 from quorumlog.log.recovery import RecoveryReport
 from quorumlog.ports import Worker
 from quorumlog.system import PathArgument, ThreadWorker, absolute_path
+from quorumlog.tasks import shielded
 from quorumlog.types import (
     Appended,
     ExpectedVersions,
@@ -309,7 +310,7 @@ class AsyncLog:
             closing = self._closing = self._loop.create_task(self._close())
         elif not closing.done():
             self._check_loop()
-        await asyncio.shield(closing)
+        await shielded(closing)
 
     async def __aenter__(self) -> "AsyncLog":
         self._check_open()

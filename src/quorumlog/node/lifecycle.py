@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 from quorumlog.affinity import Affinity
 from quorumlog.cancellation import finish
 from quorumlog.errors import Closed
+from quorumlog.tasks import shielded
 
 
 class Lifecycle:
@@ -110,7 +111,7 @@ class Lifecycle:
         if self._ending is None:
             self._ending = asyncio.create_task(self._close())
             self.stopped.set()
-        await asyncio.shield(self._ending)
+        await shielded(self._ending)
 
     async def _close(self) -> None:
         if self._acquiring is not None:

@@ -14,6 +14,7 @@ from quorumlog.projections.runner_base import Applied, RunnerBase
 from quorumlog.projections.session import Session
 from quorumlog.projections.worker import Reopen
 from quorumlog.system import ThreadWorker
+from quorumlog.tasks import shielded
 
 T = TypeVar("T")
 
@@ -37,7 +38,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
         self._task = asyncio.create_task(self._run(follow=True), name="quorumlog-projection")
         self._task.add_done_callback(self._ended)
         try:
-            await asyncio.shield(asyncio.wrap_future(self._worker.opened))
+            await shielded(asyncio.wrap_future(self._worker.opened))
         except BaseException:
             await self.stop()
             raise
@@ -116,7 +117,7 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
         transaction."""
         running = asyncio.ensure_future(thread.run(function))
         try:
-            return await asyncio.shield(running)
+            return await shielded(running)
         except asyncio.CancelledError:
             self._worker.wakeup.stop()
             with suppress(Exception):

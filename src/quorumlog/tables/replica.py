@@ -15,6 +15,7 @@ from quorumlog.tables.courier import Courier
 from quorumlog.tables.ports import TableLog, Targets
 from quorumlog.tables.rows import decode_rows
 from quorumlog.tables.state import TableState
+from quorumlog.tasks import shielded
 
 CHUNK_BYTES: Final = 64 * 1024
 """One turn of the event loop reads this much of the log, which takes some milliseconds."""
@@ -190,7 +191,7 @@ class TableReplica:
         outcome = self._uncommitted[-1][1]
         with suppress(TimeoutError):
             async with asyncio.timeout(_COMMIT_TIMEOUT_S):
-                await asyncio.shield(outcome)
+                await shielded(outcome)
                 self._appended(outcome)
                 return
         raise OutcomeUnknown(

@@ -23,6 +23,7 @@ from quorumlog.log.batch import Draft
 from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId
 from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.key_index.reading import batch_at, earlier_versions
+from quorumlog.tasks import shielded
 from quorumlog.types import CheckpointMove, ExpectedVersions, GroupId
 
 _MAX_RECORDS: Final = 1000
@@ -88,7 +89,7 @@ class KeyedRecordHandler:
                 await led.read_barrier()
                 raise
             outcome = self.append_records(led, prepared.draft, fencing_token, checkpoint)
-            ack = await asyncio.shield(outcome)
+            ack = await shielded(outcome)
             return KeyedAck(ack.base_offset, ack.timestamp_ms, prepared.versions)
 
     async def read(
@@ -195,7 +196,7 @@ class KeyedRecordHandler:
             outcome = self.in_flight.get((led.group, index))
             if outcome is not None:
                 try:
-                    await asyncio.shield(outcome)
+                    await shielded(outcome)
                 except OutcomeUnknown as error:
                     raise NotLeader("the leader changed before the append") from error
                 return

@@ -32,6 +32,7 @@ from quorumlog.errors import (
 from quorumlog.log.batch import Draft
 from quorumlog.log.fast_dataclass import fast_dataclass
 from quorumlog.replication.replica import Replica
+from quorumlog.tasks import shielded
 from quorumlog.types import CheckpointMove, GroupId, Offset
 
 
@@ -209,7 +210,7 @@ class ClientStateHandler:
     async def _committed(self, outcome: "asyncio.Future[ClientState]") -> ClientState:
         try:
             async with asyncio.timeout(_COMMIT_TIMEOUT_S):
-                return await asyncio.shield(outcome)
+                return await shielded(outcome)
         except TimeoutError:
             raise OutcomeUnknown(
                 f"the change was not committed within {_COMMIT_TIMEOUT_S:g} s: check that a "

@@ -20,6 +20,7 @@ from quorumlog.logger import get_logger
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.tasks import shielded
 from quorumlog.types import GroupId, NodeId
 
 MAX_GROUPS: Final = 5000
@@ -118,7 +119,7 @@ class GroupSurvey:
         now = asyncio.get_running_loop().time()
         if self._recent is None or now - self._recent[0] >= RECENT_S:
             self._recent = now, asyncio.create_task(self.replica_states((), nodes))
-        return await asyncio.shield(self._recent[1])
+        return await shielded(self._recent[1])
 
     async def _report_of(self, node: NodeId, groups: Sequence[GroupId]) -> NodeReport | None:
         """None if the node does not answer, or does not know this request."""

@@ -8,7 +8,7 @@ from quorumlog.logger import error_text, get_logger
 from quorumlog.metrics import Samples, exposition
 from quorumlog.node.metrics.families import CATALOG, SCRAPE_FAILURES
 from quorumlog.rate_limit import RateLimit
-from quorumlog.tasks import Tasks
+from quorumlog.tasks import Tasks, shielded
 from quorumlog.time_slices import TimeSlices
 
 REST_FACTOR: Final = 4
@@ -41,7 +41,7 @@ class Scraper:
         """Return the text of a collection that begins after this call."""
         if self._next is None:
             self._next = self._tasks.start(self._collect_next(), "metrics")
-        return await asyncio.shield(self._next)
+        return await shielded(self._next)
 
     async def close(self) -> None:
         await self._tasks.close()
