@@ -66,6 +66,8 @@ class Interruption:
         self.has_come = False
 
     def __enter__(self) -> None:
+        # Python 3.12 reports instructions only if a frame has asked for them before this call.
+        sys._getframe().f_trace_opcodes = True
         sys.settrace(self._trace)
 
     def __exit__(self, *_: object) -> None:
@@ -98,7 +100,7 @@ def _places(code: CodeType) -> frozenset[int]:
     behind = {
         after.offset
         for before, after in pairwise(instructions)
-        if before.opname in ("CALL", "CALL_FUNCTION_EX", "RESUME")
+        if before.opname in ("CALL", "CALL_KW", "CALL_FUNCTION_EX", "RESUME")
     }
     return frozenset(behind | {each.offset for each in instructions if "BACKWARD" in each.opname})
 
