@@ -41,7 +41,10 @@ dev: setup ## A local three-node cluster in this terminal, until Ctrl-C
 	@$(BIN)/quorumlog dev
 
 .PHONY: test
-test: check ## Check, then all tests but the slowest (JOBS=2 cores)
+test: check pytest ## Check, then all tests but the slowest (JOBS=2 cores)
+
+.PHONY: pytest
+pytest: setup ## The tests of `test` alone. With another Python: PYTHON=python3.15 VENV=.venv-3.15
 	@# One worker more than cores: the one with the tests that start nodes mostly waits.
 	$(BIN)/python -m pytest -n $$(($(JOBS) + 1)) --dist worksteal -q -m "not slow"
 
@@ -180,5 +183,5 @@ proto: setup ## Generate the protobuf code again, after a change of a .proto
 
 .PHONY: clean
 clean: ## Remove .venv, caches and what the demo left; data of `serve` and `dev` stays
-	rm -rf $(VENV) .venv-lowest .cache .run dist build site .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) .venv-* .cache .run dist build site .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
