@@ -133,6 +133,8 @@ chaos: setup ## Kill, pause, cut off real nodes while records flow: SECONDS=60 f
 
 .PHONY: sim
 sim: setup ## Simulate whole clusters: SEEDS=1000 START=0 JOBS=2 MINUTES=inf
+	@# With all objects in huge pages, seeds take 10 to 20 % less time in a virtual machine.
+	PYTHONMALLOC=malloc GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=268435456 \
 	PYTHONPATH=src:tests $(BIN)/python -m sim --seeds $(SEEDS) --start $(START) --jobs $(JOBS) --minutes $(MINUTES)
 
 .PHONY: bootstrap

@@ -11,10 +11,11 @@ import heapq
 import warnings
 from asyncio import events
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context, copy_context
 from typing import Any, Final, TypeVar, TypeVarTuple
+from weakref import WeakSet
 
 from sim.process import PROCESS, Process, State
 
@@ -92,6 +93,7 @@ class SimLoop(asyncio.BaseEventLoop):
     """
 
     # Attributes of the base class that its type stubs do not have.
+    _asyncgens: WeakSet[AsyncGenerator[Any, Any]]
     _ready: deque[asyncio.Handle]
     _timer_cancelled_count: int
 
@@ -245,6 +247,12 @@ class SimLoop(asyncio.BaseEventLoop):
         self, executor: object, func: Callable[[*Arguments], Value], *args: *Arguments
     ) -> asyncio.Future[Value]:
         raise SimulationError("blocking work goes through the Worker port: the loop has no threads")
+
+    def _asyncgen_finalizer_hook(self, generator: AsyncGenerator[Any, Any]) -> None:
+        """Close a dropped generator. The base class would leave a warning if its process ends."""
+        self._asyncgens.discard(generator)
+        if not self.is_closed():
+            self.call_soon(lambda: self.create_task(generator.aclose()))
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """End the run with an unhandled error, after the present callback."""

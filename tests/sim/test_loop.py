@@ -1,7 +1,9 @@
 """The event loop in virtual time: timers, processes, and errors that end a run."""
 
 import asyncio
-from collections.abc import Iterator
+import gc
+import warnings
+from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
@@ -107,6 +109,24 @@ def test_a_killed_process_does_not_run_its_finally_blocks(loop: SimLoop) -> None
     loop.call_at(2.5, process.kill)
     loop.run_until_complete(asyncio.sleep(10))
     assert lines == ["alive", "alive"]
+
+
+def test_a_generator_that_a_killed_process_has_dropped_causes_no_warning() -> None:
+    async def numbers() -> AsyncIterator[int]:
+        yield 1
+
+    async def work(process: Process) -> None:
+        await anext(numbers())
+        process.kill()
+
+    loop, process = SimLoop(), Process("p")
+    loop.spawn(process, work(process), "work")
+    loop.run_until_complete(asyncio.sleep(1))
+    loop.dispose()
+    with warnings.catch_warnings(record=True, action="always") as caught:
+        del loop, process
+        gc.collect()
+    assert not caught
 
 
 def test_a_resumed_process_continues(loop: SimLoop) -> None:
