@@ -137,6 +137,20 @@ async def test_a_fetch_can_wait_longer_than_the_limit_of_an_attempt() -> None:
         assert len(cluster.calls) == calls + 1
 
 
+@pytest.mark.parametrize("max_wait_s", [5.0, 100.0])
+@simulated
+async def test_a_fetch_waits_for_the_rest_of_its_time_at_a_new_leader(max_wait_s: float) -> None:
+    cluster = FakeCluster()
+    (partition,) = cluster.add_topic("t")
+    loop = asyncio.get_running_loop()
+    async with client_of(cluster) as client:
+        successor = next(each for each in cluster.addresses if each != partition.leader)
+        loop.call_later(max_wait_s * 0.9, cluster.elect, partition, successor)
+        start_s = loop.time()
+        assert await client.fetch("t", 0, 0, max_wait_s=max_wait_s) == []
+        assert loop.time() - start_s == pytest.approx(max_wait_s, abs=0.1)
+
+
 @simulated
 async def test_without_any_node_a_call_fails_soon_and_says_what_to_do() -> None:
     cluster = FakeCluster()

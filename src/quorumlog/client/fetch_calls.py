@@ -16,8 +16,9 @@ from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.types import Start
 
 _LONGEST_WAIT_S: Final = 3600.0
-"""Limit of ``max_wait_s``: nodes wait less than this, and the field of the request has a maximum of
-49 days."""
+"""Limit of ``max_wait_s``: the field of the request has a maximum of 49 days."""
+_SHORTEST_WAIT_S: Final = 0.005
+"""A shorter rest of ``max_wait_s`` is not worth a request: timers count in milliseconds."""
 
 
 class Page(NamedTuple):
@@ -98,12 +99,17 @@ class FetchCalls:
         max_wait_s: float,
         topic_id: TopicId,
     ) -> list[ConsumedBatch]:
+        now_s = asyncio.get_running_loop().time
+        deadline_s = now_s() + max_wait_s
         while True:
             request = fetch_request(topic, partition, offset, max_bytes, max_wait_s)
-            page = await self.page(request, topic_id)
-            if page.batches or page.next_offset == offset:
+            at_once = fetch_request(topic, partition, offset, max_bytes, 0) if max_wait_s else None
+            page = await self.page(request, topic_id, at_once)
+            # The leader may have changed, or have waited less than it was asked to.
+            max_wait_s = max(deadline_s - now_s(), 0)
+            # Records may follow offsets that were removed, so those are not the end.
+            if page.batches or (page.next_offset == offset and max_wait_s < _SHORTEST_WAIT_S):
                 return page.batches
-            # Only removed offsets. Records may follow them, so this is not the end.
             offset = page.next_offset
 
     async def page(

@@ -786,8 +786,9 @@ class Client(Coordinator):
         """Return about ``max_bytes`` of batches of a partition, beginning at ``start``; at least
         one.
 
-        At the end of the log, wait up to ``max_wait_s`` for new records, then return an empty list.
-        Offsets that compaction has removed are skipped, also at the end of the log.
+        At the end of the log, wait up to ``max_wait_s`` (at most an hour) for new records, then
+        return an empty list. Offsets that compaction has removed are skipped, also at the end of
+        the log.
 
         Raises:
             UnknownTopic, TopicRecreated, PartitionOutOfRange, OffsetOutOfRange.
