@@ -78,7 +78,7 @@ class Recovery:
         if not core.recovering or self._is_recovered:
             return
         if core.leader_id is None:
-            # It starts no elections, so a quiesced leader would not notice it otherwise.
+            # A quiesced leader answers too. The heartbeats of this node then unquiesce it.
             others = [peer for peer in core.members.all_nodes if peer != self._node_id]
             self._ask_if_due(others, now_s)
             self._warn(now_s)
@@ -100,8 +100,8 @@ class Recovery:
 
     def handle_answer(self, answer: EndAnswer) -> None:
         if self._question == EndQuestion(answer.term, answer.nonce):
+            # The question stays, so that a replica without a leader repeats it only when it is due.
             self._end = (answer.term, answer.last_index)
-            self._question = None
 
     def _compare(self, end: Index) -> None:
         core, log = self._replica.core, self._replica.log

@@ -264,7 +264,7 @@ class QuiescenceProtocol:
         if heartbeat.unquiesce_all:
             self._withdraw_all(peer)
         for unquiesced in heartbeat.unquiesced:
-            self._receive_unquiesced(node, peer, unquiesced)
+            self._receive_unquiesced(node, peer, unquiesced, heartbeat.echo)
         for quiesced in heartbeat.quiesced:
             self._receive_quiesced(node, peer, quiesced, heartbeat.sequence)
         expected = len(peer.received.entries), peer.received.digest
@@ -272,7 +272,9 @@ class QuiescenceProtocol:
             self._unquiesce_followed(node, peer, None)
             peer.has_missed_news = True
 
-    def _receive_unquiesced(self, node: NodeId, peer: _Peer, unquiesced: UnquiescedGroup) -> None:
+    def _receive_unquiesced(
+        self, node: NodeId, peer: _Peer, unquiesced: UnquiescedGroup, echo: tuple[int, float] | None
+    ) -> None:
         group = unquiesced.group
         if peer.received.remove(group):
             peer.rejected.pop(group, None)
@@ -281,8 +283,10 @@ class QuiescenceProtocol:
         _, announced_in = peer.announced.entries.get(group, (None, None))
         is_leaderless = announced_in is None and node in self._led.get(group, ())
         # A rejection of an older announcement is out of date: the leader has unquiesced the group
-        # and quiesced it again since.
-        if is_leaderless or announced_in == unquiesced.announced_in:
+        # and quiesced it again since. Unless the peer has a later heartbeat, and so has missed the
+        # new announcement: its digest is the same for both.
+        has_missed_it = announced_in is not None and echo is not None and echo[0] >= announced_in
+        if is_leaderless or has_missed_it or announced_in == unquiesced.announced_in:
             self._unquiesce(group, None)
 
     def _withdraw_all(self, peer: _Peer) -> None:

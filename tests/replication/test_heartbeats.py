@@ -68,6 +68,11 @@ class Node:
         in_contact = [peer for peer in peers if self.protocol.has_contact(peer)]
         self.protocol.group_quiesced(group, Term(term), Index(last_index), peers, in_contact)
 
+    def heartbeat_for(self, name: NodeId) -> Heartbeat:
+        """The next heartbeat, with an echo of the newest one that has arrived."""
+        newest = self.protocol._peer(name).last_sequence
+        return self.protocol.heartbeat_for(name, (newest, 0.0) if newest >= 0 else None)
+
     def activate(self, group: GroupId) -> None:
         """A message or a proposal has unquiesced the member."""
         if self.groups.quiesced.pop(group, None) is not None:
@@ -84,7 +89,7 @@ def acquainted() -> tuple[Node, Node]:
 
 
 def deliver_heartbeat(source: Node, target: Node, now: float) -> Heartbeat:
-    heartbeat = decode(encode(source.protocol.heartbeat_for(target.name)))
+    heartbeat = decode(encode(source.heartbeat_for(target.name)))
     target.protocol.receive(source.name, heartbeat, now)
     return heartbeat
 
@@ -179,13 +184,27 @@ def test_a_late_rejection_does_not_unquiesce_a_group_that_quiesced_again() -> No
     deliver_heartbeat(leader, follower, 0.1)
     leader.activate(G)
     follower.activate(G)  # by the leader's message
-    late = follower.protocol.heartbeat_for(L)
+    late = follower.heartbeat_for(L)
     leader.quiesce(G, 3, 10, [F])
     leader.protocol.receive(F, late, 0.2)
     assert G in leader.groups.quiesced
     deliver_heartbeat(leader, follower, 0.3)
     deliver_heartbeat(follower, leader, 0.3)
     assert leader.groups.quiesced[G] == follower.groups.quiesced[G] == L
+
+
+def test_a_rejection_counts_if_the_next_announcement_of_the_group_was_lost() -> None:
+    """The digest does not show this loss. Seed 200219043: the follower never had a leader again."""
+    leader, follower = acquainted()
+    leader.quiesce(G, 3, 10, [F])
+    deliver_heartbeat(leader, follower, 0.1)
+    leader.activate(G)
+    follower.activate(G)
+    leader.quiesce(G, 3, 10, [F])
+    leader.heartbeat_for(F)
+    deliver_heartbeat(leader, follower, 0.3)
+    deliver_heartbeat(follower, leader, 0.3)
+    assert G not in leader.groups.quiesced
 
 
 def test_the_digest_after_a_lost_heartbeat_unquiesces_all_groups_of_that_leader() -> None:
@@ -286,7 +305,7 @@ def test_a_late_leaderless_report_does_not_unquiesce_a_group_that_quiesced_since
     leader, follower = acquainted()
     deliver_heartbeat(leader, follower, 0.1)
     follower.protocol.report_leaderless([G, H])
-    late = follower.protocol.heartbeat_for(L)
+    late = follower.heartbeat_for(L)
     leader.quiesce(G, 3, 10, [F])
     leader.protocol.receive(F, late, 0.2)
     assert leader.groups.quiesced == {G: L}
@@ -508,7 +527,7 @@ class TwoNodes(RuleBasedStateMachine):
     @rule(name=names)
     def send(self, name: NodeId) -> None:
         other = F if name == L else L
-        self.wires[other].append(self.nodes[name].protocol.heartbeat_for(other))
+        self.wires[other].append(self.nodes[name].heartbeat_for(other))
 
     @rule(name=names, chance=st.randoms(use_true_random=False), keep=st.booleans())
     def deliver_any(self, name: NodeId, chance: random.Random, keep: bool) -> None:
@@ -518,6 +537,24 @@ class TwoNodes(RuleBasedStateMachine):
             if not keep:
                 wire.remove(heartbeat)
             self.nodes[name].protocol.receive(F if name == L else L, heartbeat, self.now)
+
+    @rule(group=groups, steps=st.lists(st.sampled_from(("follower", "both", "lost", "arrives"))))
+    def quiesce_repeatedly(self, group: GroupId, steps: list[str]) -> None:
+        """The other rules rarely choose the same group that often."""
+        name = self.leaders[group]
+        leader, follower = self.nodes[name], self.nodes[F if name == L else L]
+        deliver_heartbeat(follower, leader, self.now)
+        for step in ("arrives", *steps):
+            self.fall_asleep(group)
+            if step == "lost":
+                leader.heartbeat_for(follower.name)
+            elif step == "arrives":
+                deliver_heartbeat(leader, follower, self.now)
+            else:
+                follower.activate(group)
+                if step == "both":
+                    leader.activate(group)
+        self.heal()
 
     @rule(name=names)
     def lose_all(self, name: NodeId) -> None:

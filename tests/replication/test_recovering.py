@@ -125,6 +125,17 @@ def test_the_answer_of_a_leader_is_not_valid_under_another_one() -> None:
     assert it.is_recovered
 
 
+def test_a_replica_without_a_leader_does_not_ask_again_after_each_answer() -> None:
+    it = Subject(*make_core(term=3))
+    it.recovery.poll(0.0)
+    asked = len(it.questions)
+    it.receive_end(2)
+    it.recovery.poll(RETRY_S / 2)
+    assert len(it.questions) == asked
+    it.recovery.poll(RETRY_S)
+    assert len(it.questions) == 2 * asked
+
+
 @simulated
 async def test_a_replica_does_not_vote_before_its_marker_is_removed_durably() -> None:
     cluster = Cluster(3)
