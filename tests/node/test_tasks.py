@@ -17,7 +17,7 @@ async def test_close_returns_if_a_task_has_ended_in_the_same_turn() -> None:
 
     tasks = Tasks()
     task = tasks.start(work(), "work")
-    await asyncio.sleep(0)
+    await asyncio.sleep(0)  # the task ends in this turn, and its callbacks run in the next
     assert task.done()
     await tasks.close()
 
@@ -34,7 +34,7 @@ async def test_close_also_ends_tasks_that_cancelled_ones_start() -> None:
             started.append(tasks.start(asyncio.sleep(60), "successor"))
 
     tasks.start(work(), "work")
-    await asyncio.sleep(0)
+    await asyncio.sleep(0)  # so that the task has entered its `try`
     await tasks.close()
     assert started[0].cancelled()
 
@@ -56,7 +56,7 @@ async def test_an_error_that_a_cancelled_caller_has_missed_is_not_logged(turns: 
     impatient, patient = shielded(work), shielded(work)
     impatient.cancel()
     for _ in range(turns):
-        await asyncio.sleep(0)
+        await asyncio.sleep(0)  # runs the callbacks of the cancellation before the error
     work.set_exception(KeyError("handled"))
     with pytest.raises(KeyError, match="handled"):
         await patient
