@@ -785,7 +785,8 @@ class RaftCore:
         Members in ``failed`` are ignored. So are members that have not responded for two election
         timeouts while this leader was active: their replicas are closed, or not open yet. When such
         a member finds that it has no leader, it has to unquiesce the group. All other members must
-        have the whole log durably, know the commit index, and have responded lately.
+        have the whole log durably, know the commit index, and have responded lately, also to a
+        probe.
 
         Returns:
             The members that quiesce with it; None if it stays active.
@@ -812,6 +813,8 @@ class RaftCore:
                 continue
             if (
                 progress.match_index != last_index
+                # A late refusal starts a probe even then, and only an active leader repeats it.
+                or progress.probing
                 or progress.sent_commit_index != self.commit_index
                 # Only responses since then count: unquiescing itself set the last contact of all
                 # members.

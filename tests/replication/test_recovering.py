@@ -274,6 +274,20 @@ def test_a_quiesced_leader_has_no_lease() -> None:
     assert core.lease_index(0.01) is None
 
 
+def test_a_leader_does_not_quiesce_while_it_probes_a_follower() -> None:
+    """Nobody would repeat a lost probe, and a learner that is probed never becomes a voter."""
+    core, _ = make_leader()
+    for peer in (A, B):
+        core.receive(peer, AppendResponse(Term(1), True, Index(1), round=1), 0.0)
+    late_refusal = AppendResponse(Term(1), False, Index(0), rejected_index=Index(1), round=1)
+    core.receive(A, late_refusal, 0.0)
+    core.tick(core.deadline)
+    core.take_ready()
+    assert core.quiesce_leader((), 0.01) is None
+    core.receive(A, AppendResponse(Term(1), True, Index(1), round=1), 0.01)
+    assert core.quiesce_leader((), 0.01) == (A, B)
+
+
 def test_a_follower_quiesces_only_with_a_durable_log() -> None:
     core, _ = make_core()
     core.receive(A, append_request(1, terms=[1], commit_index=1), 0.0)

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from quorumlog.broker.reconcilers.reassignment import has_caught_up
 from quorumlog.log.batch import Batch
 from quorumlog.log.log import Log
 from quorumlog.replication.core.role import Role
@@ -33,13 +34,22 @@ def check_deposed(node: NodeId, replica: Replica) -> None:
 
 
 def check_quiesced(node: NodeId, replica: Replica) -> None:
-    """Check that the whole log of a quiesced member is committed and durable."""
+    """Check that a quiesced member has nothing left to do, because no timer would make it."""
     core, log = replica.core, replica.log
-    if core.quiesced and not core.commit_index == log.last_index == log.durable_index:
+    if not core.quiesced:
+        return
+    if not core.commit_index == log.last_index == log.durable_index:
         raise Violation(
             f"{node} group {replica.group} is quiesced with batch {log.last_index}, but durable "
             f"only through {log.durable_index}, and committed through {core.commit_index}"
         )
+    if (leadership := core.leadership) is None:
+        return
+    for peer in core.members.all_nodes:
+        if core.is_quiesced_with(peer) and not has_caught_up(core, leadership, peer):
+            raise Violation(
+                f"{node} group {replica.group} is quiesced with {peer}, which has not caught up"
+            )
 
 
 def check_recovered(
