@@ -35,6 +35,7 @@ from quorumlog.replication import saved_state
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event
+from quorumlog.replication.group_list import GroupList
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.types import GroupId, Index, NodeId
@@ -205,6 +206,9 @@ class SimNode:
         self.address = address
         self.rng = rng
         self.disk = SimDisk(random.Random(rng.random()), world.settings.disk_bytes)
+        # A real node does this before it opens a group (quorumlog.node.storage).
+        self.disk.make_directory(DATA_DIRECTORY)
+        GroupList(self.disk, DATA_DIRECTORY).rebuild(is_complete=True)
         self.clock = SimClock.drawn(
             world.loop, rng, world.settings.max_drift, world.settings.max_skew_ms
         )

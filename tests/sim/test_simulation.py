@@ -6,7 +6,9 @@ from itertools import islice
 
 import pytest
 
+from quorumlog.replication.group_list import GroupList, list_path_of
 from sim.determinism import outputs_of
+from sim.node import DATA_DIRECTORY
 from sim.simulation import Simulation, run
 from sim.swarm import Swarm
 from support.moving_cluster import TOPIC, MovingCluster
@@ -68,6 +70,15 @@ def test_a_fault_that_begins_during_a_stop_extends_its_time_limit(obstacle: str)
         assert cluster.loop.time() > began_s + 10.0
 
     MovingCluster(3).run(scenario)
+
+
+def test_a_new_node_has_a_complete_list_of_groups_before_its_first_vote() -> None:
+    """As a real node has. Otherwise a directory that a fault copies to it means a lost list."""
+    simulation = Simulation(Swarm.drawn(0))
+    simulation.loop.close()
+    for node in simulation.nodes.values():
+        assert node.disk.exists(list_path_of(DATA_DIRECTORY))
+        assert GroupList(node.disk, DATA_DIRECTORY).is_complete
 
 
 def test_seeds_have_all_kinds_of_settings() -> None:
