@@ -260,9 +260,12 @@ class GroupHost:
         return self.disk_monitor.delay_of(node)
 
     def has_slower_disk(self, node: NodeId) -> bool:
-        """Whether the disk of ``node`` is so much slower than this node's that it should not lead
-        instead."""
-        return self.disk_monitor.delay_of(node) > self.disk_monitor.delay_s() + SLOW_S
+        """Whether the disk of ``node`` is slow, and slower than this node's. Then it should not
+        lead instead.
+
+        There is no margin above this node's delay. Callers ask again and again, so a single slow
+        flush here would be enough to move leaderships to a disk that is always slow."""
+        return self.disk_monitor.delay_of(node) > max(SLOW_S, self.disk_monitor.delay_s())
 
     def close_idle_files(self) -> None:
         """If file descriptors become scarce, close the files that are open only for later reads.

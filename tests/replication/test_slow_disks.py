@@ -180,6 +180,24 @@ async def test_nodes_know_which_disks_of_the_others_are_slow() -> None:
     await cluster.close()
 
 
+@pytest.mark.parametrize(
+    ("own_s", "other_s", "is_slower"),
+    [(0.0, 0.2, False), (0.0, 0.5, True), (0.35, 0.5, True), (1.0, 0.5, False)],
+)
+@simulated
+async def test_a_slow_disk_may_lead_only_instead_of_one_that_is_at_least_as_slow(
+    own_s: float, other_s: float, is_slower: bool
+) -> None:
+    """One slow flush of the leader must not be enough: the leadership would soon come back."""
+    cluster = await started(3, [QUICK_S] * 3)
+    node, other = cluster.nodes[:2]
+    host = cluster.hosts[node]
+    host.disk_monitor.latency.record(own_s, host.clock.monotonic_s())
+    host.disk_monitor.receive(other, memoryview(encode_delay(other_s)))
+    assert host.has_slower_disk(other) == is_slower
+    await cluster.close()
+
+
 @simulated
 async def test_an_idle_slow_disk_still_counts_as_slow() -> None:
     cluster = await started(3, [QUICK_S, 1.0, QUICK_S])
