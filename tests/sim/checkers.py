@@ -156,6 +156,9 @@ class Checker(ConvergenceChecks):
             is_corruption = self._nodes[node].was_corrupted and isinstance(replica.failure, Corrupt)
             if not self._nodes[node].may_fail and not is_corruption:
                 raise Violation(f"{node} group {group} is fenced: {replica.failure!r}")
+            if seen.replica is replica and log.durable_index > seen.durable_index:
+                # It may have flushed and acknowledged in the turn in which it failed.
+                _follow_unreadable_log(self.history(group), seen, log)
             if was_leader and core.commit_index <= len(seen.batches):
                 # It may have committed and acknowledged in the turn in which its disk failed.
                 self._check_commits(node, self.history(group), seen, replica, was_leader)
@@ -430,6 +433,13 @@ def _uncompacted(
         if originals:
             seen.complete_from = len(history.committed)
     return batches
+
+
+def _follow_unreadable_log(history: GroupHistory, seen: _Seen, log: Log) -> None:
+    """Record the batches of a log from its last index and term, which need no read of the disk."""
+    batches = history.log_through(log.last_index, log.term_at(log.last_index))
+    if batches is not None:
+        seen.batches, seen.durable_index = batches, log.durable_index
 
 
 def _progress_of(replica: Replica) -> tuple[object, ...]:

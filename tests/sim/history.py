@@ -45,7 +45,8 @@ class GroupHistory:
     """Called whenever a node has appended a batch."""
     on_commit: Callable[[Batch], None] = lambda batch: None
     """Called once for each committed batch."""
-    _seen: dict[tuple[int, int], tuple[bytes, int]] = field(default_factory=dict)
+    _seen: dict[tuple[int, int], tuple[Batch, int]] = field(default_factory=dict)
+    """Each appended batch and the term of the one before it, by its index and term."""
     _offset_of: dict[bytes, int] = field(default_factory=dict)
     _after_deletion: dict[bytes, int] = field(default_factory=dict)
     _last_number: dict[bytes, int] = field(default_factory=dict)
@@ -71,14 +72,26 @@ class GroupHistory:
         Batches with the same index and term are equal, and follow batches of the same term.
         """
         header = batch.header
-        identity = (bytes(batch.head), prev_term)
-        before = self._seen.setdefault((header.index, header.term), identity)
-        if before != identity:
+        first, term_before = self._seen.setdefault((header.index, header.term), (batch, prev_term))
+        if bytes(first.head) != bytes(batch.head) or term_before != prev_term:
             raise Violation(
                 f"group {self.group}: batch {header.index} of term {header.term} on {node} differs "
                 f"from that of other nodes: {header}, after a batch of term {prev_term}"
             )
         self.on_append(batch)
+
+    def log_through(self, index: int, term: int) -> list[Batch] | None:
+        """Return the log that ends with this index and term, which log matching makes unique.
+
+        None: no node is known to have appended that batch.
+        """
+        batches = []
+        for number in range(index, 0, -1):
+            if (number, term) not in self._seen:
+                return None
+            batch, term = self._seen[number, term]
+            batches.append(batch)
+        return batches[::-1]
 
     def originals(self, node: str, batch: Batch) -> list[Batch] | None:
         """Return the committed batches that a compacted batch replaces. None: it is not compacted.

@@ -6,12 +6,16 @@ from itertools import islice
 
 import pytest
 
+from quorumlog.errors import Corrupt
+from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.records import encode_body
 from quorumlog.replication.group_list import GroupList, list_path_of
+from quorumlog.types import RecordData
 from sim.determinism import outputs_of
 from sim.node import DATA_DIRECTORY
 from sim.simulation import Simulation, run
 from sim.swarm import Swarm
-from support.moving_cluster import TOPIC, MovingCluster
+from support.moving_cluster import SETTINGS, TOPIC, MovingCluster
 from support.thorough import times
 
 SEEDS = times(5, 30)
@@ -79,6 +83,33 @@ def test_a_new_node_has_a_complete_list_of_groups_before_its_first_vote() -> Non
     for node in simulation.nodes.values():
         assert node.disk.exists(list_path_of(DATA_DIRECTORY))
         assert GroupList(node.disk, DATA_DIRECTORY).is_complete
+
+
+def test_a_batch_counts_as_durable_on_a_replica_that_fails_right_after_acknowledging_it() -> None:
+    """A follower flushes, responds and applies in one turn, and applying can find damage."""
+
+    async def scenario(cluster: MovingCluster) -> None:
+        await cluster.start("n1", "n2", "n3")
+        leader, damaged, other = cluster.nodes.values()
+        cluster.crash(other)
+        await cluster.until(lambda: not other.up)
+        replica, follower = (cluster.replica(each, cluster.group) for each in (leader, damaged))
+        index, apply = replica.log.last_index + 1, follower.outputs_handled
+
+        def find_damage() -> None:
+            if follower.log.durable_index == index:
+                raise Corrupt("a segment", 0, "a batch", "something else")
+            apply()
+
+        damaged.was_corrupted = True
+        follower.outputs_handled = find_damage
+        draft = Draft.of(encode_body([RecordData(b"last")]), 1, Kind.RECORDS)
+        await leader.process.context().run(replica.propose, draft)
+        assert isinstance(follower.failure, Corrupt)
+        await cluster.until(lambda: len(cluster.checker.history(cluster.group).committed) == index)
+
+    replication = replace(SETTINGS.replication, loop_flush_s=0.001)
+    MovingCluster(3, replace(SETTINGS, replication=replication)).run(scenario)
 
 
 def test_seeds_have_all_kinds_of_settings() -> None:
