@@ -79,7 +79,11 @@ class MetadataChecker:
     def left(self, node: NodeId, group: int) -> bool:
         """Record that ``node`` has deleted its replica of ``group``. Returns whether it was
         allowed."""
-        allowed = (node, group) in self._unassigned or self._has_to_empty(node, group)
+        allowed = (
+            (node, group) in self._unassigned
+            or self._has_to_empty(node, group)
+            or self._is_surplus(node, group)
+        )
         self._unassigned.discard((node, group))
         self._deleted.add((node, group))
         return allowed
@@ -90,8 +94,18 @@ class MetadataChecker:
         history = self._histories.get(group)
         if history is None or not any(history.compaction):
             return False
-        members = members_at(history, self._first[GroupId(group)], len(history.committed))
-        return node not in members.all_nodes
+        return node not in self._committed_members(history).all_nodes
+
+    def _is_surplus(self, node: NodeId, group: int) -> bool:
+        """Whether ``node`` is neither assigned to ``group`` nor one of its voters. A leader with
+        old metadata can add it again, so it may delete its replica more than once."""
+        partition, history = self._metadata.group(GroupId(group)), self._histories.get(group)
+        if partition is None or history is None or node in partition.holders:
+            return False
+        return node not in self._committed_members(history).voting
+
+    def _committed_members(self, history: GroupHistory) -> Members:
+        return members_at(history, self._first[GroupId(history.group)], len(history.committed))
 
     def may_recover(self, node: NodeId, group: int) -> bool:
         """Whether the replica may be recovering because the node had deleted an earlier one."""
@@ -116,7 +130,7 @@ class MetadataChecker:
         for group, history in self._histories.items():
             if self.is_deleted(group):
                 continue
-            members = members_at(history, self._first[GroupId(group)], len(history.committed))
+            members = self._committed_members(history)
             if group == METADATA_GROUP and removed in members.voting:
                 raise Violation(f"{removed} is removed, but votes on the metadata")
             for voters in (members.voters, members.outgoing):

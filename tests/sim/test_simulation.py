@@ -112,6 +112,27 @@ def test_a_batch_counts_as_durable_on_a_replica_that_fails_right_after_acknowled
     MovingCluster(3, replace(SETTINGS, replication=replication)).run(scenario)
 
 
+def test_an_unassigned_replica_may_be_deleted_again_unless_its_node_votes() -> None:
+    """A leader with old metadata can add the node again, and the next leader removes it."""
+
+    async def scenario(cluster: MovingCluster) -> None:
+        await cluster.start("n1", "n2", "n3")
+        await cluster.move("n1", "n2", "n4")
+        await cluster.until_whole()
+        left, group = cluster.checker._metadata.left, cluster.group
+        await cluster.until(lambda: group not in cluster.nodes["n3"].host.replicas)
+        left("n3", group)
+        assert left("n3", group)
+        assert not left("n2", group)
+        committed = cluster.checker.history(group).committed
+        joint = [each for each in committed if each.header.kind is Kind.CONFIG][-2]
+        committed.append(joint)
+        assert not left("n3", group)
+        committed.pop()
+
+    MovingCluster(4).run(scenario)
+
+
 def test_seeds_have_all_kinds_of_settings() -> None:
     swarms = [Swarm.drawn(seed) for seed in range(1000)]
     weak = [swarm for swarm in swarms if swarm.fsync == "interval"]
