@@ -72,6 +72,8 @@ class Machine(Protocol):
 class _Flip:
     path: str
     inode: Inode
+    position: int
+    flipped: bytes
 
 
 class Corruption:
@@ -111,7 +113,8 @@ class Corruption:
         position = self._rng.randrange(DATA_START, end)
         self._trace.add(f"bit flip on {victim.node_id}: {path} at byte {position}")
         victim.disk.flip_bit(path, position, self._rng.randrange(8))
-        self._flips = [_Flip(path, victim.disk.inode(path))]
+        inode = victim.disk.inode(path)
+        self._flips = [_Flip(path, inode, position, bytes(inode.data[position : position + 1]))]
 
     def _lose_group(self, victim: Machine) -> None:
         """Kill the node, and remove the directory of one of its groups before it restarts."""
@@ -166,7 +169,12 @@ class Corruption:
         return not (remaining or lost or recovering or failed or closed)
 
     def _exists(self, disk: SimDisk, flip: _Flip) -> bool:
-        return disk.exists(flip.path) and disk.inode(flip.path) is flip.inode
+        """The file can outlast the bit: recovery cuts off the unused end of the last segment."""
+        return (
+            disk.exists(flip.path)
+            and disk.inode(flip.path) is flip.inode
+            and flip.inode.data.startswith(flip.flipped, flip.position)
+        )
 
     def _sealed_segments(self, disk: SimDisk) -> list[tuple[str, int]]:
         """The paths and sizes of all sealed segments that are completely synced."""

@@ -1,5 +1,6 @@
 """Simulations of a whole cluster. A failing seed prints the command that repeats it."""
 
+import random
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import islice
@@ -8,9 +9,11 @@ import pytest
 
 from quorumlog.errors import Corrupt
 from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.paths import segment_name
 from quorumlog.log.records import encode_body
 from quorumlog.replication.group_list import GroupList, list_path_of
 from quorumlog.types import RecordData
+from sim.corruption import Corruption
 from sim.determinism import outputs_of
 from sim.node import DATA_DIRECTORY
 from sim.simulation import Simulation, run
@@ -131,6 +134,35 @@ def test_an_unassigned_replica_may_be_deleted_again_unless_its_node_votes() -> N
         committed.pop()
 
     MovingCluster(4).run(scenario)
+
+
+def test_a_flipped_bit_is_gone_when_recovery_cuts_off_the_unused_end_of_a_segment() -> None:
+    """After an interrupted roll, the last segment is followed by an empty file."""
+
+    class LastByte(random.Random):
+        def randrange(self, *bounds):
+            return bounds[-1] - 1
+
+        def random(self):
+            return 0.99
+
+    async def scenario(cluster: MovingCluster) -> None:
+        await cluster.start("n1", "n2", "n3")
+        node = cluster.nodes["n3"]
+        await cluster.until_whole()
+        next_index = cluster.replica(node, cluster.group).log.last_index + 1
+        cluster.crash(node)
+        await cluster.until(lambda: not node.up)
+        path = f"{DATA_DIRECTORY}/{cluster.group}/{segment_name(next_index)}"
+        node.disk.open(path, create=True).close()
+        corruption = Corruption([node], DATA_DIRECTORY, LastByte(), LastByte(), cluster.trace)
+        corruption.inject()
+        assert node.was_corrupted
+        cluster.restart(node)
+        await cluster.until_whole()
+        assert corruption.is_repaired()
+
+    MovingCluster(3).run(scenario)
 
 
 def test_seeds_have_all_kinds_of_settings() -> None:
