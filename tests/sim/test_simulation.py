@@ -128,10 +128,12 @@ def test_an_unassigned_replica_may_be_deleted_again_unless_its_node_votes() -> N
         assert left("n3", group)
         assert not left("n2", group)
         committed = cluster.checker.history(group).committed
-        joint = [each for each in committed if each.header.kind is Kind.CONFIG][-2]
-        committed.append(joint)
-        assert not left("n3", group)
-        committed.pop()
+        learning, joint, _ = [each for each in committed if each.header.kind is Kind.CONFIG]
+        left("n4", group)  # uses up the deletion from before its assignment
+        for config, node in ((joint, "n3"), (learning, "n4")):
+            committed.append(config)
+            assert not left(node, group)
+            committed.pop()
 
     MovingCluster(4).run(scenario)
 
