@@ -142,7 +142,7 @@ if TYPE_CHECKING:
     from quorumlog.replicated.replicated import Replicated
     from quorumlog.tls.settings import Tls
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 __all__ = [
     "ABSENT",

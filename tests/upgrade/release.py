@@ -9,6 +9,7 @@ from typing import Final
 import pytest
 
 RELEASE_0_1: Final = "c6cea4ed"
+RELEASE_0_2: Final = "7de5bd52"
 
 _PARTS: Final = ("src", "api", "log", "replication", "discovery", "tests/sim")
 _ROOT: Final = Path(__file__).parents[2]
