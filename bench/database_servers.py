@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import signal
 import subprocess
 import time
 from collections.abc import Iterator
@@ -12,10 +13,11 @@ from typing import Final
 from bench.servers import ServerFailed
 
 POSTGRESQL_USER: Final = "test"
+POSTGRESQL_READY: Final = "ready to accept connections"
 
 _USER: Final = "nobody" if os.getuid() == 0 else None
 """Database servers do not run as root."""
-_START_TIMEOUT_S: Final = 20.0
+_START_TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.05
 
 
@@ -30,12 +32,18 @@ def find_postgresql() -> Path | None:
 def running_postgresql(programs: Path, directory: Path, *settings: str) -> Iterator[None]:
     """A new server that only listens on a socket in ``directory``, where every user must be able to
     write. ``settings`` have the form ``name=value``. Raises ServerFailed."""
-    data = str(directory / "data")
-    install([str(programs / "initdb"), data, "-U", POSTGRESQL_USER, "-A", "trust", "--no-sync"])
-    options = [f"--{setting}" for setting in ("listen_addresses=", *settings)]
-    server = [str(programs / "postgres"), "-D", data, "-k", str(directory), *options]
-    with running(server, directory, "ready to accept connections"):
+    with running(install_postgresql(programs, directory, *settings), directory, POSTGRESQL_READY):
         yield
+
+
+def install_postgresql(programs: Path, directory: Path, *settings: str) -> list[str]:
+    """Create the files of a server, and return the command that runs it. The arguments are those of
+    :func:`running_postgresql`."""
+    data = str(directory / "data")
+    access = ["-U", POSTGRESQL_USER, "-A", "trust"]
+    install([str(programs / "initdb"), data, *access, "--encoding=UTF8", "--no-sync"])
+    options = [f"--{setting}" for setting in ("listen_addresses=", *settings)]
+    return [str(programs / "postgres"), "-D", data, "-k", str(directory), *options]
 
 
 def install(command: list[str]) -> None:
@@ -46,9 +54,11 @@ def install(command: list[str]) -> None:
 
 
 @contextmanager
-def running(command: list[str], directory: Path, when_ready: str) -> Iterator[None]:
-    """Run a server. ``when_ready`` is what it logs when it accepts connections. Raises
-    ServerFailed."""
+def running(
+    command: list[str], directory: Path, when_ready: str, stop: int = signal.SIGTERM
+) -> Iterator[None]:
+    """Run a server. ``when_ready`` is what it logs when it accepts connections, and the signal
+    ``stop`` ends it. Raises ServerFailed."""
     log = directory / "output"
     deadline_s = time.monotonic() + _START_TIMEOUT_S
     with (
@@ -62,4 +72,4 @@ def running(command: list[str], directory: Path, when_ready: str) -> Iterator[No
                 time.sleep(_POLL_S)
             yield
         finally:
-            process.terminate()
+            process.send_signal(stop)

@@ -8,19 +8,19 @@ import pytest
 from projections.read_models import place_orders
 from quorumlog.eventstore import Event, EventStore
 from quorumlog.projections import Projection, ProjectionRunner, ReadModel
-from support.database_servers import Connect, mariadb, postgresql, server_directory
+from support.database_servers import DatabaseServer, mariadb, postgresql, server_directory
 
 pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture(scope="module", params=[postgresql, mariadb], ids=lambda server: server.__name__)
-def server(request: pytest.FixtureRequest) -> Iterator[Connect]:
+def server(request: pytest.FixtureRequest) -> Iterator[DatabaseServer]:
     with server_directory() as directory, request.param(directory) as connect:
         yield connect
 
 
 @pytest.fixture
-def connect(server: Connect) -> Connect:
+def connect(server: DatabaseServer) -> DatabaseServer:
     """Connects to a server without tables."""
     execute(server, "DROP VIEW IF EXISTS orders_by_customer")
     for table in ("orders_by_customer_v1", "orders_by_customer_v2", "quorumlog_failed_events"):
@@ -29,7 +29,7 @@ def connect(server: Connect) -> Connect:
     return server
 
 
-def execute(connect: Connect, statement: str) -> Any:
+def execute(connect: DatabaseServer, statement: str) -> Any:
     connection = connect()
     cursor = connection.cursor()
     cursor.execute(statement)
@@ -57,11 +57,13 @@ def counting_orders(version: int = 1, *, fails_for: str = "") -> Projection:
     return projection
 
 
-def orders_in(connect: Connect) -> dict[str, int]:
+def orders_in(connect: DatabaseServer) -> dict[str, int]:
     return dict(execute(connect, "SELECT customer, orders FROM orders_by_customer"))
 
 
-def test_one_runner_works_and_the_next_one_follows(store: EventStore, connect: Connect) -> None:
+def test_one_runner_works_and_the_next_one_follows(
+    store: EventStore, connect: DatabaseServer
+) -> None:
     first, second = (ProjectionRunner(counting_orders(), store, connect) for _ in range(2))
     with first, second:
         assert (first.progress.state, second.progress.state) == ("live", "waiting")
@@ -74,7 +76,7 @@ def test_one_runner_works_and_the_next_one_follows(store: EventStore, connect: C
 
 
 def test_a_new_version_takes_over_without_the_events_that_fail(
-    store: EventStore, connect: Connect
+    store: EventStore, connect: DatabaseServer
 ) -> None:
     place_orders(store, "Ada", "Eve", "Ada")
     with ProjectionRunner(counting_orders(), store, connect) as earlier:
@@ -93,7 +95,7 @@ def test_a_new_version_takes_over_without_the_events_that_fail(
     assert orders_in(connect) == {"Ada": 2, "Eve": 1}
 
 
-def test_a_runner_connects_again(store: EventStore, connect: Connect) -> None:
+def test_a_runner_connects_again(store: EventStore, connect: DatabaseServer) -> None:
     connections: list[Any] = []
 
     def connect_and_keep() -> Any:

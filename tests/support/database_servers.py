@@ -1,23 +1,108 @@
-"""Database servers of a test: PostgreSQL and MariaDB, if they are installed."""
+"""Database servers of a test: PostgreSQL, PgBouncer in front of it, MariaDB and MySQL.
 
+A test is skipped if its server or driver is not installed. With the environment variable
+``REQUIRE_DATABASES``, it fails instead.
+"""
+
+import importlib
+import os
 import shutil
+import signal
+import subprocess
 import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, Final, Literal, NoReturn
 
 import pytest
 
 from bench.database_servers import (
+    POSTGRESQL_READY,
     POSTGRESQL_USER,
     find_postgresql,
     install,
+    install_postgresql,
     running,
-    running_postgresql,
 )
+from quorumlog.testing.ports import HOST, reserve_port
 
-Connect = Callable[[], Any]
+_OWN_MYSQL: Final = Path(__file__).parents[2] / ".cache/mysql/bin"
+"""Where ``.ci/run`` installs MySQL, whose programs have the same names as those of MariaDB."""
+_SMALL_INNODB: Final = ("--innodb-buffer-pool-size=32M", "--innodb-doublewrite=OFF")
+
+
+@dataclass
+class DatabaseServer:
+    """A server on a port of loopback. Its user has all privileges and no password.
+
+    Calling it is the same as calling :meth:`connect`.
+    """
+
+    name: Literal["postgresql", "pgbouncer", "mariadb", "mysql"]
+    port: int
+    _directory: Path
+    _command: list[str]
+    _when_ready: str
+    _stop_signal: int
+    _running: ExitStack | None = field(default=None, init=False)
+
+    @property
+    def is_postgresql(self) -> bool:
+        return self.name in ("postgresql", "pgbouncer")
+
+    @property
+    def user(self) -> str:
+        return POSTGRESQL_USER if self.is_postgresql else "root"
+
+    @property
+    def database(self) -> str:
+        return "postgres" if self.is_postgresql else "test"
+
+    def url(self, driver: str | None = None, *, port: int | None = None) -> str:
+        """The URL for SQLAlchemy. ``driver`` is psycopg or pymysql by default. ``port`` is for a
+        proxy in front of the server."""
+        dialect = "postgresql" if self.is_postgresql else self.name
+        driver = driver or ("psycopg" if self.is_postgresql else "pymysql")
+        return f"{dialect}+{driver}://{self.user}@{HOST}:{port or self.port}/{self.database}"
+
+    def connect(self, **options: Any) -> Any:
+        """A new connection of psycopg or pymysql. ``options`` are arguments of their
+        ``connect``."""
+        options = {"host": HOST, "port": self.port, "user": self.user, **options}
+        if not self.is_postgresql:
+            return _driver("pymysql").connect(**{"database": self.database, **options})
+        if self.name == "pgbouncer":
+            # Before release 1.21, it cannot follow prepared statements to another connection.
+            options.setdefault("prepare_threshold", None)
+        return _driver("psycopg").connect(**{"dbname": self.database, **options})
+
+    __call__ = connect
+
+    def execute(self, *statements: str) -> list[tuple[Any, ...]]:
+        """Commit ``statements`` on a new connection, and return the rows of the last one."""
+        with self.connect() as connection, connection.cursor() as cursor:
+            for statement in statements:
+                cursor.execute(statement)
+            rows = list(cursor.fetchall()) if cursor.description else []
+            connection.commit()
+        return rows
+
+    def start(self) -> None:
+        """Return when the server accepts connections, with the same port and data as before."""
+        if self._running is None:
+            stack = ExitStack()
+            stack.enter_context(
+                running(self._command, self._directory, self._when_ready, self._stop_signal)
+            )
+            self._running = stack
+
+    def stop(self) -> None:
+        """End the server and all its connections. Committed transactions remain."""
+        stack, self._running = self._running, None
+        if stack is not None:
+            stack.close()
 
 
 @contextmanager
@@ -30,27 +115,118 @@ def server_directory() -> Iterator[Path]:
 
 
 @contextmanager
-def postgresql(directory: Path) -> Iterator[Connect]:
-    """A server that only listens on a socket in ``directory``."""
-    psycopg = pytest.importorskip("psycopg")
-    programs = find_postgresql()
-    if programs is None:
-        pytest.skip("PostgreSQL is not installed")
-    with running_postgresql(programs, directory, "fsync=off"):
-        address = f"host={directory} user={POSTGRESQL_USER} dbname=postgres"
-        yield lambda: psycopg.connect(address)
+def postgresql(directory: Path) -> Iterator[DatabaseServer]:
+    """A new server with its files in ``directory``, which is a :func:`server_directory`."""
+    _driver("psycopg")
+    programs = find_postgresql() or _missing("PostgreSQL")
+    with _port() as port:
+        settings = "fsync=off", f"listen_addresses={HOST}", f"port={port}"
+        command = install_postgresql(programs, directory, *settings)
+        # After SIGTERM, it would wait until all clients have closed their connections.
+        yield from _started(
+            DatabaseServer("postgresql", port, directory, command, POSTGRESQL_READY, signal.SIGINT)
+        )
 
 
 @contextmanager
-def mariadb(directory: Path) -> Iterator[Connect]:
-    """As :func:`postgresql`."""
-    pymysql = pytest.importorskip("pymysql")
-    server, installer = shutil.which("mariadbd"), shutil.which("mariadb-install-db")
-    if server is None or installer is None:
-        pytest.skip("MariaDB is not installed")
-    data, socket = directory / "data", directory / "socket"
-    options = ["--no-defaults", f"--datadir={data}"]
+def pgbouncer(directory: Path, upstream: DatabaseServer | None = None) -> Iterator[DatabaseServer]:
+    """A pool with ``pool_mode = transaction`` in front of ``upstream``, or of a new PostgreSQL.
+    ``stop`` and ``start`` only concern the pool."""
+    program = _find("pgbouncer") or _missing("PgBouncer")
+    with ExitStack() as stack:
+        upstream = upstream or stack.enter_context(postgresql(directory))
+        port = stack.enter_context(_port())
+        own = directory / "pgbouncer"
+        own.mkdir()
+        (own / "settings.ini").write_text(
+            f"[databases]\n* = host={HOST} port={upstream.port} user={upstream.user}\n"
+            f"[pgbouncer]\nlisten_addr = {HOST}\nlisten_port = {port}\nunix_socket_dir =\n"
+            "auth_type = any\npool_mode = transaction\nserver_login_retry = 1\n"
+            # Consecutive transactions of a client then get different connections to the server.
+            "server_round_robin = 1\n",
+            "utf-8",
+        )
+        command = [program, str(own / "settings.ini")]
+        yield from _started(
+            DatabaseServer("pgbouncer", port, own, command, "process up", signal.SIGKILL)
+        )
+
+
+@contextmanager
+def mariadb(directory: Path) -> Iterator[DatabaseServer]:
+    """A new server, as :func:`postgresql`."""
+    _driver("pymysql")
+    program = _find("mariadbd") or _missing("MariaDB")
+    installer = _find("mariadb-install-db") or _missing("MariaDB")
+    options = ["--no-defaults", f"--datadir={directory / 'data'}", *_SMALL_INNODB]
+    options += ["--innodb-log-file-size=8M", "--character-set-server=utf8mb4"]
     install([installer, *options, "--auth-root-authentication-method=normal"])
-    options += [f"--socket={socket}", "--skip-networking"]
-    with running([server, *options], directory, "ready for connections"):
-        yield lambda: pymysql.connect(unix_socket=str(socket), user="root", database="test")
+    yield from _started_mysql("mariadb", directory, [program, *options])
+
+
+@contextmanager
+def mysql(directory: Path) -> Iterator[DatabaseServer]:
+    """A new server of Oracle's MySQL, as :func:`postgresql`. It needs several seconds to start."""
+    _driver("pymysql")
+    program = _find_mysql() or _missing("MySQL")
+    options = ["--no-defaults", f"--basedir={program.parents[1]}", *_SMALL_INNODB]
+    options += [f"--datadir={directory / 'data'}", "--innodb-redo-log-capacity=8M"]
+    options += ["--innodb-flush-method=nosync", "--skip-log-bin"]
+    install([str(program), *options, "--initialize-insecure"])
+    yield from _started_mysql("mysql", directory, [str(program), *options, "--mysqlx=OFF"])
+
+
+def _started_mysql(
+    name: Literal["mariadb", "mysql"], directory: Path, command: list[str]
+) -> Iterator[DatabaseServer]:
+    first_statements = directory / "first.sql"
+    first_statements.write_text("CREATE DATABASE IF NOT EXISTS test;\n", "utf-8")
+    with _port() as port:
+        command += [f"--socket={directory / 'socket'}", f"--init-file={first_statements}"]
+        command += [f"--bind-address={HOST}", f"--port={port}"]
+        # After SIGTERM, MySQL needs seconds to end. With this setting, a commit survives SIGKILL.
+        command += ["--innodb-flush-log-at-trx-commit=2"]
+        yield from _started(
+            DatabaseServer(name, port, directory, command, "ready for connections", signal.SIGKILL)
+        )
+
+
+def _started(server: DatabaseServer) -> Iterator[DatabaseServer]:
+    server.start()
+    try:
+        yield server
+    finally:
+        server.stop()
+
+
+@contextmanager
+def _port() -> Iterator[int]:
+    """A port that stays reserved while its server is stopped."""
+    with reserve_port() as reserved:
+        yield reserved.getsockname()[1]
+
+
+def _find(program: str) -> str | None:
+    """Debian installs servers in /usr/sbin, which only root has in its PATH."""
+    return shutil.which(program) or shutil.which(program, path="/usr/sbin")
+
+
+def _find_mysql() -> Path | None:
+    for folder in (str(_OWN_MYSQL), *os.get_exec_path(), "/usr/sbin"):
+        program = shutil.which("mysqld", path=folder)
+        if program and b"MariaDB" not in subprocess.check_output([program, "--version"]):
+            return Path(program).resolve()
+    return None
+
+
+def _driver(name: str) -> Any:
+    try:
+        return importlib.import_module(name)
+    except ImportError:
+        _missing(name)
+
+
+def _missing(what: str) -> NoReturn:
+    if os.environ.get("REQUIRE_DATABASES"):
+        pytest.fail(f"{what} is not installed, and REQUIRE_DATABASES is set")
+    pytest.skip(f"{what} is not installed")
