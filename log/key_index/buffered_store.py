@@ -1,7 +1,7 @@
 """Keeps the newest entries of a key index in memory, until ``flush`` writes all of them at once.
 
 A read by key first brings the index to the end of the log. Without this, each read after an append
-would be a transaction of the database.
+would be a transaction of the database. And on a full disk, the index could not be read at all.
 """
 
 from contextlib import suppress
@@ -11,6 +11,7 @@ from itertools import groupby, islice
 from threading import Lock
 from typing import Final
 
+from quorumlog.errors import StorageError
 from quorumlog.log.key_index.key_filter import KeyFilter
 from quorumlog.log.key_index.store import (
     NOTHING_COVERED,
@@ -24,7 +25,10 @@ from quorumlog.log.key_index.store import (
 )
 from quorumlog.types import Offset
 
-_MAX_ENTRIES: Final = 10_000
+_FLUSH_ENTRIES: Final = 10_000
+
+_MAX_ENTRIES: Final = 200_000
+"""While the other store cannot be written, ``write`` fails if the memory has this number."""
 
 
 @dataclass(slots=True)
@@ -42,8 +46,10 @@ class BufferedKeyStore:
     never misses one.
     """
 
-    def __init__(self, store: KeyStore) -> None:
+    def __init__(self, store: KeyStore, *, writes_through: bool = False) -> None:
+        """With ``writes_through``, the memory only has what ``store`` could not take."""
         self._store = store
+        self._writes_through = writes_through
         self._recent = _Recent()
         self._filter = KeyFilter(store)
         self._writing = Lock()
@@ -114,6 +120,14 @@ class BufferedKeyStore:
 
     def write(self, changes: Changes, covered: Covered) -> None:
         with self._writing:
+            if len(self._recent.changes.entries) >= _MAX_ENTRIES:
+                self._flush()
+            if self._writes_through:
+                with suppress(StorageError):
+                    self._flush()
+                    self._filter.add({key for key, _ in changes.entries})
+                    self._store.write(changes, covered)
+                    return
             recent = self._recent
             merged = recent.changes
             for key, entry in changes.entries:
@@ -121,8 +135,9 @@ class BufferedKeyStore:
             merged.first_versions.update(changes.first_versions)
             merged.record_ids += changes.record_ids
             recent.store.write(changes, covered)
-            if len(merged.entries) >= _MAX_ENTRIES:
-                self._flush()
+            if len(merged.entries) >= _FLUSH_ENTRIES and not self._writes_through:
+                with suppress(StorageError):
+                    self._flush()
 
     def forget_compacted(self, removals: Removals) -> None:
         self.flush()
@@ -139,6 +154,6 @@ class BufferedKeyStore:
 
     def close(self) -> None:
         # What is not written comes from the log again.
-        with suppress(DamagedIndex):
+        with suppress(DamagedIndex, StorageError):
             self.flush()
         self._store.close()

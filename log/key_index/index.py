@@ -1,12 +1,13 @@
 """Finds the records of a key in one log."""
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import chain, zip_longest
 from struct import Struct
 from threading import Lock
 from typing import Final
 
-from quorumlog.errors import IndexOutOfRange, StorageError
+from quorumlog.errors import DiskFull, IndexOutOfRange, StorageError
 from quorumlog.log.batch import SPARSE, Batch, Kind
 from quorumlog.log.key_index.store import (
     NOTHING_COVERED,
@@ -144,8 +145,10 @@ class KeyIndex:
         start_offset, end_offset = self._log.start_offset, self._log.end_offset
         deleted = start_offset - self._forgotten_to
         if deleted > max(_MANY_RECORDS, (end_offset - start_offset) // 4):
-            self._store.forget_before(start_offset)
-            self._forgotten_to = start_offset
+            # Reads do not depend on it, and the next batch tries again.
+            with suppress(DiskFull):
+                self._store.forget_before(start_offset)
+                self._forgotten_to = start_offset
 
     def _add(self, batch: Batch, parse: Parse, changes: Changes, newest: dict[bytes, int]) -> None:
         """Add the records of ``batch`` to ``changes``. ``newest`` has the versions in them."""
@@ -190,7 +193,11 @@ class KeyIndex:
 
     def forget_compacted(self, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
         """Forget the records that compaction removes. ``changed`` has batches that the index
-        covers, in their order, each with what remains of it. Blocks. Raises DamagedIndex."""
+        covers, in their order, each with what remains of it. Blocks.
+
+        Raises:
+            DamagedIndex, StorageError
+        """
         removals = Removals()
         for batch, rest in changed:
             kept = set() if rest is None else {record.delta for record in versions_of(rest)[0]}
@@ -206,7 +213,7 @@ class KeyIndex:
     # -- queries -------------------------------------------------------------------------------
 
     def newest(self, key: bytes) -> Entry | None:
-        """The newest record of ``key``. Raises DamagedIndex, as all queries do."""
+        """The newest record of ``key``. Raises DamagedIndex and StorageError, as all queries do."""
         return self._store.newest(key, self._log.start_offset)
 
     def is_present(self, key: bytes) -> bool:

@@ -11,7 +11,7 @@ rest of ``place``.
 
 import sqlite3
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from itertools import chain
 from pathlib import Path
 from threading import Lock
@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog.errors import DiskFull, StorageError
 from quorumlog.log.key_index.store import (
     NOTHING_COVERED,
     Changes,
@@ -38,6 +39,22 @@ _NO_VERSION: Final = (1 << 63) - 1
 
 _ROWS_PER_STATEMENT: Final = (256, 16, 1)
 """Few sizes, so that the statements stay compiled. Older releases of SQLite allow 999 values."""
+
+_OF_THE_SURROUNDINGS: Final = frozenset(
+    {
+        sqlite3.SQLITE_BUSY,
+        sqlite3.SQLITE_CANTOPEN,
+        sqlite3.SQLITE_FULL,
+        sqlite3.SQLITE_IOERR,
+        sqlite3.SQLITE_LOCKED,
+        sqlite3.SQLITE_PERM,
+        sqlite3.SQLITE_PROTOCOL,
+        sqlite3.SQLITE_READONLY,
+    }
+)
+"""The primary result codes that say nothing about the contents of the file."""
+
+_NO_SPACE: Final = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE)
 
 _SCHEMA: Final = f"""
 CREATE TABLE entries (
@@ -69,55 +86,91 @@ class SqliteKeyStore:
         another format.
 
         Raises:
-            DamagedIndex: it cannot be created.
+            DamagedIndex, StorageError: it cannot be opened or created.
         """
         self._path = path
         self._read_lock, self._write_lock = Lock(), Lock()
         self._connections: list[sqlite3.Connection] = []
+        self._is_closed = False
         self._writes = 0
         self._unused_ids = _UnusedIds(0, b"", b"")
         """Most ids begin with the time. So the next ones need no query until the next write."""
         try:
-            self._open()
+            self._ensure_open()
         except DamagedIndex:
             self.clear()
 
-    def _open(self) -> None:
-        with self._damage():
-            self._writer, self._reader = self._connect(), self._connect()
-            found = self._writer.execute("PRAGMA user_version").fetchone()[0]
-            if found not in (0, FORMAT):
-                raise sqlite3.DatabaseError(f"the format is {found}, not {FORMAT}")
-            if not found:
-                self._writer.executescript(f"BEGIN; {_SCHEMA}; COMMIT")
+    def _ensure_open(self) -> None:
+        """Open the file, unless it is open. After ``clear``, that may have failed."""
+        with self._write_lock, self._read_lock:
+            if self._is_closed:
+                raise StorageError(f"the key index {self._path} is closed")
+            if not self._connections:
+                self._open()
 
-    def _connect(self) -> sqlite3.Connection:
+    def _open(self) -> None:
+        try:
+            self._connect(is_alone=False)
+        except DiskFull:
+            # A single connection needs no file for shared memory.
+            self._connect(is_alone=True)
+
+    def _connect(self, *, is_alone: bool) -> None:
+        try:
+            with self._errors():
+                self._writer = self._new_connection("EXCLUSIVE" if is_alone else "NORMAL")
+                self._reader = self._writer if is_alone else self._new_connection("NORMAL")
+                found = self._writer.execute("PRAGMA user_version").fetchone()[0]
+                if found not in (0, FORMAT):
+                    raise sqlite3.DatabaseError(f"the format is {found}, not {FORMAT}")
+                if not found:
+                    self._writer.executescript(f"BEGIN; {_SCHEMA}; COMMIT")
+        except BaseException:
+            self._disconnect()
+            raise
+
+    def _new_connection(self, locking_mode: str) -> sqlite3.Connection:
         connection = sqlite3.connect(self._path, check_same_thread=False, isolation_level=None)
         self._connections.append(connection)
         connection.executescript(
+            f"PRAGMA locking_mode = {locking_mode};"
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;"
             f"PRAGMA cache_size = -{_CACHE_KIB}; PRAGMA temp_store = MEMORY"
         )
         return connection
 
-    def _delete_files(self) -> None:
-        for suffix in ("", "-wal", "-shm"):
-            Path(self._path + suffix).unlink(missing_ok=True)
+    def _disconnect(self) -> None:
+        while self._connections:
+            with suppress(sqlite3.Error):
+                self._connections.pop().close()
 
     @contextmanager
-    def _damage(self) -> Iterator[None]:
+    def _errors(self) -> Iterator[None]:
         try:
             yield
         except (sqlite3.Error, OSError) as error:
-            raise DamagedIndex(f"{self._path}: {error}") from error
+            raise self._translated(error) from error
+
+    def _translated(self, error: sqlite3.Error | OSError) -> DamagedIndex | StorageError:
+        code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
+        if code in _NO_SPACE:
+            return DiskFull(f"the key index {self._path} cannot be written: the disk is full")
+        # A block that cannot be read stays so, until the file is written again.
+        is_intact = code & 0xFF in _OF_THE_SURROUNDINGS and code != sqlite3.SQLITE_IOERR_READ
+        if is_intact or isinstance(error, OSError) or self._is_closed:
+            return StorageError(f"the key index {self._path} cannot be used: {error}")
+        return DamagedIndex(f"{self._path}: {error}")
 
     def _rows(self, query: str, *parameters: Any) -> list[Any]:
-        # Not ``_damage``, which takes a quarter of the time of a query.
+        # Not ``_errors``, which takes a quarter of the time of a query.
         try:
-            with self._read_lock:
-                return self._reader.execute(query, parameters).fetchall()
+            while True:
+                with self._read_lock:
+                    if self._connections:
+                        return self._reader.execute(query, parameters).fetchall()
+                self._ensure_open()
         except sqlite3.Error as error:
-            raise DamagedIndex(f"{self._path}: {error}") from error
+            raise self._translated(error) from error
 
     def covered(self) -> Covered:
         rows = self._rows("SELECT last_index, identity FROM covered")
@@ -222,28 +275,33 @@ class SqliteKeyStore:
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
-        with self._damage(), self._write_lock:
+        if not self._connections:
+            self._ensure_open()
+        with self._errors(), self._write_lock:
             writer = self._writer
-            writer.execute("BEGIN IMMEDIATE")
-            try:
-                yield writer
-            except BaseException:
-                with suppress(sqlite3.Error):
-                    writer.execute("ROLLBACK")
-                raise
-            writer.execute("COMMIT")
+            # A query must not see a transaction before its commit.
+            with self._read_lock if writer is self._reader else nullcontext():
+                writer.execute("BEGIN IMMEDIATE")
+                try:
+                    yield writer
+                    writer.execute("COMMIT")
+                except BaseException:
+                    with suppress(sqlite3.Error):
+                        writer.execute("ROLLBACK")
+                    raise
 
     def clear(self) -> None:
-        self.close()
-        with self._damage():
-            self._delete_files()
-        self._open()
+        with self._write_lock, self._read_lock:
+            self._disconnect()
+            with self._errors():
+                for suffix in ("", "-wal", "-shm"):
+                    Path(self._path + suffix).unlink(missing_ok=True)
+        self._ensure_open()
 
     def close(self) -> None:
         with self._write_lock, self._read_lock:
-            while self._connections:
-                with suppress(sqlite3.Error):
-                    self._connections.pop().close()
+            self._is_closed = True
+            self._disconnect()
 
     def _entry(self, key: bytes, version: int, place: int) -> Entry:
         offset, is_tombstone = place >> 17, bool(place >> 16 & 1)

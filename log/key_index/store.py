@@ -54,7 +54,7 @@ class Removals:
 
 
 class DamagedIndex(Exception):
-    """The store is damaged, or cannot be read or written. The index has to be rebuilt."""
+    """The contents of the store are damaged. The index has to be rebuilt."""
 
 
 class KeyStore(Protocol):
@@ -63,7 +63,8 @@ class KeyStore(Protocol):
     ``write`` is atomic: after a crash, the store contains all changes of a call or none, and then
     none of the later calls either. It need not be durable when it returns.
 
-    All methods raise DamagedIndex.
+    All methods raise DamagedIndex. If the cause is outside of the store, as a full disk is, they
+    raise StorageError instead: the store is intact, and the call has changed nothing.
     """
 
     def covered(self) -> Covered: ...

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import errno
 import random
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from examples.local_cluster import LocalCluster, NodeProcess, free_address
 from quorumlog import Client
 from quorumlog.errors import QuorumlogError
 from support.faults.traffic import Traffic
+from support.small_disks import mounted
 from support.waiting import until, wait_for
 
 _DISK_MIB = 24
@@ -21,28 +21,11 @@ _RECORDS_MEANWHILE = 20_000
 _RECORD = bytes(256 * 1024)
 
 
-@contextlib.contextmanager
-def mounted(directory: Path) -> Iterator[None]:
-    """Create ``directory``, and mount a file system of ``_DISK_MIB`` there."""
-    directory.mkdir(parents=True)
-    mount = ["mount", "-t", "tmpfs", "-o", f"size={_DISK_MIB}m", "tmpfs", str(directory)]
-    try:
-        result = subprocess.run(mount, capture_output=True, text=True, check=False)
-    except FileNotFoundError:
-        pytest.skip("there is no mount command")
-    if result.returncode != 0:
-        pytest.skip(f"a tmpfs cannot be mounted here: {result.stderr.strip()}")
-    try:
-        yield
-    finally:
-        subprocess.run(["umount", "--lazy", str(directory)], check=True)
-
-
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """The directory of a cluster's first node, on a small file system."""
     disk = tmp_path / "node-1"
-    with mounted(disk):
+    with mounted(disk, _DISK_MIB):
         yield disk
 
 
@@ -126,7 +109,7 @@ def test_retention_and_trimming_free_full_disks_after_a_restart(tmp_path: Path) 
     with contextlib.ExitStack() as disks:
         data = [tmp_path / f"node-{number}" / "data" for number in (1, 2, 3)]
         for directory in data:
-            disks.enter_context(mounted(directory))
+            disks.enter_context(mounted(directory, _DISK_MIB))
         with LocalCluster(tmp_path) as cluster, Client(*cluster.servers) as client:
             client.create_topic("other", partitions=1, replicas=3)
             client.create_topic(

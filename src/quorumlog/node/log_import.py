@@ -151,7 +151,9 @@ class _Import:
                 is_foreign = any(map(_is_of_a_cluster, log.headers(log.start_index)))
                 # Backups of a log do not contain its index.
                 has_index = has_file or _has_versions(log)
-            if has_file and not is_foreign and _is_closed(disk, source):
+            # On a full disk, SQLite leaves a part of a closed index in its write-ahead log.
+            is_whole = has_file and not disk.exists(f"{source}/{KEY_INDEX_NAME}-wal")
+            if is_whole and not is_foreign and _is_closed(disk, source):
                 # The node would need minutes to build it. It does so if the copy is damaged.
                 index.parent.mkdir(exist_ok=True)
                 shutil.copyfile(f"{source}/{KEY_INDEX_NAME}", index)

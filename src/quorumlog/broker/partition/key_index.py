@@ -5,9 +5,10 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from quorumlog.errors import NotLeader, QuorumlogError, Unavailable
+from quorumlog.errors import NotLeader, QuorumlogError, StorageError, Unavailable
 from quorumlog.log.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedBatch
+from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.reading import read_entries
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
@@ -36,7 +37,7 @@ class PartitionKeyIndex:
     def __init__(self, replica: Replica, store: KeyStore, worker: Worker) -> None:
         self.replica = replica
         self._worker = worker
-        self._index = KeyIndex(replica.log, store)
+        self._index = KeyIndex(replica.log, BufferedKeyStore(store, writes_through=True))
         self._appends = KeyedAppends(replica.log, self._index, _MAX_GAP)
         self._term = 0
         self._damage: DamagedIndex | None = None
@@ -157,11 +158,14 @@ class PartitionKeyIndex:
 
     def forget_compacted(self, changed: Sequence[tuple[Batch, Batch | None]]) -> None:
         """See :meth:`KeyIndex.forget_compacted`. Called on the thread of compaction. Raises Stopped
-        if the index is damaged or closed."""
+        if the index is damaged or closed, or cannot be written."""
         try:
             self._index.forget_compacted(changed)
         except DamagedIndex as error:
             self._damage = error
+            raise Stopped from error
+        except StorageError as error:
+            _log.warning("key_index_not_compacted", group=self.replica.group, error=str(error))
             raise Stopped from error
 
     def _damaged(self, error: DamagedIndex) -> NotLeader:

@@ -31,7 +31,7 @@ class KeyStores(Protocol):
     """The stores of the key indexes of one node. All calls block."""
 
     def open(self, group: GroupId) -> KeyStore:
-        """Raises DamagedIndex: it cannot be created."""
+        """Raises DamagedIndex or StorageError: it cannot be opened or created."""
         ...
 
     def stored(self) -> Sequence[GroupId]:
