@@ -6,7 +6,7 @@ large, and only the files that were read last keep their index and the positions
 
 from contextlib import suppress
 from itertools import islice
-from threading import Lock
+from threading import RLock
 from types import TracebackType
 from typing import TYPE_CHECKING, Final
 
@@ -137,7 +137,9 @@ class SegmentFiles:
         self.keys = keys
         self._limit = limit
         self._interval_bytes = index_interval_bytes
-        self._lock = Lock()
+        # Reentrant, because the garbage collector may end a dropped read, and so call ``release``,
+        # in the thread that holds it.
+        self._lock = RLock()
         self._opened: dict[str, OpenSegment] = {}
         """In the order of use, as ``_warm``."""
         self._warm: dict[OpenSegment, None] = {}

@@ -72,18 +72,15 @@ class BackgroundLoop:
     def iterate(self, source: AsyncGenerator[T, None]) -> Iterator[T]:
         """Iterate over ``source``, which must not wait for items that do not exist yet. Raises as
         :meth:`run`."""
+        # The event loop closes a source that is dropped. A ``finally`` here must not wait for that:
+        # the garbage collector may run it in the thread of the event loop.
         has_more = True
-        try:
-            while has_more:
-                items, error = self.run(_next_items(source))
-                has_more = len(items) == _ITEMS
-                yield from items
-                if error is not None:
-                    raise error
-        finally:
-            if has_more:
-                with contextlib.suppress(Closed):
-                    self.run(source.aclose())
+        while has_more:
+            items, error = self.run(_next_items(source))
+            has_more = len(items) == _ITEMS
+            yield from items
+            if error is not None:
+                raise error
 
     def start(self, coroutine: Coroutine[Any, Any, T]) -> "concurrent.futures.Future[T]":
         """Start ``coroutine`` without waiting for it. Raises Closed, WrongContext."""

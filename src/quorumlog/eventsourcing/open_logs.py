@@ -10,8 +10,13 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from threading import Lock
+from typing import Final
 
+from quorumlog.eventsourcing.finalizers import CLEANER, is_in_finalizer
 from quorumlog.eventsourcing.ports import EventLog
+
+_FINALIZER_WAIT_S: Final = 5.0
+"""How long a finalizer waits until logs are closed. It may run in a thread of such a log."""
 
 
 @dataclass(eq=False, slots=True)
@@ -37,8 +42,9 @@ class OpenLogs:
 
     def open(self, place: str, create: Callable[[], EventLog]) -> SharedLog:
         """Return the log at ``place``, which ``create`` opens if it is not open yet."""
-        self.close_released()
+        self._close_released()
         with self._lock:
+            CLEANER.start()
             shared = self._logs.get(place)
             if shared is None:
                 shared = self._logs[place] = SharedLog(place, create())
@@ -47,6 +53,13 @@ class OpenLogs:
 
     def close_released(self) -> None:
         """Close the logs that have no users any more."""
+        if not is_in_finalizer():
+            self._close_released()
+        elif self.released:
+            # This thread may be the one that holds the lock.
+            CLEANER.run(self._close_released, 0.0 if self._lock.locked() else _FINALIZER_WAIT_S)
+
+    def _close_released(self) -> None:
         with self._lock:
             while self.released:
                 shared = self.released.popleft()

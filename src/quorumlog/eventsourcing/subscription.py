@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Generic, TypeVar
 
+from quorumlog.eventsourcing.finalizers import CLEANER, is_in_finalizer
 from quorumlog.eventsourcing.library_errors import LIBRARY_ERRORS
 from quorumlog.eventstore.ports import RecordReader
 from quorumlog.types import VersionedRecord
@@ -27,7 +28,10 @@ class Follower(Generic[E]):
 
     def stop(self) -> None:
         self._is_stopped = True
-        self._reader.stop()
+        if is_in_finalizer():
+            CLEANER.run(self._reader.stop)
+        else:
+            self._reader.stop()
 
     def __iter__(self) -> "Follower[E]":
         return self
