@@ -15,6 +15,7 @@ from quorumlog.log.readable import ReadableLog
 from quorumlog.log.records import decode_records, parse_body
 from quorumlog.types import (
     NO_HEADERS,
+    PAGE_BYTES,
     TRACE_HEADERS,
     Buffer,
     Offset,
@@ -24,6 +25,10 @@ from quorumlog.types import (
 )
 
 _NO_RECORDS: Final = RecordBatch()
+
+_MAX_PARSED_BYTES: Final = 32 * 1024 * 1024
+"""A page also ends when the batches of its records have this size. A thousand small records in as
+many large batches would take longer than a client waits."""
 
 
 def decode_versioned(header: BatchHeader, body: Buffer, start: int = 0) -> list[VersionedRecord]:
@@ -106,16 +111,41 @@ def read_entries(log: ReadableLog, entries: Sequence[Entry]) -> Iterator[Version
         OffsetOutOfRange: the next record was deleted in the meantime.
         Corrupt, StorageError, LogFenced, Closed
     """
+    for entry, record, timestamp_ms, _ in _stored(log, entries):
+        if record is not None:
+            yield versioned_record(record, entry.offset, timestamp_ms, entry.version)
+
+
+def read_page(log: ReadableLog, entries: Sequence[Entry]) -> tuple[list[VersionedRecord], int]:
+    """As :func:`read_entries`, for one response: the records of the first entries, and the number
+    of those entries."""
+    records: list[VersionedRecord] = []
+    size_bytes = count = 0
+    for entry, record, timestamp_ms, parsed_bytes in _stored(log, entries):
+        count += 1
+        if record is not None:
+            records.append(versioned_record(record, entry.offset, timestamp_ms, entry.version))
+            size_bytes += record.ByteSize()
+        if size_bytes >= PAGE_BYTES or parsed_bytes >= _MAX_PARSED_BYTES:
+            break
+    return records, count
+
+
+def _stored(
+    log: ReadableLog, entries: Sequence[Entry]
+) -> Iterator[tuple[Entry, RecordMessage | None, int, int]]:
+    """Each entry, its record, its timestamp, and the size of all batches that were read so far."""
     header: BatchHeader | None = None
-    body = _NO_RECORDS
+    body, parsed_bytes = _NO_RECORDS, 0
     for entry in entries:
         if header is None or not header.base_offset <= entry.offset < header.next_offset:
             batch = batch_at(log, entry.offset)
-            header, body = batch.header, parse_body(decompress(batch.body, batch.header.codec))
+            plain = decompress(batch.body, batch.header.codec)
+            header, body = batch.header, parse_body(plain)
+            parsed_bytes += len(plain)
         number = delta = entry.offset - header.base_offset
         deltas = body.offset_deltas
         if deltas:
             number = bisect_left(deltas, delta)
-        if number < len(body.records) and (not deltas or deltas[number] == delta):
-            record = body.records[number]
-            yield versioned_record(record, entry.offset, header.timestamp_ms, entry.version)
+        exists = number < len(body.records) and (not deltas or deltas[number] == delta)
+        yield entry, body.records[number] if exists else None, header.timestamp_ms, parsed_bytes

@@ -53,6 +53,10 @@ MAX_BATCH_BYTES = 4 * 1024 * 1024
 MAX_MESSAGE_BYTES = 16 * 1024 * 1024
 """Limit of a gRPC message, which can contain several batches."""
 
+PAGE_BYTES = 4 * 1024 * 1024
+"""A page of a list ends with the item that reaches this size. No item is larger than a batch, so
+a page always fits into a message."""
+
 MAX_PACKED_REQUESTS = 128
 """Maximum number of produce requests in one message of a stream. A node processes those without
 compression in one turn of its event loop, which takes some milliseconds."""

@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Seque
 from dataclasses import replace
 from functools import partial
 from itertools import starmap
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, parse_topic_id
@@ -34,6 +34,7 @@ from quorumlog.log.records import encode_body, record_data
 from quorumlog.partitioning import partition_of_key
 from quorumlog.types import (
     MAX_GROUPED_APPENDS,
+    PAGE_BYTES,
     PRESENT,
     Appended,
     CheckpointMove,
@@ -47,12 +48,24 @@ from quorumlog.types import (
 
 T = TypeVar("T")
 
+# Nodes of release 0.2 limit a page only by its number of items, and fail if it exceeds a message.
+_FIRST_PAGE: Final = 100
+"""Records or keys in the first page of a read. Their sizes decide on the next pages."""
+_FITTING_PAGE: Final = 3
+"""This number fits into a message, whatever their sizes are."""
+
 
 class RecordPage(NamedTuple):
-    """Some records of a key, and the version to continue from; None: there are no more."""
+    """Some records of a key.
+
+    Attributes:
+        next_version: the version to continue from. None: there are no more.
+        next_count: a suitable ``max_records`` for the next page.
+    """
 
     records: Sequence[VersionedRecord]
     next_version: int | None
+    next_count: int = 0
 
 
 class KeyedCalls:
@@ -147,7 +160,8 @@ class KeyedCalls:
         min_offset: int,
         topic_id: str | None,
     ) -> RecordPage:
-        """Some records of ``key`` from ``version`` on, without those before ``min_offset``."""
+        """Some records of ``key`` from ``version`` on, without those before ``min_offset``.
+        ``max_records`` is 0 for the first page of a read without a limit."""
         if version is not None:
             checked_offset(version, "start_version")
         request = pb.ReadKeyRequest(
@@ -155,26 +169,36 @@ class KeyedCalls:
             key=key,
             version=version,
             reverse=reverse,
-            max_records=max_records,
+            max_records=max_records or _FIRST_PAGE,
             min_offset=min_offset,
         )
         call = partial(self._call, "ReadKey", request, pb.ReadKeyResponse)
-        response = await self._at_keys(topic, {key}, topic_id, call)
+        try:
+            response = await self._at_keys(topic, {key}, topic_id, call)
+        except InvalidArgument as error:
+            if not _is_too_large(error, request.max_records):
+                raise
+            return await self.read(
+                topic, key, version, reverse, _FITTING_PAGE, min_offset, topic_id
+            )
         records = [_versioned(message) for message in response.records]
         if not response.has_more or not records:
             return RecordPage(records, None)
         next_version = records[-1].version + (-1 if reverse else 1)
-        return RecordPage(records, next_version if next_version >= 0 else None)
+        next_count = _next_count(len(records), response.ByteSize())
+        return RecordPage(records, next_version if next_version >= 0 else None, next_count)
 
     async def records(
         self, topic: str, key: bytes, version: int | None, reverse: bool, topic_id: str | None
     ) -> AsyncGenerator[VersionedRecord, None]:
         """Implement ``AsyncClient.read_key``."""
+        count = 0
         while True:
-            page = await self.read(topic, key, version, reverse, 0, 0, topic_id)
-            for record in page.records:
+            records, version, count = await self.read(
+                topic, key, version, reverse, count, 0, topic_id
+            )
+            for record in records:
                 yield record
-            version = page.next_version
             if version is None:
                 return
 
@@ -203,13 +227,14 @@ class KeyedCalls:
         """Implement ``AsyncClient.list_keys``."""
         partition = 0
         while partition < (await self._layout(topic)).partitions:
-            after = None
+            after, count = None, _FIRST_PAGE
             while True:
-                keys, after = await self.key_page(topic, partition, prefix, after, 0, topic_id)
+                keys, after = await self.key_page(topic, partition, prefix, after, count, topic_id)
                 for key in keys:
                     yield key
                 if after is None:
                     break
+                count = _next_count(len(keys) + 1, sum(map(len, keys)) + len(after))
             partition += 1
 
     async def key_page(
@@ -223,9 +248,14 @@ class KeyedCalls:
     ) -> tuple[Sequence[bytes], bytes | None]:
         """Some keys of a partition, and ``after`` for the next ones; None: there are no more."""
         request = pb.ListKeysRequest(topic=topic, prefix=prefix, after=after, max_keys=max_keys)
-        response = await self._call(
-            "ListKeys", request, pb.ListKeysResponse, partition, parse_topic_id(topic_id)
-        )
+        try:
+            response = await self._call(
+                "ListKeys", request, pb.ListKeysResponse, partition, parse_topic_id(topic_id)
+            )
+        except InvalidArgument as error:
+            if not _is_too_large(error, max_keys):
+                raise
+            return await self.key_page(topic, partition, prefix, after, _FITTING_PAGE, topic_id)
         return response.keys, response.next_after if response.HasField("next_after") else None
 
     async def _call(
@@ -275,6 +305,16 @@ class KeyedCalls:
         return await self._leader_calls.in_one_topic(
             topic, expected_id, self._request_timeout_s, work
         )
+
+
+def _is_too_large(error: InvalidArgument, count: int) -> bool:
+    """Whether gRPC itself has refused a page of ``count`` items, and a shorter one can help."""
+    return not error.is_answer and count > _FITTING_PAGE
+
+
+def _next_count(count: int, size_bytes: int) -> int:
+    """The number of items that fill a page, if they are like ``count`` others of ``size_bytes``."""
+    return 1 + PAGE_BYTES * count // (size_bytes + 1)
 
 
 def _partition_of(topic: str, layout: TopicLayout, keys: set[bytes]) -> int:

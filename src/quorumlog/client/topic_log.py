@@ -159,6 +159,7 @@ class _Place(NamedTuple):
 
     offset: int
     version: int = 0
+    max_records: int = 0
 
 
 class TopicReader:
@@ -233,12 +234,12 @@ class TopicReader:
         self, key: bytes, place: _Place
     ) -> tuple[Sequence[VersionedRecord], _Place]:
         page = await self._client.keyed_calls.read(
-            self._topic, key, place.version, False, 0, place.offset, self._topic_id
+            self._topic, key, place.version, False, place.max_records, place.offset, self._topic_id
         )
         records = [record for record in page.records if record.offset < self.end_offset]
         if page.next_version is None or len(records) < len(page.records):
             return records, _Place(self.end_offset)
-        return records, _Place(records[-1].offset + 1, page.next_version)
+        return records, _Place(records[-1].offset + 1, page.next_version, page.next_count)
 
     async def _fetch(
         self, place: _Place, max_wait_s: float

@@ -1,7 +1,7 @@
 """The key index of one partition on this node."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -10,19 +10,22 @@ from quorumlog.log.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedBatch
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
-from quorumlog.log.key_index.reading import read_entries
+from quorumlog.log.key_index.reading import read_page
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
 from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.pacer import Stopped
 from quorumlog.logger import get_logger
 from quorumlog.ports import Worker
 from quorumlog.replication.replica import Replica
-from quorumlog.types import ExpectedVersions, VersionedRecord
+from quorumlog.types import PAGE_BYTES, ExpectedVersions, VersionedRecord
 
 _log = get_logger(__name__)
 
 _MAX_GAP: Final = 1000
 """A new leader reads at most this number of batches in one turn of the event loop."""
+
+_KEYS_PER_QUERY: Final = 32
+"""Few, because a key can be as large as a record."""
 
 _CATCH_UP_TIMEOUT_S: Final = 5.0
 _RETRY_S: Final = 0.05
@@ -117,32 +120,47 @@ class PartitionKeyIndex:
     def read(
         self, key: bytes, version: int, limit: int, *, reverse: bool, min_offset: int
     ) -> tuple[list[VersionedRecord], bool]:
-        """Up to ``limit`` records of ``key`` from ``version`` on, or back from it; and whether
-        there may be more."""
+        """A page of up to ``limit`` records of ``key`` from ``version`` on, or back from it; and
+        whether there may be more."""
         try:
             while True:
                 entries = self._index.entries(
                     key, version, limit, reverse=reverse, min_offset=min_offset
                 )
-                records = list(read_entries(self.replica.log, entries))
-                if records or len(entries) < limit:
-                    return records, len(entries) == limit
+                records, count = read_page(self.replica.log, entries)
+                has_more = count < len(entries) or count == limit
+                if records or not has_more:
+                    return records, has_more
                 # Compaction has removed all these records. An empty page would end the read.
-                version = entries[-1].version + (-1 if reverse else 1)
+                version = entries[count - 1].version + (-1 if reverse else 1)
         except DamagedIndex as error:
             raise self._damaged(error) from error
 
     def keys(
         self, prefix: bytes, after: bytes | None, limit: int
     ) -> tuple[Sequence[bytes], bytes | None]:
-        """Up to ``limit`` keys whose newest record has a value, and the key after which to
-        continue, if there may be more."""
+        """A page of up to ``limit`` keys whose newest record has a value, and the key after which
+        to continue, if there may be more."""
+        kept: list[bytes] = []
+        size_bytes = 0
         try:
-            found = self._index.keys(prefix, after, limit)
-            kept = [key for key in found if self._index.is_present(key)]
+            for count, key in enumerate(self._keys(prefix, after), 1):
+                if self._index.is_present(key):
+                    kept.append(key)
+                size_bytes += len(key)
+                if count == limit or size_bytes >= PAGE_BYTES:
+                    return kept, key
         except DamagedIndex as error:
             raise self._damaged(error) from error
-        return kept, found[-1] if len(found) == limit else None
+        return kept, None
+
+    def _keys(self, prefix: bytes, after: bytes | None) -> Iterator[bytes]:
+        while True:
+            found = self._index.keys(prefix, after, _KEYS_PER_QUERY)
+            yield from found
+            if len(found) < _KEYS_PER_QUERY:
+                return
+            after = found[-1]
 
     def truncation(self, key: bytes, before_version: int) -> Truncation | None:
         """See :meth:`KeyIndex.truncation`."""

@@ -114,7 +114,7 @@ async def read_key(call: Call) -> object:
     topic, key = call[TOPIC], call[_KEY]
     layout = await call.identify(topic)
     await call.reserve()
-    records, next_version = await call.client.keyed_calls.read(
+    records, next_version, _ = await call.client.keyed_calls.read(
         topic, key, call[_FROM_VERSION], call[_REVERSE], call[LIMIT], 0, text_of(layout.id)
     )
     page, partition = Page(call[LIMIT]), partition_of_key(key, layout.partitions)
