@@ -6,7 +6,7 @@ from itertools import islice, takewhile
 from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
-S = TypeVar("S", bytes, tuple[int, bytes])
+S = TypeVar("S", int, bytes, tuple[int, bytes])
 
 CHUNK_ITEMS: Final = 1024
 
@@ -77,6 +77,13 @@ class SortedSet(Generic[S]):
 
     def first(self) -> S | None:
         return self._chunks[0][0] if self._chunks else None
+
+    def first_from(self, item: S) -> S | None:
+        """The first item that is not less than ``item``."""
+        if (number := bisect_left(self._lasts, item)) == len(self._chunks):
+            return None
+        chunk = self._chunks[number]
+        return chunk[bisect_left(chunk, item)]
 
     def starting_at(self, item: S) -> Iterator[S]:
         """The items that are not less than ``item``. The set must not change meanwhile."""
