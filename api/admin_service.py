@@ -36,7 +36,7 @@ from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable
 from quorumlog.logger import get_logger
 from quorumlog.ports import Member
 from quorumlog.rpc_status import clip
-from quorumlog.types import NodeId
+from quorumlog.types import PAGE_BYTES, NodeId
 
 DEFAULT_REPLICAS: Final = 3
 
@@ -112,9 +112,21 @@ class AdminService(ClusterChanges):
         self, request: quorumlog_pb2.ListTopicsRequest, context: CallContext
     ) -> quorumlog_pb2.ListTopicsResponse:
         topics = self._broker.metadata.topics()
-        return quorumlog_pb2.ListTopicsResponse(
-            topics=[topic_message(self._broker, topic) for topic in topics]
-        )
+        if not request.HasField("cursor"):
+            return quorumlog_pb2.ListTopicsResponse(
+                topics=[topic_message(self._broker, topic) for topic in topics]
+            )
+        # The cursor is not a name, because the caller may not be allowed to see that topic.
+        by_group = {topic.partitions[0].group: topic for topic in topics}
+        response, size_bytes = quorumlog_pb2.ListTopicsResponse(), 0
+        for group in sorted(each for each in by_group if each >= request.cursor):
+            message = topic_message(self._broker, by_group[group])
+            size_bytes += message.ByteSize()
+            if response.topics and size_bytes > PAGE_BYTES:
+                response.cursor = group
+                break
+            response.topics.append(message)
+        return response
 
     @aborting
     async def DeleteBefore(

@@ -21,6 +21,8 @@ EXPOSED_TAG: Final = "exposed"
 PUBLIC_TAG: Final = "public"
 """That of a node that needs no certificates beyond loopback."""
 
+_MAX_DESCRIPTION_BYTES: Final = 12 * 1024 * 1024
+
 MAX_CLOSED_NAMED: Final = 20
 """Maximum number of closed replicas that a status lists. It also has the total number."""
 
@@ -124,11 +126,16 @@ class ReplicationSummary:
 
 
 def fill_replica_states(message: quorumlog_pb2.Topic, topic: Topic, states: ReplicaStates) -> None:
-    """Add the state of each replica to the description of ``topic``."""
+    """Add the state of each replica to the description of ``topic``, as far as a message has
+    room."""
+    size_bytes = message.ByteSize()
     for described, partition in zip(message.partitions, topic.partitions, strict=True):
         nodes = tuple(dict.fromkeys([*partition.replicas, *partition.pending_replicas]))
-        replicas = states.replicas_of(partition.group, nodes)
-        described.replica_states.extend(_replica_messages(replicas))
+        replicas = _replica_messages(states.replicas_of(partition.group, nodes))
+        size_bytes += sum(each.ByteSize() for each in replicas)
+        if size_bytes > _MAX_DESCRIPTION_BYTES:
+            return
+        described.replica_states.extend(replicas)
 
 
 def _replica_messages(replicas: Sequence[ReplicaView]) -> list[quorumlog_pb2.Replica]:

@@ -1,8 +1,11 @@
 """``quorumlog.permissions.v1.Permissions``: identities, tokens and rules, at any node."""
 
 import asyncio
+from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict
+from itertools import accumulate
+from operator import attrgetter
 from typing import Any, Final
 
 from quorumlog.api._pb import permissions_pb2 as pb
@@ -22,6 +25,7 @@ from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable, Unsaf
 from quorumlog.permissions.answers import Identity
 from quorumlog.permissions.rules import ANONYMOUS, NODE, check_principal, check_question
 from quorumlog.permissions.tokens import MAX_TTL_S
+from quorumlog.types import PAGE_BYTES
 
 SERVICE: Final = pb.DESCRIPTOR.services_by_name["Permissions"].full_name
 
@@ -33,6 +37,8 @@ _CONFIRM_S: Final = 1.0
 
 AwaitChange = Callable[[str, pb.AwaitChangeRequest, float], Awaitable[object]]
 """Calls that method at another node: address, request, timeout in seconds."""
+
+_ORDER: Final = attrgetter("principal", "operation", "resource", "effect")
 
 
 class PermissionsService(permissions_pb2_grpc.PermissionsServicer):
@@ -71,9 +77,15 @@ class PermissionsService(permissions_pb2_grpc.PermissionsServicer):
     @aborting
     async def Describe(self, request: pb.DescribeRequest, context: CallContext) -> pb.Description:
         policy = self._broker.metadata.policy
+        rules = sorted(_copies(policy.rules, pb.Rule), key=_ORDER)
+        if request.HasField("after"):
+            rules = rules[bisect_right(rules, _ORDER(request.after), key=_ORDER) :]
+            count = bisect_right([*accumulate(rule.ByteSize() for rule in rules)], PAGE_BYTES)
+            if count < len(rules):
+                return pb.Description(enabled=policy.is_on, rules=rules[:count], has_more=True)
         return pb.Description(
             enabled=policy.is_on,
-            rules=_copies(policy.rules, pb.Rule),
+            rules=rules,
             tokens=_copies(policy.tokens.values(), pb.Token),
             subject_rules=_copies(policy.subject_rules, pb.SubjectRule),
         )

@@ -19,6 +19,8 @@ _MESSAGE_BYTES: Final = 1024 * 1024
 """Maximum size of a response, unless a single record is larger. The default limit of gRPC clients
 is 4 MiB."""
 
+_HEADER_FRAMING_BYTES: Final = 6
+
 _MESSAGE_RECORDS: Final = 2000
 """Maximum number of records of a response. They take some milliseconds to encode, without a turn
 for other tasks."""
@@ -182,5 +184,8 @@ def _messages(
 def _size_of(record: Record) -> int:
     size_bytes = len(record.value or b"") + len(record.key or b"")
     if record.headers:
-        size_bytes += sum(len(name) + len(value) for name, value in record.headers.items())
+        size_bytes += sum(
+            len(name.encode()) + len(value) + _HEADER_FRAMING_BYTES
+            for name, value in record.headers.items()
+        )
     return size_bytes

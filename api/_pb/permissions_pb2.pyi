@@ -90,20 +90,24 @@ class SubjectRule(_message.Message):
     def __init__(self, pattern: _Optional[str] = ..., principal: _Optional[str] = ...) -> None: ...
 
 class DescribeRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("after",)
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    after: Rule
+    def __init__(self, after: _Optional[_Union[Rule, _Mapping]] = ...) -> None: ...
 
 class Description(_message.Message):
-    __slots__ = ("enabled", "rules", "tokens", "subject_rules")
+    __slots__ = ("enabled", "rules", "tokens", "subject_rules", "has_more")
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     RULES_FIELD_NUMBER: _ClassVar[int]
     TOKENS_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_RULES_FIELD_NUMBER: _ClassVar[int]
+    HAS_MORE_FIELD_NUMBER: _ClassVar[int]
     enabled: bool
     rules: _containers.RepeatedCompositeFieldContainer[Rule]
     tokens: _containers.RepeatedCompositeFieldContainer[Token]
     subject_rules: _containers.RepeatedCompositeFieldContainer[SubjectRule]
-    def __init__(self, enabled: bool = ..., rules: _Optional[_Iterable[_Union[Rule, _Mapping]]] = ..., tokens: _Optional[_Iterable[_Union[Token, _Mapping]]] = ..., subject_rules: _Optional[_Iterable[_Union[SubjectRule, _Mapping]]] = ...) -> None: ...
+    has_more: bool
+    def __init__(self, enabled: bool = ..., rules: _Optional[_Iterable[_Union[Rule, _Mapping]]] = ..., tokens: _Optional[_Iterable[_Union[Token, _Mapping]]] = ..., subject_rules: _Optional[_Iterable[_Union[SubjectRule, _Mapping]]] = ..., has_more: bool = ...) -> None: ...
 
 class CreateTokenRequest(_message.Message):
     __slots__ = ("name", "principal", "digest", "ttl_ms")

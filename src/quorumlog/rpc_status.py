@@ -68,8 +68,9 @@ REASON_KEY: Final = "quorumlog-reason"
 RETRY_DELAY_MS: Final = 100
 """The delay in ``RetryInfo``: the approximate duration of an election or of a full queue."""
 
-MAX_TEXT_CHARACTERS: Final = 1000
-"""Limit of a message or metadata value on the wire. gRPC limits the whole status to 8 KiB."""
+MAX_TEXT_BYTES: Final = 1000
+"""Limit of a message or metadata value in UTF-8. gRPC limits the whole status to 8 KiB, and has the
+message twice: once with three bytes for each byte that is not printable ASCII."""
 
 STATUS_CODES: Final[Mapping[type[QuorumlogError], grpc.StatusCode]] = {
     QuorumlogError: grpc.StatusCode.INTERNAL,
@@ -117,10 +118,11 @@ def on_wire(error: QuorumlogError) -> QuorumlogError:
 
 
 def clip(text: str) -> str:
-    """Shorten ``text`` to ``MAX_TEXT_CHARACTERS``, because errors may quote long arguments."""
-    if len(text) <= MAX_TEXT_CHARACTERS:
+    """Shorten ``text`` to ``MAX_TEXT_BYTES``, because errors may quote long arguments."""
+    encoded = text[: MAX_TEXT_BYTES + 1].encode(errors="replace")
+    if len(encoded) <= MAX_TEXT_BYTES:
         return text
-    return text[: MAX_TEXT_CHARACTERS - 1] + "…"
+    return encoded[: MAX_TEXT_BYTES - len("…".encode())].decode(errors="ignore") + "…"
 
 
 def metadata_of(error: QuorumlogError) -> dict[str, str]:

@@ -495,10 +495,17 @@ def _config_message(config: Config | None, **given: int | str | None) -> pb.Topi
 
 async def topic_messages(nodes: Nodes, timeout_s: float) -> list[pb.Topic]:
     """Return all topics, sorted by name."""
-    response = await nodes.call(
-        ADMIN_SERVICE + "ListTopics", pb.ListTopicsRequest(), pb.ListTopicsResponse, timeout_s
-    )
-    return sorted(response.topics, key=lambda topic: topic.name)
+    topics: dict[str, pb.Topic] = {}
+    request = pb.ListTopicsRequest(cursor=0)
+    while True:
+        page = await nodes.call(
+            ADMIN_SERVICE + "ListTopics", request, pb.ListTopicsResponse, timeout_s
+        )
+        # A topic that is created again meanwhile comes a second time.
+        topics.update((topic.name, topic) for topic in page.topics)
+        if not page.cursor:
+            return [topics[name] for name in sorted(topics)]
+        request.cursor = page.cursor
 
 
 def _check_partitions(count: int | None) -> None:

@@ -40,10 +40,16 @@ class Permissions:
 
     async def describe(self) -> PermissionsInfo:
         """Return whether permissions are on, and all rules and tokens, without secrets."""
-        found = await self._call("Describe", pb.DescribeRequest(), pb.Description)
-        rules = (
-            Rule(one.principal, one.operation, one.resource, one.effect) for one in found.rules
-        )
+        rules: list[Rule] = []
+        after = pb.Rule()
+        while True:
+            found = await self._call("Describe", pb.DescribeRequest(after=after), pb.Description)
+            rules += (
+                Rule(one.principal, one.operation, one.resource, one.effect) for one in found.rules
+            )
+            if not found.has_more:
+                break
+            after = found.rules[-1]
         tokens = (
             Token(one.name, one.principal, one.created_ms, one.expires_ms or None)
             for one in found.tokens

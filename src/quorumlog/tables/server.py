@@ -32,6 +32,7 @@ from quorumlog.tables.lock_waiters import LockWaiters
 from quorumlog.tables.ports import TableLog, Targets
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.rows import Row
+from quorumlog.types import PAGE_BYTES
 
 _log = get_logger(__name__)
 
@@ -48,7 +49,6 @@ _EXPIRED_ROWS: Final = 500
 
 _LISTED_HOLDERS: Final = 10
 _PAGE_ENTRIES: Final = 10_000
-_PAGE_BYTES: Final = 4 * 1024 * 1024
 _GET_BYTES: Final = 8 * 1024 * 1024
 _REMEMBERED_REFUSALS: Final = 10_000
 
@@ -123,7 +123,7 @@ class TableServer:
         response, size_bytes = pb.ListResponse(revision=state.end), 0
         for key in keys[:limit]:
             size_bytes += self._fill(response.entries.add(), key.decode(), state.rows[key])
-            if size_bytes >= _PAGE_BYTES:
+            if size_bytes >= PAGE_BYTES:
                 break
         response.has_more = len(response.entries) < len(keys)
         await self._read_is_committed()
@@ -139,7 +139,7 @@ class TableServer:
             entry.expires_in_ms = max(row.expires_at_ms - self.replica.now_ms(), 0)
         if row.fencing_token:
             entry.fencing_token = row.fencing_token
-        return len(key) + len(row.value or b"")
+        return len(key.encode()) + len(row.value or b"")
 
     async def history(self, request: pb.HistoryRequest) -> pb.HistoryResponse:
         key = limits.check_key(request.key)
@@ -202,7 +202,7 @@ class TableServer:
             response.locks.add(
                 name=name, holders=found.holders, holder_count=count, waiting=found.waiting
             )
-            if (size_bytes := size_bytes + found.ByteSize()) >= _PAGE_BYTES:
+            if (size_bytes := size_bytes + found.ByteSize()) >= PAGE_BYTES:
                 break
         response.has_more = len(response.locks) < len(names)
         await self._read_is_committed()

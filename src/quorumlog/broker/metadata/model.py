@@ -184,7 +184,7 @@ def check_table(config: TopicConfig, partitions: int) -> None:
 MAX_PARTITIONS_PER_TOPIC: Final = 10_000
 
 MAX_PARTITIONS: Final = 50_000
-"""Limit of a cluster: one answer of at most 16 MiB must be able to describe all partitions."""
+"""Limit of a cluster: every node has all partitions in its metadata."""
 
 MAX_REPLICAS: Final = 0xFFFF
 """Limit of a partition, from the format of Raft configurations."""

@@ -43,6 +43,8 @@ def _expected(text: bytes) -> int | KeyState:
 
 
 _CALLS_PER_PAGE: Final = 64
+_CURSOR_KEY_BYTES: Final = 2048
+"""A cursor must fit into the head of a request, and a key can be as large as a record."""
 
 _PATH: Final = "/v1/topics/{topic}/keys/{key}"
 _KEY: Final = required("key", BYTES, "The key. It can have slashes.")
@@ -98,8 +100,20 @@ async def list_keys(call: Call) -> object:
                 after = key
                 break
         partition += after is None
+    if after is not None and len(after) > _CURSOR_KEY_BYTES:
+        after = await _shortened(call, partition, after, topic_id)
     cursor = str(KeyCursor(layout.id, partition, after)) if partition < partitions else None
     return page.as_member("keys", cursor=cursor)
+
+
+async def _shortened(call: Call, partition: int, after: bytes, topic_id: str) -> bytes:
+    """A short key between ``after`` and the next key, if there is one."""
+    short = after[:_CURSOR_KEY_BYTES] + b"\xff" * 16
+    keys, last = await call.client.keyed_calls.key_page(
+        call[TOPIC], partition, call[_PREFIX] or b"", after, 1, topic_id
+    )
+    following = keys[0] if keys else last
+    return short if after < short and (following is None or short < following) else after
 
 
 @route(
