@@ -113,7 +113,10 @@ def test_a_node_is_read_by_key_on_a_full_disk(tmp_path):
         client.create_topic("keyed", config={"key_index": True})
         client.append_keyed("keyed", [RecordData(b"old", b"%d" % each) for each in range(5000)])
         assert client.newest("keyed", b"0").value == b"old"
+        (index,) = disk.glob("nodes/*/key-indexes/*.sqlite")
+        (disk / "link").hardlink_to(index)
         with filled(disk):
             # It fits into the space that the log has allocated.
             client.append_keyed("keyed", [RecordData(b"new", b"1")])
             assert [client.newest("keyed", key).value for key in (b"1", b"2")] == [b"new", b"old"]
+        assert index.samefile(disk / "link")

@@ -2,18 +2,20 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from types import TracebackType
 
-from quorumlog.errors import Closed, ConditionFailed
+from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange
 from quorumlog.eventstore.aio_subscription import AsyncSubscription
-from quorumlog.eventstore.encryption import decrypted, encrypted, required_keys, subjects_of
+from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected, LoadedStream
 from quorumlog.eventstore.ports import AsyncEventLog, AsyncOpenReader
 from quorumlog.eventstore.subject_keys import SubjectKeys
+from quorumlog.eventstore.subjects import Subjects, UsedKey, ranges_from_end, used_keys
 from quorumlog.eventstore.translation import (
     EventFilter,
     conditions,
@@ -50,7 +52,7 @@ class AsyncEventStore:
         self._log = log
         self._open_at_follower = open_at_follower
         self._types = checked_types(types)
-        self._subject_keys = subject_keys
+        self._subjects = Subjects(subject_keys)
 
     async def append(
         self,
@@ -106,9 +108,9 @@ class AsyncEventStore:
         Otherwise as :meth:`append`.
         """
         records = new_records(self._types, events, caused_by, metadata)
-        if subjects := subjects_of(records):
-            keys = required_keys(self._subject_keys, subjects)
-            records = encrypted(records, await asyncio.to_thread(keys.create, subjects))
+        if subjects_of(records):
+            await self._check_keys()
+            records = await asyncio.to_thread(self._subjects.encrypted, records)
         try:
             appended = await self._log.append_keyed(records, expected=conditions(expected or {}))
         except ConditionFailed as error:
@@ -236,17 +238,32 @@ class AsyncEventStore:
 
         From now on, the data of all events with this subject is lost, also in backups. The events
         remain, with their types, times and metadata: see :attr:`Event.is_erased`.
+
+        Raises:
+            KeyMissing: the subject keys are not those of this store.
         """
-        keys = required_keys(self._subject_keys, [subject])
-        return await asyncio.to_thread(keys.forget, subject)
+        await self._check_keys()
+        return await asyncio.to_thread(self._subjects.forget, subject)
+
+    async def forget_lost_keys(self) -> int:
+        """Let all events whose keys the key file does not know count as erased.
+
+        Call this only if these keys are lost for good. It reads all events, and returns the number
+        of lost keys.
+        """
+        count = 0
+        whole = await self._log.open_reader("earliest")
+        for start, end in ranges_from_end(whole.offset, whole.end_offset):
+            used = set(await self._used_keys(start, end))
+            count += await asyncio.to_thread(self._subjects.forget_lost, used)
+        return count
 
     async def close(self) -> None:
         """Close the store. Its subscriptions end."""
         try:
             await self._log.close()
         finally:
-            if self._subject_keys is not None:
-                await asyncio.to_thread(self._subject_keys.close)
+            await asyncio.to_thread(self._subjects.close)
 
     def _opener(self, allow_follower: bool) -> AsyncOpenReader:
         if allow_follower and self._open_at_follower is not None:
@@ -281,10 +298,32 @@ class AsyncEventStore:
                 yield event
 
     async def _events_of(self, records: Sequence[VersionedRecord]) -> Sequence[Event]:
-        if subjects := subjects_of(records):
-            keys = required_keys(self._subject_keys, subjects)
-            records = decrypted(records, await asyncio.to_thread(keys.find, subjects))
+        if subjects_of(records):
+            records, needs_check = await asyncio.to_thread(self._subjects.decrypted, records)
+            if needs_check:
+                await self._check_keys()
         return events_of(self._types, records)
+
+    async def _check_keys(self) -> None:
+        """Raise KeyMissing if the subject keys are not those of this store."""
+        subjects = self._subjects
+        if subjects.is_checked:
+            return
+        with subjects.checking():
+            whole = await self._log.open_reader("earliest")
+            for start, end in ranges_from_end(whole.offset, whole.end_offset):
+                await asyncio.to_thread(subjects.check, await self._used_keys(start, end))
+                if subjects.is_checked:
+                    break
+
+    async def _used_keys(self, start: int, end: int) -> list[UsedKey]:
+        used: list[UsedKey] = []
+        # Retention may delete the oldest events in the meantime.
+        with suppress(OffsetOutOfRange):
+            reader = await self._log.open_reader(start)
+            while reader.offset < end and (records := await reader.read(wait=False)):
+                used += used_keys(records)
+        return used
 
     async def __aenter__(self) -> "AsyncEventStore":
         return self

@@ -22,9 +22,9 @@ from dataclasses import replace
 from types import ModuleType
 from typing import Final
 
-from quorumlog.errors import ConfigError, Corrupt, KeyMissing
+from quorumlog.errors import ConfigError, Corrupt
 from quorumlog.eventstore.models import SUBJECT
-from quorumlog.eventstore.subject_keys import KEY_ID_BYTES, SubjectKey, SubjectKeys
+from quorumlog.eventstore.subject_keys import KEY_ID_BYTES, SubjectKey
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import RecordData, VersionedRecord
 
@@ -77,7 +77,7 @@ def _encrypted(record: RecordData, keys: Mapping[str, SubjectKey]) -> RecordData
 def decrypted(
     records: Iterable[VersionedRecord], keys: Mapping[str, SubjectKey]
 ) -> list[VersionedRecord]:
-    """``records`` with their data decrypted. Those whose key was deleted have no value.
+    """``records`` with their data decrypted. Those whose key is not in ``keys`` have no value.
 
     Raises:
         Corrupt: the key is right, and the data is not what was encrypted.
@@ -106,16 +106,6 @@ def _decrypted(record: VersionedRecord, keys: Mapping[str, SubjectKey]) -> Versi
             "bytes that fail authentication",
             "Check that the subject keys belong to this event store",
         ) from error
-
-
-def required_keys(keys: SubjectKeys | None, subjects: Collection[str]) -> SubjectKeys:
-    """Return ``keys``. Raises KeyMissing if the store was opened without any."""
-    if keys is None:
-        raise KeyMissing(
-            f"the data of the subject {next(iter(subjects))!r} is encrypted: open the event store "
-            "with subject_keys"
-        )
-    return keys
 
 
 def _derived(key: SubjectKey, purpose: bytes) -> bytes:

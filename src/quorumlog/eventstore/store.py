@@ -1,18 +1,20 @@
 """``EventStore``: an event store for threads."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from itertools import islice
 from threading import Timer
 from types import TracebackType
 
-from quorumlog.errors import Closed, ConditionFailed
-from quorumlog.eventstore.encryption import decrypted, encrypted, required_keys, subjects_of
+from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange
+from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected, LoadedStream
 from quorumlog.eventstore.ports import EventLog, OpenReader, RecordReader
 from quorumlog.eventstore.subject_keys import SubjectKeys
+from quorumlog.eventstore.subjects import Subjects, UsedKey, ranges_from_end, used_keys
 from quorumlog.eventstore.subscription import Subscription
 from quorumlog.eventstore.translation import (
     EventFilter,
@@ -50,7 +52,7 @@ class EventStore:
         self._log = log
         self._open_at_follower = open_at_follower
         self._types = checked_types(types)
-        self._subject_keys = subject_keys
+        self._subjects = Subjects(subject_keys)
 
     def append(
         self,
@@ -106,9 +108,9 @@ class EventStore:
         Otherwise as :meth:`append`.
         """
         records = new_records(self._types, events, caused_by, metadata)
-        if subjects := subjects_of(records):
-            keys = required_keys(self._subject_keys, subjects)
-            records = encrypted(records, keys.create(subjects))
+        if subjects_of(records):
+            self._check_keys()
+            records = self._subjects.encrypted(records)
         try:
             appended = self._log.append_keyed(records, expected=conditions(expected or {}))
         except ConditionFailed as error:
@@ -250,16 +252,32 @@ class EventStore:
 
         From now on, the data of all events with this subject is lost, also in backups. The events
         remain, with their types, times and metadata: see :attr:`Event.is_erased`.
+
+        Raises:
+            KeyMissing: the subject keys are not those of this store.
         """
-        return required_keys(self._subject_keys, [subject]).forget(subject)
+        self._check_keys()
+        return self._subjects.forget(subject)
+
+    def forget_lost_keys(self) -> int:
+        """Let all events whose keys the key file does not know count as erased.
+
+        Call this only if these keys are lost for good. It reads all events, and returns the number
+        of lost keys.
+        """
+        count = 0
+        whole = self._log.open_reader("earliest")
+        for start, end in ranges_from_end(whole.offset, whole.end_offset):
+            used = set(self._used_keys(start, end))
+            count += self._subjects.forget_lost(used)
+        return count
 
     def close(self) -> None:
         """Close the store. Its subscriptions end."""
         try:
             self._log.close()
         finally:
-            if self._subject_keys is not None:
-                self._subject_keys.close()
+            self._subjects.close()
 
     def _opener(self, allow_follower: bool) -> OpenReader:
         if allow_follower and self._open_at_follower is not None:
@@ -277,10 +295,32 @@ class EventStore:
             yield from self._events_of(chosen.select(records))
 
     def _events_of(self, records: Sequence[VersionedRecord]) -> Sequence[Event]:
-        if subjects := subjects_of(records):
-            keys = required_keys(self._subject_keys, subjects)
-            records = decrypted(records, keys.find(subjects))
+        if subjects_of(records):
+            records, needs_check = self._subjects.decrypted(records)
+            if needs_check:
+                self._check_keys()
         return events_of(self._types, records)
+
+    def _check_keys(self) -> None:
+        """Raise KeyMissing if the subject keys are not those of this store."""
+        subjects = self._subjects
+        if subjects.is_checked:
+            return
+        with subjects.checking():
+            whole = self._log.open_reader("earliest")
+            for start, end in ranges_from_end(whole.offset, whole.end_offset):
+                subjects.check(self._used_keys(start, end))
+                if subjects.is_checked:
+                    break
+
+    def _used_keys(self, start: int, end: int) -> list[UsedKey]:
+        used: list[UsedKey] = []
+        # Retention may delete the oldest events in the meantime.
+        with suppress(OffsetOutOfRange):
+            reader = self._log.open_reader(start)
+            while reader.offset < end and (records := reader.read(wait=False)):
+                used += used_keys(records)
+        return used
 
     def __enter__(self) -> "EventStore":
         return self

@@ -3,7 +3,7 @@
 import os
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from threading import Lock
 from typing import Final, NamedTuple, Protocol
 
@@ -12,6 +12,40 @@ from quorumlog.system import PathArgument, absolute_path
 
 KEY_ID_BYTES: Final = 8
 _SECRET_BYTES: Final = 32
+
+_ID_MARK: Final = b"QK\x03"
+"""Begins the ids of keys whose deletion is always recorded. Those of release 0.2 are all random."""
+
+_FORMAT: Final = 2
+"""Format 1 only has the table ``subject_keys``."""
+
+_SCHEMA: Final = (
+    "CREATE TABLE IF NOT EXISTS subject_keys ("
+    "  subject TEXT PRIMARY KEY, id BLOB NOT NULL, secret BLOB NOT NULL"
+    ") WITHOUT ROWID",
+    "CREATE TABLE subject_keys_forgotten (id BLOB PRIMARY KEY) WITHOUT ROWID",
+    # A trigger also records what programs of release 0.2 delete.
+    "CREATE TRIGGER subject_keys_deleted AFTER DELETE ON subject_keys BEGIN"
+    "  INSERT OR IGNORE INTO subject_keys_forgotten VALUES (old.id);"
+    "END",
+    # Not ``user_version``, because the file may also have tables of the program.
+    "CREATE TABLE subject_keys_format (format INTEGER NOT NULL, was_used INTEGER NOT NULL)",
+)
+
+_CHANGE_COUNTER: Final = slice(24, 28)
+"""The number of transactions in the header of a SQLite file."""
+
+_opening = Lock()
+"""Closing a descriptor releases all locks that SQLite has on the file in this process. So the file
+is only opened directly before it has a connection in use."""
+
+
+def _renew_lock() -> None:
+    global _opening
+    _opening = Lock()
+
+
+os.register_at_fork(after_in_child=_renew_lock)
 
 
 class SubjectKey(NamedTuple):
@@ -34,6 +68,9 @@ class SubjectKeys(Protocol):
 
     Backups of an event store must not contain the keys. Otherwise a subject that was forgotten can
     be read in them.
+
+    A store should also have the method :meth:`SqliteSubjectKeys.forgotten`. Without it, every key
+    that is not found counts as forgotten.
     """
 
     def find(self, subjects: Collection[str]) -> Mapping[str, SubjectKey]:
@@ -56,29 +93,72 @@ class SqliteSubjectKeys:
 
     Deleted keys are overwritten in the file. Copies of its blocks are not: those in the deleted
     journal of SQLite, and those that an SSD or a file system with snapshots keeps. So keep the file
-    on an encrypted volume.
+    on an encrypted volume. Of a deleted key, only the id remains.
     """
 
     def __init__(self, path: PathArgument | None) -> None:
         """
         Args:
-            path: the file. It is created if it does not exist. None: keep the keys in memory.
+            path: the file. If it does not exist, it is created with mode 0600. None: keep the keys
+                in memory.
 
         Raises:
             StorageError: the file cannot be used.
         """
         self._path = ":memory:" if path is None else absolute_path("subject_keys", path)
         self._lock = Lock()
-        with self._errors(), ExitStack() as on_error:
+        with _opening, self._errors(), ExitStack() as on_error:
+            if path is not None:
+                with suppress(FileExistsError):
+                    os.close(os.open(os.path.realpath(self._path), os.O_CREAT | os.O_EXCL, 0o600))
             self._connection = sqlite3.connect(self._path, check_same_thread=False)
             on_error.callback(self._connection.close)
-            self._connection.executescript(
-                "PRAGMA secure_delete = ON; PRAGMA synchronous = EXTRA;"
-                "CREATE TABLE IF NOT EXISTS subject_keys ("
-                "  subject TEXT PRIMARY KEY, id BLOB NOT NULL, secret BLOB NOT NULL"
-                ") WITHOUT ROWID"
-            )
+            self._connection.executescript("PRAGMA secure_delete = ON; PRAGMA synchronous = EXTRA")
+            self._was_used = self._prepare()
+            """Whether release 0.2 has had keys in the file. It did not record their deletion."""
             on_error.pop_all()
+
+    def __repr__(self) -> str:
+        return f"SqliteSubjectKeys({self._path!r})"
+
+    def _prepare(self) -> bool:
+        """Bring the file to the present format, unless it is read-only. Return ``_was_used``."""
+        connection = self._connection
+        if not self._has_table("subject_keys_format"):
+            was_used = self._has_table("subject_keys") and self._has_had_keys()
+            try:
+                with connection:
+                    connection.execute("BEGIN IMMEDIATE")
+                    # Another process may have been faster.
+                    if not self._has_table("subject_keys_format"):
+                        for statement in _SCHEMA:
+                            connection.execute(statement)
+                        connection.execute(
+                            "INSERT INTO subject_keys_format VALUES (?, ?)", (_FORMAT, was_used)
+                        )
+            except sqlite3.Error as error:
+                is_read_only = error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_READONLY
+                if is_read_only and self._has_table("subject_keys"):
+                    return was_used
+                raise
+        found, was_used = connection.execute("SELECT * FROM subject_keys_format").fetchone()[:2]
+        if found != _FORMAT:
+            raise StorageError(
+                f"the subject keys in {self._path} have format {found}, and this release reads "
+                f"formats 1 and {_FORMAT}: upgrade quorumlog"
+            )
+        return bool(was_used)
+
+    def _has_table(self, name: str) -> bool:
+        query = "SELECT 1 FROM sqlite_master WHERE name = ?"
+        return bool(self._connection.execute(query, (name,)).fetchall())
+
+    def _has_had_keys(self) -> bool:
+        """False for the file that release 0.2 created for a wrong path: it has one transaction."""
+        if self._connection.execute("SELECT 1 FROM subject_keys LIMIT 1").fetchall():
+            return True
+        with open(self._path, "rb") as file:
+            return int.from_bytes(file.read(_CHANGE_COUNTER.stop)[_CHANGE_COUNTER]) > 1
 
     def find(self, subjects: Collection[str]) -> Mapping[str, SubjectKey]:
         with self._errors():
@@ -99,10 +179,7 @@ class SqliteSubjectKeys:
             self._connection.executemany(
                 # Another process may have created the key in the meantime.
                 "INSERT OR IGNORE INTO subject_keys VALUES (?, ?, ?)",
-                [
-                    (subject, os.urandom(KEY_ID_BYTES), os.urandom(_SECRET_BYTES))
-                    for subject in missing
-                ],
+                [(subject, _new_id(), os.urandom(_SECRET_BYTES)) for subject in missing],
             )
         return {**found, **self.find(missing)}
 
@@ -112,6 +189,14 @@ class SqliteSubjectKeys:
                 "DELETE FROM subject_keys WHERE subject = ?", (subject,)
             )
             return deleted.rowcount > 0
+
+    def forgotten(self, ids: Collection[bytes]) -> Collection[bytes]:
+        """Those of ``ids`` that belong to keys which ``forget`` has deleted."""
+        query = "SELECT 1 FROM subject_keys_forgotten WHERE id = ?"
+        with self._errors():
+            if not self._has_table("subject_keys_forgotten"):
+                return set()
+            return {each for each in ids if self._connection.execute(query, (each,)).fetchall()}
 
     def close(self) -> None:
         with self._lock:
@@ -123,7 +208,34 @@ class SqliteSubjectKeys:
         with self._lock:
             try:
                 yield
-            except sqlite3.Error as error:
+            except (sqlite3.Error, OSError) as error:
                 raise StorageError(
                     f"the subject keys in {self._path} cannot be used: {error}"
                 ) from error
+
+
+def _new_id() -> bytes:
+    return _ID_MARK + os.urandom(KEY_ID_BYTES - len(_ID_MARK))
+
+
+def may_have_forgotten(keys: SubjectKeys, key_id: bytes) -> bool:
+    """Whether release 0.2 may have deleted this key from ``keys``, which left no trace."""
+    is_old_file = isinstance(keys, SqliteSubjectKeys) and keys._was_used
+    return is_old_file and not key_id.startswith(_ID_MARK)
+
+
+def has_old_keys(keys: SubjectKeys) -> bool:
+    """Whether ``keys`` still has a key that release 0.2 created."""
+    if not isinstance(keys, SqliteSubjectKeys):
+        return False
+    query = "SELECT 1 FROM subject_keys WHERE substr(id, 1, ?) != ? LIMIT 1"
+    with keys._errors():
+        return bool(keys._connection.execute(query, (len(_ID_MARK), _ID_MARK)).fetchall())
+
+
+def record_as_forgotten(keys: SqliteSubjectKeys, ids: Collection[bytes]) -> None:
+    """Let keys that ``keys`` does not have count as deleted."""
+    with keys._errors(), keys._connection:
+        keys._connection.executemany(
+            "INSERT OR IGNORE INTO subject_keys_forgotten VALUES (?)", [(each,) for each in ids]
+        )

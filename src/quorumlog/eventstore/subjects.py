@@ -1,0 +1,155 @@
+"""Uses the keys of subjects for one event store, and notices if they are not its own.
+
+Each encrypted event has the id of its key, and a store for keys remembers the ids of the keys that
+it has deleted. So a key is present, forgotten or unknown. The keys belong to an event store if they
+know the key of its newest encrypted event.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Final, NamedTuple
+
+from quorumlog.errors import InvalidArgument, KeyMissing, PermissionDenied, Unauthenticated
+from quorumlog.eventstore import encryption
+from quorumlog.eventstore.models import SUBJECT
+from quorumlog.eventstore.subject_keys import (
+    KEY_ID_BYTES,
+    SqliteSubjectKeys,
+    SubjectKey,
+    SubjectKeys,
+    has_old_keys,
+    may_have_forgotten,
+    record_as_forgotten,
+)
+from quorumlog.types import RecordData, VersionedRecord
+
+_FIRST_RANGE: Final = 64
+_MAX_RANGE: Final = 65_536
+
+
+class UsedKey(NamedTuple):
+    """The key with which an event was encrypted."""
+
+    subject: str
+    id: bytes
+
+
+def used_keys(records: Iterable[VersionedRecord]) -> list[UsedKey]:
+    """The keys of the encrypted ones of ``records``, in their order."""
+    return [
+        UsedKey(record.headers[SUBJECT].decode(), record.value[:KEY_ID_BYTES])
+        for record in records
+        if record.value is not None and SUBJECT in record.headers
+    ]
+
+
+def ranges_from_end(start: int, end: int) -> Iterator[tuple[int, int]]:
+    """Growing ranges of positions that cover ``[start, end)``, the newest first."""
+    size = _FIRST_RANGE
+    while end > start:
+        yield max(start, end - size), end
+        end, size = end - size, min(4 * size, _MAX_RANGE)
+
+
+class Subjects:
+    """Any thread may call it. All methods block, and raise KeyMissing if there are no keys.
+
+    Attributes:
+        is_checked: the keys belong to the event store, or that cannot be found out. Until then, no
+            key may be created or deleted.
+    """
+
+    def __init__(self, keys: SubjectKeys | None) -> None:
+        self._optional_keys = keys
+        self._forgotten = getattr(keys, "forgotten", None)
+        self.is_checked = self._forgotten is None
+        self._doubtful: UsedKey | None = None
+
+    @property
+    def _keys(self) -> SubjectKeys:
+        if self._optional_keys is None:
+            raise KeyMissing(
+                "the data of subjects is encrypted: open the event store with subject_keys"
+            )
+        return self._optional_keys
+
+    def encrypted(self, records: Sequence[RecordData]) -> list[RecordData]:
+        return encryption.encrypted(records, self._keys.create(encryption.subjects_of(records)))
+
+    def decrypted(self, records: Sequence[VersionedRecord]) -> tuple[list[VersionedRecord], bool]:
+        """``records`` without encryption, and whether that result is only true if the keys belong
+        to the event store. Raises KeyMissing for an unknown key."""
+        used = set(used_keys(records))
+        found = self._keys.find({each.subject for each in used})
+        unknown = self._unknown(used, found)
+        for each in unknown:
+            if not may_have_forgotten(self._keys, each.id):
+                raise self._unknown_key(each)
+        if len(unknown) < len(used):
+            self.is_checked = True
+        return encryption.decrypted(records, found), bool(unknown)
+
+    def forget(self, subject: str) -> bool:
+        return self._keys.forget(subject)
+
+    def forget_lost(self, used: Collection[UsedKey]) -> int:
+        """Let the unknown ones of ``used`` count as forgotten, and return their number."""
+        keys = self._keys
+        if not isinstance(keys, SqliteSubjectKeys):
+            raise InvalidArgument(
+                f"lost keys can only be recorded in a key file, not in {type(keys).__name__}: let "
+                "its method `forgotten` return their ids"
+            )
+        lost = self._unknown(used, keys.find({each.subject for each in used}))
+        record_as_forgotten(keys, [each.id for each in lost])
+        return len(lost)
+
+    @contextmanager
+    def checking(self) -> Iterator[None]:
+        """In the block, pass the keys of all events to ``check``, until ``is_checked``."""
+        try:
+            yield
+        except Unauthenticated:
+            raise
+        except PermissionDenied:
+            pass  # A program may be allowed to append only.
+        else:
+            # Release 0.2 has forgotten all subjects of the store, or the keys are those of another.
+            if not self.is_checked and self._doubtful is not None and has_old_keys(self._keys):
+                raise self._unknown_key(self._doubtful)
+        self.is_checked = True
+
+    def check(self, used: Sequence[UsedKey]) -> None:
+        """``used`` are the keys of some events, oldest first. Pass older ones in the next call."""
+        newest_first = dict.fromkeys(reversed(used))
+        found = self._keys.find({each.subject for each in newest_first})
+        unknown = self._unknown(newest_first, found)
+        for each in newest_first:
+            if each not in unknown:
+                self.is_checked = True
+                return
+            if not may_have_forgotten(self._keys, each.id):
+                raise self._unknown_key(each)
+            self._doubtful = each
+
+    def close(self) -> None:
+        if self._optional_keys is not None:
+            self._optional_keys.close()
+
+    def _unknown(self, used: Iterable[UsedKey], found: Mapping[str, SubjectKey]) -> set[UsedKey]:
+        absent = [
+            each for each in used if each.subject not in found or found[each.subject].id != each.id
+        ]
+        if not absent or self._forgotten is None:
+            return set()
+        forgotten = set(self._forgotten({each.id for each in absent}))
+        return {each for each in absent if each.id not in forgotten}
+
+    def _unknown_key(self, key: UsedKey) -> KeyMissing:
+        keys = self._keys
+        name = repr(keys) if isinstance(keys, SqliteSubjectKeys) else type(keys).__name__
+        return KeyMissing(
+            f"{name} does not have the key {key.id.hex()} of the subject {key.subject!r}, and has "
+            "not forgotten it: open the event store with its own subject_keys, or with a newer "
+            "backup of them; if the keys are lost for good, call forget_lost_keys()"
+        )
