@@ -7,7 +7,7 @@ from typing import Final
 
 from quorumlog.errors import ProtocolError
 from quorumlog.logger import get_logger
-from quorumlog.ports import Clock
+from quorumlog.ports import Clock, ClockReading
 from quorumlog.replication.clocks import (
     CLOCK_GROUP,
     ClockMessage,
@@ -79,6 +79,8 @@ class ClockExchange:
         self._send = send
         self._offsets = ClockOffsets(tolerance_s, _COUNTED_INTERVALS * interval_s)
         self.clock = MajorityClock(clock, self._offsets)
+        self.readings: dict[NodeId, ClockReading] = {}
+        """From the newest message of each node."""
         self._unanswered: dict[NodeId, int] = {}
         """Questions since the last answer."""
         self._warned_at: dict[NodeId, float] = {}
@@ -137,11 +139,14 @@ class ClockExchange:
             return
         if message is None:
             return
+        own = ClockReading.of(self._own)
+        if message.monotonic_ms is not None:
+            self.readings[sender] = ClockReading(message.monotonic_ms, message.wall_ms, own.known_s)
         if not message.is_answer:
-            answer = ClockMessage(True, message.token, self._own.wall_ms())
+            answer = ClockMessage(True, message.token, own.wall_ms, own.monotonic_ms)
             self._send(sender, CLOCK_GROUP, answer.encode())
             return
-        now_s, asked_s = self._own.monotonic_s(), message.token / 1e6
+        now_s, asked_s = own.known_s, message.token / 1e6
         if asked_s <= now_s + 1e-6:
             self._unanswered[sender] = 0
             self._offsets.measured(sender, message.wall_ms, min(asked_s, now_s), now_s)
@@ -152,7 +157,7 @@ class ClockExchange:
         self._offsets.remember(now_s, wall_ms)
         self._log_disagreement(now_s, wall_ms)
         neighbours = self._neighbours()
-        question = ClockMessage(False, int(now_s * 1e6), wall_ms).encode()
+        question = ClockMessage(False, int(now_s * 1e6), wall_ms, int(now_s * 1000)).encode()
         is_new = any(0 < self._unanswered.get(peer, 1) < _FIRST_QUESTIONS for peer in neighbours)
         for peer in neighbours:
             self._unanswered[peer] = self._unanswered.get(peer, 0) + 1

@@ -5,14 +5,15 @@ offset is known within half a round trip, as in NTP (RFC 5905, section 8). The m
 reserved group number :data:`CLOCK_GROUP`, which release 0.1 ignores. Little-endian. Additional
 bytes and other versions are ignored:
 
-======  ====  =======  ========================================================================
-offset  size  field    meaning
-======  ====  =======  ========================================================================
-0       1     version  1
-1       1     kind     0: a question; 1: the answer to one
-2       8     token    of the question: the asking node's monotonic clock, in microseconds
-10      8     wall_ms  the wall clock of the sender, milliseconds since 1970
-======  ====  =======  ========================================================================
+======  ====  ============  ===================================================================
+offset  size  field         meaning
+======  ====  ============  ===================================================================
+0       1     version       1
+1       1     kind          0: a question; 1: the answer to one
+2       8     token         of the question: the asking node's monotonic clock, in microseconds
+10      8     wall_ms       the wall clock of the sender, milliseconds since 1970
+18      8     monotonic_ms  its monotonic clock at the same moment; missing before release 0.3
+======  ====  ============  ===================================================================
 """
 
 import struct
@@ -29,6 +30,7 @@ CLOCK_GROUP: Final = GroupId((1 << 64) - 2)
 
 _VERSION: Final = 1
 _MESSAGE: Final = struct.Struct("<BBQQ")
+_MONOTONIC: Final = struct.Struct("<q")
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +38,11 @@ class ClockMessage:
     is_answer: bool
     token: int
     wall_ms: int
+    monotonic_ms: int | None = None
 
     def encode(self) -> bytes:
-        return _MESSAGE.pack(_VERSION, self.is_answer, self.token, max(0, self.wall_ms))
+        head = _MESSAGE.pack(_VERSION, self.is_answer, self.token, max(0, self.wall_ms))
+        return head if self.monotonic_ms is None else head + _MONOTONIC.pack(self.monotonic_ms)
 
     @staticmethod
     def decode(payload: Buffer) -> "ClockMessage | None":
@@ -55,7 +59,10 @@ class ClockMessage:
         version, kind, token, wall_ms = _MESSAGE.unpack_from(payload)
         if version != _VERSION or kind > 1:
             raise ProtocolError(f"a clock message begins with version {version} and kind {kind}")
-        return ClockMessage(bool(kind), token, wall_ms)
+        monotonic_ms = None
+        if len(payload) >= _MESSAGE.size + _MONOTONIC.size:
+            (monotonic_ms,) = _MONOTONIC.unpack_from(payload, _MESSAGE.size)
+        return ClockMessage(bool(kind), token, wall_ms, monotonic_ms)
 
 
 class ClockTrust(Enum):

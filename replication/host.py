@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -14,7 +14,7 @@ from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.log import LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.logger import get_logger
-from quorumlog.ports import Clock, Disk, PeerTransport, Worker
+from quorumlog.ports import Clock, ClockReading, Disk, PeerTransport, Worker
 from quorumlog.replication.catch_up.clean_points import FIRST_CLEAN_TYPE, CleanPoints
 from quorumlog.replication.catch_up.messages import is_repair_message
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
@@ -231,6 +231,11 @@ class GroupHost:
         """How many seconds the wall clock of each node that shares groups with this one is ahead of
         this node's clock. Without nodes that have not answered lately, or run release 0.1."""
         return self._clocks.offsets_s
+
+    @property
+    def clock_readings(self) -> Mapping[NodeId, ClockReading]:
+        """The newest reading of the clocks of each node that shares groups with this one."""
+        return self._clocks.readings
 
     def leaderless(self) -> list[GroupId]:
         """The groups whose local replica takes part and knows no leader. Cheap if most groups are

@@ -8,7 +8,7 @@ tests. Only the real implementations use the operating system.
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 from quorumlog.types import Buffer, GroupId, NodeId
 
@@ -25,6 +25,20 @@ class Clock(Protocol):
     def monotonic_s(self) -> float: ...
 
     def wall_ms(self) -> int: ...
+
+
+class ClockReading(NamedTuple):
+    """Both clocks of a node at one moment. That moment was not after ``known_s``, a time of the
+    monotonic clock of the node that has the reading."""
+
+    monotonic_ms: int
+    wall_ms: int
+    known_s: float
+
+    @staticmethod
+    def of(clock: Clock) -> "ClockReading":
+        now_s = clock.monotonic_s()
+        return ClockReading(int(now_s * 1000), clock.wall_ms(), now_s)
 
 
 class Readable(Protocol):

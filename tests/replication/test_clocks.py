@@ -107,8 +107,13 @@ def test_a_slow_answer_disputes_nothing_and_an_old_one_is_forgotten() -> None:
 def test_a_message_with_fields_of_later_releases_is_decoded(
     is_answer: bool, token: int, wall_ms: int, more: bytes
 ) -> None:
-    message = ClockMessage(is_answer, token, wall_ms)
+    message = ClockMessage(is_answer, token, wall_ms, token // 1000)
     assert ClockMessage.decode(message.encode() + more) == message
+
+
+def test_a_message_of_release_0_2_has_no_monotonic_time() -> None:
+    payload = bytes.fromhex("01 01 0700000000000000 0900000000000000")
+    assert ClockMessage.decode(payload) == ClockMessage(True, 7, 9, None)
 
 
 @given(st.binary(max_size=40))

@@ -36,6 +36,10 @@ class SimClock:
             skew_ms=rng.randint(-max_skew_ms, max_skew_ms),
         )
 
+    def boot(self, uptime_s: float) -> None:
+        """Continue with the monotonic clock of another boot. No process may be using this clock."""
+        self._offset_s += uptime_s - self.monotonic_s()
+
     def monotonic_s(self) -> float:
         return self._offset_s + self._loop.time() * self._rate
 

@@ -11,6 +11,7 @@ from quorumlog.errors import QuorumlogError, RevisionCompacted
 from quorumlog.tables import commands
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
+from quorumlog.tables.clock import TableClock
 from quorumlog.tables.events import Events
 from quorumlog.tables.lock_queue import LockQueue
 from quorumlog.tables.replica import TableReplica
@@ -46,7 +47,7 @@ def _with(clients: str, *faults: str, stream_break: float = 0.0) -> Callable[[Sw
 
 
 def _wall_clock(now_ms: Any) -> Any:
-    def mutant(self: TableReplica) -> int:
+    def mutant(self: TableClock) -> int:
         """Deadlines count by the wall clock of the leader."""
         return self._clock.wall_ms()
 
@@ -161,7 +162,7 @@ _TELLERS: Final = "teller teller teller"
 COORDINATION_MUTANTS: Final = (
     Mutant(
         "expiry by the wall clock",
-        TableReplica,
+        TableClock,
         "now_ms",
         _wall_clock,
         _WITHIN,

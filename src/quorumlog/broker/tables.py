@@ -1,6 +1,7 @@
 """The tables on this node, and the parts of transactions that arrive at its partitions."""
 
 import asyncio
+import zlib
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
@@ -18,10 +19,11 @@ from quorumlog.groups.ports import Layout
 from quorumlog.groups.queue_server import QueueServer
 from quorumlog.log.batch import Draft
 from quorumlog.names import GROUP_TABLE, QUEUE_TABLE
-from quorumlog.ports import Clock
+from quorumlog.ports import Clock, ClockReading
 from quorumlog.replication.host import GroupHost
 from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables.clock import Writers
 from quorumlog.tables.server import TableServer
 from quorumlog.tasks import shielded
 from quorumlog.types import Buffer, CheckpointMove, GroupId, NodeId
@@ -131,7 +133,8 @@ class NodeTables:
         if known is not None:
             self._close(partition.group)
         log = PartitionTableLog(partition, self._host.report_damage)
-        server = TableServer(name, partition.group, log, self, self._clock)
+        writers = Writers(_writer_of(self._node_id), self._reading_of)
+        server = TableServer(name, partition.group, log, self, self._clock, writers)
         duties = [server.run()]
         if name.startswith(GROUP_TABLE):
             duties.append(Assignor(name, server.replica, self).run())
@@ -141,6 +144,10 @@ class NodeTables:
             duties.append(queue.run())
         self._open[partition.group] = _Open(log, server, [*map(self._tasks.create_task, duties)])
         return server
+
+    def _reading_of(self, writer: int) -> ClockReading | None:
+        readings = self._host.clock_readings.items()
+        return next((reading for node, reading in readings if _writer_of(node) == writer), None)
 
     def _close(self, group: GroupId) -> None:
         known = self._open.pop(group)
@@ -236,3 +243,7 @@ class NodeTables:
             await shielded(self._append_moving(led, draft, CheckpointMove(name, has, last)))
         elif led.machine.client_state.checkpoints.get(name, 0) < last:
             raise Unavailable("the records of the transaction are appended, but not committed yet")
+
+
+def _writer_of(node: NodeId) -> int:
+    return zlib.crc32(node.encode())

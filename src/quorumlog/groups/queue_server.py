@@ -21,6 +21,7 @@ from quorumlog.ports import Clock
 from quorumlog.tables import limits
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
+from quorumlog.tables.commands import keep_time
 from quorumlog.tables.replica import TableReplica
 
 T = TypeVar("T")
@@ -196,6 +197,7 @@ class QueueServer:
                     state.accept(record)
                 elif outcome == pb.Settlement.RELEASE:
                     due_ms = delay_ms and changes.now_ms + delay_ms + 1
+                    keep_time(changes, due_ms)
                     state.release(record, due_ms, reason or "released at its last attempt")
                 elif outcome == pb.Settlement.REJECT:
                     state.reject(record, reason)

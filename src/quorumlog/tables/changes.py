@@ -8,8 +8,8 @@ from quorumlog.tables.state import TableState
 class Changes:
     """Changes the state at once, so that the next command sees the rows, and can undo that."""
 
-    def __init__(self, state: TableState, now_ms: int) -> None:
-        """``now_ms`` is the clock of the table."""
+    def __init__(self, state: TableState, now_ms: int, stamp: bytes = b"") -> None:
+        """``now_ms`` and ``stamp`` are from the clock of the table."""
         self.state = state
         self.now_ms = now_ms
         self.start = state.end
@@ -18,6 +18,7 @@ class Changes:
         """That of the present command."""
         self.transactions: list[int] = []
         """The revisions that have parts for other partitions."""
+        self._stamp = stamp
         self._request_id = b""
         self._request_ids: list[bytes] = []
         self._encoded: list[bytes] = []
@@ -63,7 +64,8 @@ class Changes:
         if request_id:
             state.requests.add(request_id, revision)
             self._request_ids.append(request_id)
-        encoded = encode_row(key, row, self.now_ms, request_id, expired)
+        encoded = encode_row(key, row, self.now_ms, request_id, expired, self._stamp)
+        self._stamp = b""
         self._encoded.append(encoded)
         self.size_bytes += len(encoded)
         self._before.append((key, before))

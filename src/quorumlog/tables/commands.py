@@ -20,7 +20,7 @@ from quorumlog.tables import limits
 from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
-from quorumlog.tables.clock import deadline_ms
+from quorumlog.tables.clock import TICK_MS, deadline_ms
 from quorumlog.tables.rows import (
     DELIVERED,
     FENCE,
@@ -28,6 +28,7 @@ from quorumlog.tables.rows import (
     OWN,
     PARTS,
     TIME,
+    WAIT,
     Row,
     number_in,
     numbered,
@@ -224,6 +225,14 @@ def expire_next(changes: Changes) -> bool:
 def write_time(changes: Changes) -> None:
     changes.begin()
     changes.write(TIME, b"")
+
+
+def keep_time(changes: Changes, until_ms: int) -> None:
+    """Let the leader write the time until ``until_ms``, as it does before a deadline of a row."""
+    row = changes.state.rows.get(WAIT)
+    if until_ms > (0 if row is None else row.expires_at_ms):
+        # A little longer, so that a busy table rarely writes this row.
+        changes.write(WAIT, b"", expires_at_ms=until_ms + TICK_MS)
 
 
 def _failed(state: TableState, comparisons: Sequence[pb.Comparison]) -> list[pb.FailedComparison]:

@@ -10,7 +10,7 @@ from typing import Any, Final
 from quorumlog.errors import OutcomeUnknown, Unavailable
 from quorumlog.ports import Clock
 from quorumlog.tables.changes import Changes
-from quorumlog.tables.clock import TableClock
+from quorumlog.tables.clock import TableClock, Writers
 from quorumlog.tables.courier import Courier
 from quorumlog.tables.ports import TableLog, Targets
 from quorumlog.tables.rows import decode_rows
@@ -37,6 +37,7 @@ class TableReplica:
         log: TableLog,
         targets: Targets,
         clock: Clock,
+        writers: Writers,
         on_change: Callable[[], None],
     ) -> None:
         """``on_change`` is called after rows were added or undone, and when the term ends."""
@@ -47,19 +48,20 @@ class TableReplica:
         self._name = name
         self._new_courier = partial(Courier, name, group, targets)
         self._clock = clock
+        self._writers = writers
         self._on_change = on_change
         self._uncommitted: deque[tuple[Changes, asyncio.Future[Any]]] = deque()
         self._clear()
 
     def _clear(self) -> None:
         self.state = TableState()
-        self.clock = TableClock(self._clock.monotonic_s())
+        self.clock = TableClock(self._clock, self._writers)
         self._tombstones_before = self.log.tombstones_before
         self._last_missing = -1
         """The last offset that compaction had removed when the state passed it."""
 
     def now_ms(self) -> int:
-        return self.clock.now_ms(self._clock.monotonic_s())
+        return self.clock.now_ms()
 
     @property
     def committed_end(self) -> int:
@@ -94,17 +96,19 @@ class TableReplica:
         if self.log.tombstones_before > max(self.state.end, self._tombstones_before):
             # The state may have a key whose tombstone is gone.
             self._clear()
-        state, now_s = self.state, self._clock.monotonic_s()
+        state = self.state
         batches, end = self.log.read(state.end, CHUNK_BYTES)
         for batch in batches:
-            for key, row, time_ms, request_id, _, _ in decode_rows(batch, state.end):
+            rows = list(decode_rows(batch, state.end))
+            for key, row, _, request_id, _, _, _ in rows:
                 if row.offset > state.end:
                     self._last_missing = row.offset - 1
                 state.set(key, row)
                 state.end = row.offset + 1
                 if request_id:
                     state.requests.add(request_id, row.revision)
-                self.clock.continue_from(time_ms, now_s)
+            if rows:
+                self.clock.continue_from(rows[0].time_ms, rows[0].stamp)
         if end > state.end:
             self._last_missing, state.end = end - 1, end
         self._on_change()
@@ -139,7 +143,7 @@ class TableReplica:
 
     def _take_over(self, term: int) -> None:
         self.term = term
-        self.clock.led_since_ms = self.now_ms()
+        self.clock.take_over()
         self.courier = self._new_courier()
         for revision, stored in sorted(self.state.parts.items()):
             self.courier.add(revision, stored.parts)
@@ -153,7 +157,7 @@ class TableReplica:
 
     def new_changes(self) -> Changes:
         """Begin a batch. Pass it to :meth:`append`, or undo it, before the next ``await``."""
-        return Changes(self.state, self.now_ms())
+        return Changes(self.state, *self.clock.time_and_stamp())
 
     def append(self, changes: Changes) -> None:
         """Append the rows, if there are any. If the log refuses them, they are undone."""
@@ -164,7 +168,7 @@ class TableReplica:
         except BaseException:
             changes.undo()
             raise
-        self.clock.written_ms = changes.now_ms
+        self.clock.appended(changes.now_ms)
         self._uncommitted.append((changes, outcome))
         outcome.add_done_callback(self._appended)
         self._on_change()

@@ -11,6 +11,7 @@ key                    value
 0xFF ``d`` source      the revision of the last part from this ``DeliverRequest.source``
 0xFF ``f`` key         empty. Its header has the fencing token of a key that was deleted
 0xFF ``t``             empty. Its header has the time
+0xFF ``w``             empty. It expires after the last delay of a queue
 =====================  ==========================================================================
 
 Numbers are decimal. Each record has the header ``quorumlog-table`` with a ``stored.Header``.
@@ -36,6 +37,7 @@ PARTS: Final = OWN + b"x"
 DELIVERED: Final = OWN + b"d"
 FENCE: Final = OWN + b"f"
 TIME: Final = OWN + b"t"
+WAIT: Final = OWN + b"w"
 
 
 class Row(NamedTuple):
@@ -60,6 +62,7 @@ class StoredRow(NamedTuple):
     request_id: bytes
     expired: bool
     timestamp_ms: int = 0
+    stamp: bytes = b""
 
 
 def numbered(kind: bytes, number: int) -> bytes:
@@ -74,7 +77,9 @@ def number_in(digits: bytes) -> int:
     return int(digits)
 
 
-def encode_row(key: bytes, row: Row, time_ms: int, request_id: bytes, expired: bool) -> bytes:
+def encode_row(
+    key: bytes, row: Row, time_ms: int, request_id: bytes, expired: bool, stamp: bytes = b""
+) -> bytes:
     """Encode the record as a field of a batch's body."""
     header = stored.Header(time_ms=time_ms, previous=row.previous)
     # Most of these fields are 0, and setting one takes longer than the test.
@@ -89,6 +94,8 @@ def encode_row(key: bytes, row: Row, time_ms: int, request_id: bytes, expired: b
         header.request_id = request_id
     if expired:
         header.expired = True
+    if stamp:
+        header.stamp = stamp
     record = RecordData(row.value, key, {HEADER: header.SerializeToString()})
     return encode_record(record, MAX_BATCH_BYTES)
 
@@ -132,4 +139,6 @@ def decode_rows(batch: Batch, start: int) -> Iterator[StoredRow]:
             header.expires_at_ms,
             header.fencing_token,
         )
-        yield StoredRow(key, row, header.time_ms, header.request_id, header.expired, timestamp_ms)
+        yield StoredRow(
+            key, row, header.time_ms, header.request_id, header.expired, timestamp_ms, header.stamp
+        )

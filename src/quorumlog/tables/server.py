@@ -25,7 +25,7 @@ from quorumlog.rate_limit import RateLimit
 from quorumlog.tables import commands, limits
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
-from quorumlog.tables.clock import FIRST_TICK_MS
+from quorumlog.tables.clock import FIRST_TICK_MS, ONE_WRITER, Writers
 from quorumlog.tables.containers import Recent
 from quorumlog.tables.events import Events
 from quorumlog.tables.lock_waiters import LockWaiters
@@ -74,14 +74,20 @@ class TableServer:
     """
 
     def __init__(
-        self, name: str, group: int, log: TableLog, targets: Targets, clock: Clock
+        self,
+        name: str,
+        group: int,
+        log: TableLog,
+        targets: Targets,
+        clock: Clock,
+        writers: Writers = ONE_WRITER,
     ) -> None:
         """``group`` is unique for each table that can deliver to ``targets``, and larger for later
         ones."""
         self._name = name
         self._log = log
         self._targets = targets
-        self.replica = TableReplica(name, group, log, targets, clock, self._wake_waiters)
+        self.replica = TableReplica(name, group, log, targets, clock, writers, self._wake_waiters)
         self._commands = commands.Commands(name, group)
         self.first_token = self._commands.first_token
         self.expired_leases = 0

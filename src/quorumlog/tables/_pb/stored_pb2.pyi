@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Header(_message.Message):
-    __slots__ = ("time_ms", "number", "created_revision", "previous", "lease", "expires_at_ms", "fencing_token", "request_id", "expired")
+    __slots__ = ("time_ms", "number", "created_revision", "previous", "lease", "expires_at_ms", "fencing_token", "request_id", "expired", "stamp")
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     CREATED_REVISION_FIELD_NUMBER: _ClassVar[int]
@@ -18,6 +18,7 @@ class Header(_message.Message):
     FENCING_TOKEN_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
+    STAMP_FIELD_NUMBER: _ClassVar[int]
     time_ms: int
     number: int
     created_revision: int
@@ -27,7 +28,8 @@ class Header(_message.Message):
     fencing_token: int
     request_id: bytes
     expired: bool
-    def __init__(self, time_ms: _Optional[int] = ..., number: _Optional[int] = ..., created_revision: _Optional[int] = ..., previous: _Optional[int] = ..., lease: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., fencing_token: _Optional[int] = ..., request_id: _Optional[bytes] = ..., expired: bool = ...) -> None: ...
+    stamp: bytes
+    def __init__(self, time_ms: _Optional[int] = ..., number: _Optional[int] = ..., created_revision: _Optional[int] = ..., previous: _Optional[int] = ..., lease: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., fencing_token: _Optional[int] = ..., request_id: _Optional[bytes] = ..., expired: bool = ..., stamp: _Optional[bytes] = ...) -> None: ...
 
 class Lease(_message.Message):
     __slots__ = ("ttl_ms", "lock", "max_holders", "value", "value_revision")
