@@ -98,6 +98,23 @@ async def test_a_transaction_does_not_wait_for_deliveries_that_were_stopped():
 
 
 @simulated
+async def test_a_result_names_the_partitions_that_lack_their_parts():
+    class Targets(StuckTargets):
+        async def deliver(self, request):
+            return request.parts[0].partition == 0 or await super().deliver(request)
+
+    async def delayed(*partitions):
+        parts = [pb.Part(topic="u", partition=each, records=[pb.Record()]) for each in partitions]
+        (result,) = await table.write([transaction(parts=parts)])
+        return [(part.topic, part.partition, len(part.records)) for part in result.delayed]
+
+    table = server_of(ListLog(), 1, Targets())
+    assert await delayed(0, 1) == [("u", 1, 0)]
+    assert await delayed(0) == []
+    assert await delayed(2, 0) == [("u", 1, 0), ("u", 2, 0)]
+
+
+@simulated
 async def test_a_target_gets_its_parts_in_order_also_if_its_id_has_changed():
     """A cluster that is restored from a backup has other topic ids."""
 

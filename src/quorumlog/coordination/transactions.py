@@ -166,6 +166,13 @@ class TransactionBuilder(Generic[V]):
             return await self._commit_all()
 
     async def _commit_all(self) -> Committed:
+        result = await self._decide()
+        if result.has_pending_parts:
+            return Committed(result.revision, await self._is_delivered(result.revision))
+        return Committed(result.revision)
+
+    async def _decide(self) -> pb.Result:
+        """Commit, without waiting for parts that are delayed. The outbox calls this too."""
         self._is_sent = True
         try:
             result = await self._send(is_cached=True)
@@ -179,9 +186,7 @@ class TransactionBuilder(Generic[V]):
             self._command.request_id = uuid.uuid4().bytes
             comparisons = self._own.comparisons
             raise ComparisonFailed([_failed(comparisons[f.number], f) for f in result.failed])
-        if result.has_pending_parts:
-            return Committed(result.revision, await self._is_delivered(result.revision))
-        return Committed(result.revision)
+        return result
 
     async def _send(self, *, is_cached: bool) -> pb.Result:
         if self._tables or self._records:

@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from quorumlog.errors import QuorumlogError
@@ -69,6 +70,14 @@ class Courier:
             return set(revisions)  # this courier may never have got the parts
         pending = {revision for revision in awaited if revision in self._remaining}
         return {*pending, ALL_TRANSACTIONS}.intersection(revisions) if pending else pending
+
+    def delayed(self, revision: int) -> list[pb.Part]:
+        """Name up to ``MAX_OPERATIONS`` targets that lack a part with at most this revision."""
+        found = (each for each, queue in self._queues.items() if queue and queue[0][0] <= revision)
+        return [
+            pb.Part(topic=topic, partition=partition)
+            for topic, partition in islice(found, MAX_OPERATIONS)
+        ]
 
     def stop(self) -> None:
         """Cancel all deliveries, and end all waits."""

@@ -291,6 +291,8 @@ class TableServer:
             for revision in await courier.wait([*waiting], _PARTS_WAIT_S):
                 for outcome in waiting[revision]:
                     outcome.has_pending_parts = True
+                    if len(requested) == 1:  # otherwise the response could be too large
+                        outcome.delayed.extend(courier.delayed(revision))
         return outcomes
 
     def _remember_refusal(self, request_id: bytes, refusal: pb.Result) -> None:

@@ -360,20 +360,22 @@ class Error(_message.Message):
     def __init__(self, reason: _Optional[str] = ..., message: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., retryable: bool = ...) -> None: ...
 
 class Result(_message.Message):
-    __slots__ = ("error", "revision", "failed", "lease", "is_holder", "has_pending_parts")
+    __slots__ = ("error", "revision", "failed", "lease", "is_holder", "has_pending_parts", "delayed")
     ERROR_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     FAILED_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
     IS_HOLDER_FIELD_NUMBER: _ClassVar[int]
     HAS_PENDING_PARTS_FIELD_NUMBER: _ClassVar[int]
+    DELAYED_FIELD_NUMBER: _ClassVar[int]
     error: Error
     revision: int
     failed: _containers.RepeatedCompositeFieldContainer[FailedComparison]
     lease: int
     is_holder: bool
     has_pending_parts: bool
-    def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., revision: _Optional[int] = ..., failed: _Optional[_Iterable[_Union[FailedComparison, _Mapping]]] = ..., lease: _Optional[int] = ..., is_holder: bool = ..., has_pending_parts: bool = ...) -> None: ...
+    delayed: _containers.RepeatedCompositeFieldContainer[Part]
+    def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., revision: _Optional[int] = ..., failed: _Optional[_Iterable[_Union[FailedComparison, _Mapping]]] = ..., lease: _Optional[int] = ..., is_holder: bool = ..., has_pending_parts: bool = ..., delayed: _Optional[_Iterable[_Union[Part, _Mapping]]] = ...) -> None: ...
 
 class WriteRequest(_message.Message):
     __slots__ = ("table", "topic_id", "direct", "commands")
