@@ -1,11 +1,14 @@
 """Codecs convert the values of a program to the bytes of records, and back."""
 
 import json
+import re
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Generic
 
 from quorumlog.errors import InvalidArgument
+from quorumlog.read_back import Misfit, cause_of, check_read_back, field_name
+from quorumlog.scalars import builtin
 from quorumlog.types import V
 
 
@@ -13,43 +16,98 @@ from quorumlog.types import V
 class Codec(Generic[V]):
     """A function that encodes a value, and one that decodes it.
 
-    For example ``quorumlog.JSON``, or for a pydantic model ``Order``:
-    ``Codec(lambda order: order.model_dump_json().encode(), Order.model_validate_json)``.
+    For example ``quorumlog.JSON``, or ``Codec(str.encode, bytes.decode)`` for text.
 
     The functions are not called for records without a value, so they never get None.
+
+    Attributes:
+        verify: decode each value before it is written, and refuse it if it would be read back
+            changed, or not at all. Turn it off for a codec that is meant to lose something, such as
+            precision, or to save the time.
     """
 
     encode: Callable[[V], bytes]
     decode: Callable[[bytes], V]
+    verify: bool = field(default=True, kw_only=True)
 
 
 def encoded(codec: Codec[V], value: V | None) -> bytes | None:
-    """Encode ``value``. Raises InvalidArgument if the codec fails."""
+    """Encode ``value``. Raises InvalidArgument if the codec fails, or would change the value."""
     if value is None:
         return None
     try:
         data = codec.encode(value)
     except Exception as error:
-        # Without the text of the error, which may contain the value.
         raise InvalidArgument(
-            f"the codec cannot encode a value of type {type(value).__name__}: "
-            f"{type(error).__name__}"
+            f"the codec cannot encode a value of type {type(value).__name__}: {cause_of(error)}"
         ) from error
-    if isinstance(data, bytes | bytearray | memoryview):
-        return bytes(data)
-    raise InvalidArgument(f"the codec's `encode` must return bytes, not {type(data).__name__}")
+    if type(data) is not bytes:
+        if not isinstance(data, bytes | bytearray | memoryview):
+            raise InvalidArgument(
+                f"the codec's `encode` must return bytes, not {type(data).__name__}"
+            )
+        data = bytes(data)
+    if is_verified(codec):
+        try:
+            check_read_back(value, data, codec.decode, may_convert=True)
+        except Misfit as error:
+            raise InvalidArgument(
+                f"the codec does not preserve a value of type {type(value).__name__}: {error}. "
+                "Change the value or the codec, or create the codec with verify=False"
+            ) from error
+    return data
+
+
+def is_verified(codec: Codec[Any]) -> bool:
+    """Whether to read values back. Any object with ``encode`` and ``decode`` serves as a codec."""
+    return getattr(codec, "verify", True) and callable(getattr(codec, "decode", None))
+
+
+def plain_number(value: object) -> Any:
+    """The hook of encoders for unknown types: converts the numbers of numpy. Raises Misfit."""
+    number = builtin(value)
+    if type(number) not in (int, float, bool):
+        raise Misfit(f"it contains a {type(value).__name__}")
+    return number
 
 
 def _to_json(value: object) -> bytes:
     try:
-        return _PLAIN.encode(value).encode()
+        data = _PLAIN.encode(value).encode()
     except UnicodeEncodeError:
         # Half of a surrogate pair, which JSON can only represent as an escape.
-        return _ESCAPED.encode(value).encode()
+        data = _ESCAPED.encode(value).encode()
+        # Two halves in a row would be read as one character.
+        check_read_back(value, data, _from_json)
+    if _find_converted_key(data):
+        _check_keys(value)
+    return data
 
 
-_PLAIN: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-_ESCAPED: Final = json.JSONEncoder(allow_nan=False, separators=(",", ":"))
+def _check_keys(value: object) -> None:
+    if isinstance(value, dict):
+        for key in value:
+            if not isinstance(key, str):
+                raise Misfit(f"keys in JSON must be str, not {type(key).__name__}")
+    elif not isinstance(value, list | tuple):
+        return
+    for key, part in value.items() if isinstance(value, dict) else enumerate(value):
+        try:
+            _check_keys(part)
+        except Misfit as error:
+            raise Misfit(f"{field_name(key)}: {error}") from None
+
+
+_OPTIONS: Final[dict[str, Any]] = {
+    "allow_nan": False,
+    "separators": (",", ":"),
+    "default": plain_number,
+}
+_PLAIN: Final = json.JSONEncoder(ensure_ascii=False, **_OPTIONS)
+_ESCAPED: Final = json.JSONEncoder(**_OPTIONS)
+_find_converted_key: Final = re.compile(rb'":(?:(?<=\d":)|(?<=true":|alse":|null":))').search
+"""Finds keys that ``json`` may have made of a number, a bool or None. This is faster than looking
+at each key of the value."""
 
 
 def _from_json(data: bytes) -> Any:
@@ -60,9 +118,10 @@ def _from_json(data: bytes) -> Any:
         return json.loads(data)
 
 
-JSON: Final[Codec[Any]] = Codec(_to_json, _from_json)
+JSON: Final[Codec[Any]] = Codec(_to_json, _from_json, verify=False)
 """Encodes values as JSON in UTF-8: dicts with str keys, lists, str, numbers, True, False, and None
-inside of them.
+inside of them. Tuples are read back as lists, and the numbers of numpy as those of Python.
 
+Its ``encode`` refuses everything else that would be read back changed, so it needs no ``verify``.
 ``NaN`` and infinity are refused, because other languages cannot read them.
 """

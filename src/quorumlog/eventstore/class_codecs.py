@@ -2,17 +2,24 @@
 
 from collections.abc import Callable
 from dataclasses import is_dataclass
-from json import JSONDecoder
+from functools import partial
+from inspect import signature
+from json import JSONDecoder, JSONEncoder
 from typing import Any, Final, NamedTuple
 
-from quorumlog.codec import JSON, Codec
+import msgpack
+
+from quorumlog.codec import JSON, Codec, is_verified, plain_number
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore.dataclass_codec import dataclass_converter
+from quorumlog.eventstore.pydantic_input import input_converter
 
 PROTOBUF = "protobuf"
 """The name of the codec of all protobuf messages."""
 
 _scan_json: Final = JSONDecoder().raw_decode
+_to_text: Final = JSONEncoder(ensure_ascii=False, default=plain_number).encode
+"""Unlike ``JSON.encode``, it passes on infinity and keys that are numbers, which pydantic reads."""
 
 
 def _from_json(data: bytes) -> Any:
@@ -25,8 +32,13 @@ def _from_json(data: bytes) -> Any:
     return value if end == len(text) else JSON.decode(data)
 
 
-EVENT_JSON: Final[Codec[Any]] = Codec(JSON.encode, _from_json)
+EVENT_JSON: Final[Codec[Any]] = Codec(JSON.encode, _from_json, verify=False)
 """The codec ``json`` of event stores."""
+
+MSGPACK: Final[Codec[Any]] = Codec(
+    partial(msgpack.packb, default=plain_number), partial(msgpack.unpackb, strict_map_key=False)
+)
+"""The codec ``msgpack`` of event stores."""
 
 
 class ClassCodec(NamedTuple):
@@ -37,12 +49,14 @@ class ClassCodec(NamedTuple):
         encode: returns the bytes of an instance.
         decode: returns the instance for bytes that ``encode`` returned.
         from_plain: returns the instance for plain data, such as a dict.
+        verify: whether ``encode`` may accept what ``decode`` does not return.
     """
 
     name: str
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
     from_plain: Callable[[Any], Any]
+    verify: bool = True
 
 
 def class_codec(cls: Any, name: str, codec: Codec[Any]) -> ClassCodec:
@@ -53,17 +67,19 @@ def class_codec(cls: Any, name: str, codec: Codec[Any]) -> ClassCodec:
         NameError: an annotation names a class that is not defined yet.
     """
     if cls is dict:
-        return ClassCodec(name, codec.encode, codec.decode, _same)
+        return ClassCodec(name, codec.encode, codec.decode, _same, is_verified(codec))
+    verify = is_verified(codec) or codec in (JSON, EVENT_JSON)
     if isinstance(cls, type) and is_dataclass(cls):
-        to_plain, from_plain = dataclass_converter(cls)
+        to_plain, from_plain, is_exact = dataclass_converter(cls)
         return ClassCodec(
             name,
             lambda data: codec.encode(to_plain(data)),
             lambda value: from_plain(codec.decode(value)),
             from_plain,
+            verify and not (is_exact and codec in (JSON, EVENT_JSON, MSGPACK)),
         )
     if hasattr(cls, "model_validate_json"):
-        return _of_pydantic(cls, name, codec)
+        return _of_pydantic(cls, name, codec)._replace(verify=verify)
     if hasattr(cls, "FromString") and hasattr(cls, "DESCRIPTOR"):
         return ClassCodec(
             PROTOBUF,
@@ -78,19 +94,29 @@ def class_codec(cls: Any, name: str, codec: Codec[Any]) -> ClassCodec:
 
 
 def _of_pydantic(cls: Any, name: str, codec: Codec[Any]) -> ClassCodec:
+    to_input = input_converter(cls)
+    # Since pydantic 2.11.
+    has_fallback = all(
+        "fallback" in signature(each).parameters for each in (cls.model_dump, cls.model_dump_json)
+    )
+    options = {"fallback": plain_number} if has_fallback else {}
+
     def from_plain(plain: Any) -> Any:
         # As JSON, because a strict model accepts the str of a date only there.
-        return cls.model_validate_json(JSON.encode(plain))
+        return cls.model_validate_json(_to_text(to_input(plain) if to_input else plain))
+
+    def decode(value: bytes) -> Any:
+        return from_plain(codec.decode(value))
 
     if codec in (JSON, EVENT_JSON):
         return ClassCodec(
-            name, lambda data: data.model_dump_json().encode(), cls.model_validate_json, from_plain
+            name,
+            lambda data: data.model_dump_json(**options).encode(),
+            decode if to_input else cls.model_validate_json,
+            from_plain,
         )
     return ClassCodec(
-        name,
-        lambda data: codec.encode(data.model_dump(mode="json")),
-        lambda value: from_plain(codec.decode(value)),
-        from_plain,
+        name, lambda data: codec.encode(data.model_dump(mode="json", **options)), decode, from_plain
     )
 
 

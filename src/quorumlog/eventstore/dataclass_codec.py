@@ -1,7 +1,7 @@
 """Converts dataclasses to the plain data that codecs can encode, and back.
 
 The functions for a class are put together once, from the annotations of its fields. Both directions
-check the types of simple values, so that data which could not be read is not written either.
+check the types of simple values. Numbers and times of numpy and pandas count as those of Python.
 
 ============================================  ==================================================
 annotation                                    plain data
@@ -18,12 +18,13 @@ X | None                                      None, or as X
 """
 
 import base64
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import MISSING, fields, is_dataclass
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
-from types import NoneType, UnionType
+from types import FunctionType, MemberDescriptorType, NoneType, UnionType
 from typing import (
     Any,
     Final,
@@ -38,24 +39,22 @@ from typing import (
 from uuid import UUID
 
 from quorumlog.errors import ConfigError
-
-Convert = Callable[[Any], Any]
-
-
-class Misfit(Exception):
-    """The data does not fit the annotation. The text names the field, and has no data in it."""
-
-
-def cause_of(error: Exception) -> str:
-    """A text for an error of a codec. The text of other errors than Misfit may contain the data."""
-    return str(error) if isinstance(error, Misfit) else type(error).__name__
+from quorumlog.eventstore.pydantic_input import Convert, input_converter
+from quorumlog.read_back import Misfit, cause_of
+from quorumlog.scalars import builtin
 
 
 class Converter(NamedTuple):
-    """Both functions raise an exception if the data does not fit."""
+    """Both functions raise an exception if the data does not fit.
+
+    Attributes:
+        is_exact: whatever ``to_plain`` accepts is read back the same from JSON and MessagePack, so
+            that an append need not try it.
+    """
 
     to_plain: Convert
     from_plain: Convert
+    is_exact: bool = False
 
 
 def dataclass_converter(cls: type) -> Converter:
@@ -87,6 +86,9 @@ def _of_dataclass(cls: type, known: dict[type, Converter]) -> Converter:
         for each, part in parts
         if each.init
     ]
+    setters = [(each.name, part.from_plain) for each, part in parts if not each.init]
+    is_of_pydantic = "__pydantic_core_schema__" in vars(cls)
+    with_aliases = input_converter(cls, has_names=True) if is_of_pydantic else None
 
     def to_plain(value: Any) -> dict[str, Any]:
         if type(value) is not cls:
@@ -113,21 +115,45 @@ def _of_dataclass(cls: type, known: dict[type, Converter]) -> Converter:
                     raise Misfit("missing")
         except Exception as error:
             raise Misfit(f"{name}: {cause_of(error)}") from error
-        return cls(**arguments)
+        instance = cls(**(with_aliases(arguments) if with_aliases else arguments))
+        for name, convert in setters:
+            # If the field is new, or has another type now, it keeps the value that the class sets.
+            with suppress(KeyError, TypeError, ValueError, ArithmeticError):
+                object.__setattr__(instance, name, convert(plain[name]))
+        return instance
 
-    known[cls] = Converter(to_plain, from_plain)
+    is_exact = _only_stores_fields(cls) and all(part.is_exact for _, part in parts)
+    known[cls] = Converter(to_plain, from_plain, is_exact)
     return known[cls]
+
+
+def _only_stores_fields(cls: type) -> bool:
+    """Whether an instance is made of its fields, without any code of the program."""
+    names = [each.name for each in fields(cls) if each.init]
+    code = getattr(vars(cls).get("__init__"), "__code__", None)
+    if code is None or sorted(code.co_varnames[1:]) != sorted(names) or type(cls) is not type:
+        return False
+    hooks = ("__init__", "__post_init__", "__new__", "__setattr__", "__getattribute__", *names)
+    members = [vars(base).get(name) for base in cls.__mro__[:-1] for name in hooks]
+    return len(names) == len(fields(cls)) and not any(map(_is_code_of_program, members))
+
+
+def _is_code_of_program(member: object) -> bool:
+    if isinstance(member, FunctionType):
+        # The module dataclasses compiles its methods from a string, inside of this function.
+        return not member.__code__.co_qualname.startswith("__create_fn__.")
+    return hasattr(member, "__get__") and not isinstance(member, MemberDescriptorType)
 
 
 def _same(value: Any) -> Any:
     return value
 
 
-def _checked(*types: type) -> Convert:
+def _checked(cls: type) -> Convert:
     def check(value: Any) -> Any:
-        if type(value) in types:
+        if type(value) is cls or type(value := builtin(value)) is cls:
             return value
-        raise Misfit(f"not {' or '.join(each.__name__ for each in types)}")
+        raise Misfit(f"not {cls.__name__}")
 
     return check
 
@@ -135,7 +161,7 @@ def _checked(*types: type) -> Convert:
 def _to_text(cls: type, convert: Convert) -> Convert:
     def to_text(value: Any) -> str:
         # Not a subclass: a datetime is a date too.
-        if type(value) is cls:
+        if type(value) is cls or type(value := builtin(value)) is cls:
             return str(convert(value))
         raise Misfit(f"not {cls.__name__}")
 
@@ -143,25 +169,50 @@ def _to_text(cls: type, convert: Convert) -> Convert:
 
 
 def _float(value: Any) -> float:
-    if type(value) in (float, int):
+    if type(value) in (float, int) or type(value := builtin(value)) in (float, int):
         return float(value)
     raise Misfit("not float")
+
+
+def _exact_float(value: Any) -> float:
+    if type(value) is float:
+        return value
+    number = _float(value)
+    if type(value := builtin(value)) is int and number != value:
+        raise Misfit("the int has more digits than a float")
+    return number
+
+
+def _datetime_text(value: Any) -> str:
+    if type(value) is datetime or type(value := builtin(value)) is datetime:
+        return value.isoformat()
+    if not isinstance(value, datetime):
+        raise Misfit("not datetime")
+    # A subclass, such as the Timestamp of pandas, which may have nanoseconds or be NaT.
+    text = datetime.isoformat(value)
+    if value.replace(tzinfo=None) != datetime.fromisoformat(text).replace(tzinfo=None):
+        raise Misfit("not a time in whole microseconds")
+    return text
 
 
 _SIMPLE: Final[dict[Any, Converter]] = {
     Any: Converter(_same, _same),
     object: Converter(_same, _same),
-    float: Converter(_float, _float),
-    **{each: Converter(_checked(each), _checked(each)) for each in (str, int, bool, NoneType)},
+    float: Converter(_exact_float, _float, True),
     **{
-        each: Converter(_to_text(each, each.isoformat), each.fromisoformat)
-        for each in (datetime, date, time)
+        each: Converter(_checked(each), _checked(each), True) for each in (str, int, bool, NoneType)
     },
-    UUID: Converter(_to_text(UUID, str), UUID),
-    Decimal: Converter(_to_text(Decimal, str), Decimal),
+    **{
+        each: Converter(_to_text(each, each.isoformat), each.fromisoformat, True)
+        for each in (date, time)
+    },
+    datetime: Converter(_datetime_text, datetime.fromisoformat, True),
+    UUID: Converter(_to_text(UUID, str), UUID, True),
+    Decimal: Converter(_to_text(Decimal, str), Decimal, True),
     bytes: Converter(
         _to_text(bytes, lambda value: base64.b64encode(value).decode()),
         lambda plain: base64.b64decode(plain, validate=True),
+        True,
     ),
 }
 
@@ -176,10 +227,13 @@ def _of(hint: Any, where: str, known: dict[type, Converter]) -> Converter:
         if is_dataclass(hint):
             return _of_dataclass(hint, known)
         if issubclass(hint, Enum):
-            return Converter(lambda value: hint(value).value, hint)
+            # With `_missing_`, a class finds members for other values than its own.
+            has_hook = any("_missing_" in vars(base) for base in hint.__mro__ if base is not Enum)
+            is_exact = not has_hook and _are_plain(each.value for each in hint)
+            return Converter(lambda value: hint(value).value, hint, is_exact)
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if origin is Literal:
-        return Converter(_one_of(arguments), _one_of(arguments))
+        return Converter(_one_of(arguments), _one_of(arguments), _are_plain(arguments))
     if origin in (Union, UnionType) and len(arguments) == 2 and NoneType in arguments:
         return _optional(
             _of(next(each for each in arguments if each is not NoneType), where, known)
@@ -198,6 +252,10 @@ def _of(hint: Any, where: str, known: dict[type, Converter]) -> Converter:
     )
 
 
+def _are_plain(values: Iterable[Any]) -> bool:
+    return all(type(each) in (str, int, bool, NoneType) for each in values)
+
+
 def _one_of(values: tuple[Any, ...]) -> Convert:
     def check(value: Any) -> Any:
         if value in values:
@@ -211,6 +269,7 @@ def _optional(part: Converter) -> Converter:
     return Converter(
         lambda value: None if value is None else part.to_plain(value),
         lambda plain: None if plain is None else part.from_plain(plain),
+        part.is_exact,
     )
 
 
@@ -218,6 +277,7 @@ def _sequence(cls: type, part: Converter) -> Converter:
     return Converter(
         lambda value: [part.to_plain(each) for each in _items(value)],
         lambda plain: cls([part.from_plain(each) for each in _items(plain)]),
+        part.is_exact,
     )
 
 
@@ -229,6 +289,7 @@ def _fixed_tuple(parts: Sequence[Converter]) -> Converter:
         lambda plain: tuple(
             part.from_plain(each) for part, each in zip(parts, _items(plain), strict=True)
         ),
+        all(part.is_exact for part in parts),
     )
 
 
@@ -244,4 +305,5 @@ def _mapping(part: Converter) -> Converter:
     return Converter(
         lambda value: {check_key(name): part.to_plain(each) for name, each in value.items()},
         lambda plain: {name: part.from_plain(each) for name, each in plain.items()},
+        part.is_exact,
     )

@@ -3,9 +3,7 @@
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
-
-import msgpack
+from typing import Any, NamedTuple, TypeVar
 
 from quorumlog.codec import Codec
 from quorumlog.errors import (
@@ -15,15 +13,14 @@ from quorumlog.errors import (
     UndecodableEvent,
     UnknownEventType,
 )
-from quorumlog.eventstore.class_codecs import EVENT_JSON, PROTOBUF, ClassCodec, class_codec
-from quorumlog.eventstore.dataclass_codec import cause_of
+from quorumlog.eventstore.class_codecs import EVENT_JSON, MSGPACK, PROTOBUF, ClassCodec, class_codec
 from quorumlog.eventstore.limits import MAX_TYPE_BYTES, encoded_name
 from quorumlog.eventstore.models import STREAM_DELETED
+from quorumlog.read_back import Misfit, cause_of, check_read_back
+from quorumlog.scalars import builtin
 
 T = TypeVar("T")
 Upgrade = Callable[[Any], Any]
-
-_MSGPACK: Final[Codec[Any]] = Codec(msgpack.packb, msgpack.unpackb)
 
 
 class EncodedData(NamedTuple):
@@ -84,11 +81,11 @@ class EventTypes:
         """
         self._codecs: dict[str, Codec[Any]] = {
             "json": EVENT_JSON,
-            "msgpack": _MSGPACK,
+            "msgpack": MSGPACK,
             **(codecs or {}),
         }
         self._default_codec = codec
-        self._codec_of(codec)
+        self._plain_codec = class_codec(dict, codec, self._codec_of(codec))
         self._by_name: dict[str, _EventType] = {}
         self._by_class: dict[type, _EventType] = {}
         self._upgrades: dict[tuple[str, int], Upgrade] = {}
@@ -138,6 +135,7 @@ class EventTypes:
                 f"{cls.__name__} is registered already, for {self._by_class[cls].name!r}: use one "
                 "class for each type"
             )
+        version = builtin(version)
         if type(version) is not int or version < 1:
             raise ConfigError(f"the version of an event type must be 1 or more, not {version!r}")
         codec = codec or self._default_codec
@@ -158,7 +156,7 @@ class EventTypes:
         """
 
         def register(function: Upgrade) -> Upgrade:
-            self._upgrades[name, from_version] = function
+            self._upgrades[name, builtin(from_version)] = function
             return function
 
         return register
@@ -187,14 +185,16 @@ class EventTypes:
 
         Raises:
             UnknownEventType: the class, or the name, is not registered.
-            InvalidArgument: the data does not fit the annotations of its class or the codec.
+            InvalidArgument: the data does not fit the annotations of its class or the codec, or
+                would not be read back as it is.
         """
         if name is None:
             known = self._of_class(type(data))
         elif not self._by_name:
             encoded_name("the type of an event", name, MAX_TYPE_BYTES)
-            codec = self._default_codec
-            return EncodedData(name, codec, 1, _encoded(name, self._codecs[codec].encode, data))
+            return EncodedData(
+                name, self._default_codec, 1, _encoded(name, self._plain_codec, data)
+            )
         else:
             found = self._by_name.get(name)
             if found is None:
@@ -206,7 +206,7 @@ class EventTypes:
                     f"{type(data).__name__}"
                 )
         codec_of_class = known.codec
-        value = _encoded(known.name, codec_of_class.encode, data)
+        value = _encoded(known.name, codec_of_class, data)
         return EncodedData(
             known.name, codec_of_class.name, known.version, value, known.subject_of(data)
         )
@@ -279,13 +279,22 @@ class EventTypes:
         return codec
 
 
-def _encoded(name: str, encode: Callable[[Any], bytes], data: Any) -> bytes:
+def _encoded(name: str, codec: ClassCodec, data: Any) -> bytes:
     try:
-        return encode(data)
+        value = codec.encode(data)
     except Exception as error:
         raise InvalidArgument(
             f"the data of an event of type {name!r} cannot be encoded: {cause_of(error)}"
         ) from error
+    if codec.verify:
+        try:
+            check_read_back(data, value, codec.decode)
+        except Misfit as error:
+            raise InvalidArgument(
+                f"the data of an event of type {name!r} cannot be stored as it is: {error}. "
+                "Change the value, or the type, serializer or validator of its field"
+            ) from error
+    return value
 
 
 def _decoded(name: str, decode: Callable[[Any], Any], value: Any) -> Any:

@@ -1,0 +1,265 @@
+"""Converts what pydantic writes for a class to what it reads for that class.
+
+The two differ. A model writes the names of its fields and reads their aliases, it writes computed
+fields that it may forbid as input, and it writes the contents of a ``Json`` field but reads text.
+Data that already has the aliases, from other programs or from upgrades, stays as it is.
+
+The functions are put together once, from the core schema of the class. The argument ``by_name`` of
+``model_validate`` cannot replace them: it is missing before pydantic 2.11, does not reach a model
+with its own ``__init__``, and prefers an alias to another field of the same name.
+"""
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from typing import Any, NamedTuple
+
+Convert = Callable[[Any], Any]
+_Schema = Mapping[str, Any]
+_Path = Sequence[str | int]
+
+
+def input_converter(cls: Any, *, has_names: bool = False) -> Convert | None:
+    """Return the function for plain data of ``cls``, or None if the class reads what it writes.
+
+    Args:
+        has_names: the data has the names of the fields, even if the class writes aliases.
+
+    Raises:
+        NameError: an annotation names a class that is not defined yet.
+    """
+    if hasattr(cls, "model_rebuild"):
+        cls.model_rebuild()
+    builder = _Builder(has_names)
+    convert = builder.build(cls.__pydantic_core_schema__, {})
+    return convert if builder.is_needed else None
+
+
+class _Field(NamedTuple):
+    stored: str
+    """The key that pydantic writes."""
+    paths: Sequence[_Path]
+    """Where pydantic looks for the value, in this order."""
+    convert: Convert
+    choices: Sequence[Any] | None
+    """The values of a ``Literal``."""
+
+
+class _Object:
+    """Converts the dict of a model, a dataclass or a TypedDict."""
+
+    def __init__(self, fields: Sequence[_Field], dropped: frozenset[str]) -> None:
+        # A longer path may lead into the value of another field, which must be there first.
+        self._fields = sorted(fields, key=lambda each: len(each.paths[0]))
+        self._dropped = dropped
+        self._stored = {each.stored for each in fields} | dropped
+        self._read = {path[0] for each in fields for path in each.paths}
+        self._aliases = self._read - self._stored
+        self._has_paths = any(len(each.paths[0]) > 1 for each in fields)
+
+    @property
+    def changes_keys(self) -> bool:
+        return bool(self._dropped) or not all(map(self._is_found, self._fields))
+
+    def _is_found(self, field: _Field) -> bool:
+        first = next((path for path in field.paths if path[0] in self._stored), ())
+        return list(first) == [field.stored]
+
+    def fit(self, plain: Any) -> tuple[bool, int]:
+        """How well ``plain`` fits this member of a union. More is better."""
+        has_literals = all(
+            each.choices is None or plain.get(each.stored, each.choices[0]) in each.choices
+            for each in self._fields
+        )
+        return has_literals, -min(len(plain.keys() ^ keys) for keys in (self._stored, self._read))
+
+    def __call__(self, plain: Any) -> Any:
+        if type(plain) is not dict:
+            return plain
+        if plain.keys() == self._stored and not self._has_paths:
+            # The usual case, in a quarter of the time.
+            return {each.paths[0][0]: each.convert(plain[each.stored]) for each in self._fields}
+        has_aliases = not self._aliases.isdisjoint(plain)
+        result = {key: each for key, each in plain.items() if key not in self._dropped}
+        moved = []
+        for field in self._fields:
+            key = next((path[0] for path in field.paths if path[0] in plain), None)
+            is_stored = field.stored in plain
+            if is_stored and not (has_aliases and (key is not None or field.stored in self._read)):
+                moved.append(field)
+                result.pop(field.stored, None)
+            elif [key] in field.paths:
+                result[key] = field.convert(plain[key])
+        for field in moved:
+            result = _put(result, field.paths[0], field.convert(plain[field.stored]))
+        return result
+
+
+def _put(container: Any, path: _Path, value: Any) -> Any:
+    """Return ``container``, or a new list or dict, with ``value`` at ``path``."""
+    if not path:
+        return value
+    step = path[0]
+    if isinstance(step, str):
+        members = container if type(container) is dict else {}
+        members[step] = _put(members.get(step), path[1:], value)
+        return members
+    items = container if type(container) is list else []
+    items += [None] * (max(step + 1, -step) - len(items))
+    items[step] = _put(items[step], path[1:], value)
+    return items
+
+
+class _Builder:
+    def __init__(self, has_names: bool) -> None:
+        self.is_needed = False
+        self._has_names = has_names
+        self._definitions: dict[str, _Schema] = {}
+        self._built: dict[str, _Reference] = {}
+
+    def build(self, schema: _Schema, config: _Schema) -> Convert:
+        config = schema.get("config", config)
+        self._definitions |= {each["ref"]: each for each in schema.get("definitions", ())}
+        match schema["type"]:
+            case "definition-ref":
+                return self._reference(schema["schema_ref"], config)
+            case "model-fields" | "typed-dict" | "dataclass-args":
+                return self._object(schema, config)
+            case "union" | "tagged-union":
+                choices = schema["choices"]
+                members = choices.values() if isinstance(choices, Mapping) else choices
+                return _union([self.build(_unlabelled(each), config) for each in members])
+            case "json":
+                self.is_needed = True
+                return lambda plain: plain if isinstance(plain, str) else json.dumps(plain)
+            case "call":  # a NamedTuple
+                parts = schema["arguments_schema"].get("arguments_schema", ())
+                return _items([self.build(each["schema"], config) for each in parts])
+            case "named-tuple":
+                return _items([self.build(each["schema"], config) for each in schema["fields"]])
+            case "chain":
+                return self.build(schema["steps"][0], config)
+        return self._container(schema, config)
+
+    def _container(self, schema: _Schema, config: _Schema) -> Convert:
+        if items := schema.get("items_schema"):
+            parts = items if isinstance(items, list) else [items]
+            return _items([self.build(each, config) for each in parts])
+        if values := schema.get("values_schema"):
+            return _values(self.build(values, config))
+        inner = schema.get("schema") or schema.get("json_schema") or schema.get("lax_schema")
+        return self.build(inner, config) if inner else _same
+
+    def _reference(self, name: str, config: _Schema) -> Convert:
+        if name not in self._built:
+            self._built[name] = _Reference()
+            self._built[name].target = self.build(self._definitions[name], config)
+        return self._built[name]
+
+    def _object(self, schema: _Schema, config: _Schema) -> Convert:
+        found = schema["fields"]
+        named = found.items() if isinstance(found, Mapping) else [(f["name"], f) for f in found]
+        writes_aliases = config.get("serialize_by_alias") and not self._has_names
+        fields = [
+            _Field(
+                field.get("serialization_alias", name) if writes_aliases else name,
+                _paths(name, field.get("validation_alias", name), config),
+                self.build(field["schema"], config),
+                _literals(field["schema"]),
+            )
+            for name, field in named
+        ]
+        extra = schema.get("extra_behavior") or config.get("extra_fields_behavior")
+        computed = schema.get("computed_fields", ()) if extra in ("allow", "forbid") else ()
+        dropped = frozenset(
+            (writes_aliases and each.get("alias")) or each["property_name"] for each in computed
+        )
+        converter = _Object(fields, dropped)
+        self.is_needed |= converter.changes_keys
+        return converter
+
+
+def _paths(name: str, alias: Any, config: _Schema) -> list[_Path]:
+    if isinstance(alias, str):
+        paths = [[alias]]
+    else:
+        paths = alias if isinstance(alias[0], list) else [alias]
+    if config.get("validate_by_alias") is False:
+        return [[name]]
+    reads_names = config.get("validate_by_name") or config.get("populate_by_name")
+    return [*paths, [name]] if reads_names else [*paths]
+
+
+def _literals(schema: _Schema) -> list[Any] | None:
+    if schema["type"] == "default":
+        return _literals(schema["schema"])
+    if schema["type"] != "literal":
+        return None
+    return [getattr(each, "value", each) for each in schema["expected"]]
+
+
+def _unlabelled(choice: Any) -> Any:
+    return choice[0] if isinstance(choice, tuple) else choice
+
+
+def _same(plain: Any) -> Any:
+    return plain
+
+
+def _items(parts: Sequence[Convert]) -> Convert:
+    """The last of ``parts`` also converts all further items."""
+    if all(part is _same for part in parts):
+        return _same
+
+    def convert(plain: Any) -> Any:
+        if type(plain) is not list:
+            return plain
+        return [parts[min(at, len(parts) - 1)](each) for at, each in enumerate(plain)]
+
+    return convert
+
+
+def _values(part: Convert) -> Convert:
+    def convert(plain: Any) -> Any:
+        return {key: part(each) for key, each in plain.items()} if type(plain) is dict else plain
+
+    return _same if part is _same else convert
+
+
+def _union(members: Sequence[Convert]) -> Convert:
+    return _same if all(each is _same for each in members) else _Union(members)
+
+
+class _Union:
+    """Converts a value as the member that it fits best."""
+
+    def __init__(self, members: Sequence[Convert]) -> None:
+        self._members = members
+
+    @cached_property
+    def members(self) -> list[Convert]:
+        """Without references, which are complete only now, and without unions in the union."""
+        found: list[Convert] = []
+        for member in self._members:
+            target = member.target if isinstance(member, _Reference) else member
+            found += target.members if isinstance(target, _Union) else [target]
+        return found
+
+    def __call__(self, plain: Any) -> Any:
+        objects = [each for each in self.members if isinstance(each, _Object)]
+        if objects and type(plain) is dict:
+            best = max(objects, key=lambda each: each.fit(plain))
+            # Data with other keys may belong to a member that is a dict.
+            if len(objects) == len(self.members) or best.fit(plain) == (True, 0):
+                return best(plain)
+        others = (each(plain) for each in self.members if not isinstance(each, _Object))
+        return next((found for found in others if found != plain), plain)
+
+
+class _Reference:
+    """Calls the function of a class that may contain itself, and is therefore built later."""
+
+    target: Convert
+
+    def __call__(self, plain: Any) -> Any:
+        return self.target(plain)

@@ -1,0 +1,57 @@
+"""Converts the numbers and times of numpy to those of Python, without importing numpy.
+
+pandas returns the numbers of numpy, and its ``Timestamp`` is a ``datetime``.
+"""
+
+from datetime import UTC, date, datetime
+from math import isnan
+from operator import index
+from typing import Any, Final
+
+_BUILTIN: Final = frozenset((int, float, str, bytes, bool, type(None), datetime))
+
+
+def builtin(value: Any) -> Any:
+    """Return the int, float, bool, str, date or datetime that is equal to ``value``.
+
+    Other values are returned as they are, so that the caller's check of the type refuses them.
+    """
+    if type(value) in _BUILTIN:
+        return value
+    kind = numpy_kind(value)
+    if kind is None:
+        try:
+            return index(value)
+        except TypeError:
+            return value
+    if kind == "M":
+        # With a unit below microseconds, `item` returns an int.
+        is_fine = type(value.item()) is int
+        converted = (value.astype("datetime64[us]") if is_fine else value).item()
+        return converted if isinstance(converted, date) and value == converted else value
+    if kind == "f":
+        # A longdouble may have more digits than a float.
+        return float(value) if isnan(value) or float(value) == value else value
+    # Not timedelta64, whose `item` may be a number of nanoseconds.
+    return value.item() if kind in "biuU" else value
+
+
+def argument(value: Any) -> Any:
+    """As :func:`builtin`, for a position, a limit or a setting.
+
+    A ``datetime64`` has no time zone. It is taken as UTC, to which pandas converts, and is rounded
+    down to microseconds.
+    """
+    if type(value) in _BUILTIN:
+        return value
+    if numpy_kind(value) != "M":
+        return builtin(value)
+    converted = value.astype("datetime64[us]").item()
+    return converted.replace(tzinfo=UTC) if isinstance(converted, datetime) else value
+
+
+def numpy_kind(value: Any) -> str | None:
+    """Return the letter for the type of a single value of numpy, or None for other values."""
+    if getattr(value, "shape", None) != ():
+        return None
+    return getattr(getattr(value, "dtype", None), "kind", None)
