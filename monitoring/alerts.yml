@@ -155,6 +155,14 @@ groups:
           summary: "Queue {{ $labels.group }} has dead letters of {{ $labels.topic }}."
           description: "See `quorumlog dead-letters`, and redrive or delete them."
 
+      - alert: QuorumlogQueueBlocked
+        expr: max by (job, group, topic) (quorumlog_queue_blocked_partitions) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.group }} has too many unfinished records of {{ $labels.topic }}, and later ones wait."
+          description: "See `quorumlog queue describe`, and the limits of queues."
+
       - alert: QuorumlogMetricsIncomplete
         expr: increase(quorumlog_scrape_failures_total[10m]) > 0
         for: 15m

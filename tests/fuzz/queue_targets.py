@@ -50,7 +50,8 @@ def _check_chunk(data: bytes) -> None:
     changes.begin()
     changes.write(f"{keys.POSITION}{_SOURCE}".encode(), b"128")
     changes.write(f"{keys.PENDING}{_SOURCE}/1".encode(), data)
-    lane = queue.add_lane(changes.state, _SOURCE)
+    list(queue.add_lane(changes.state, _SOURCE))
+    lane = queue.lanes[_SOURCE]
     for _ in range(2 * len(records)):
         queue.pass_time(1 << 64, 1 << 64)
         queue.deliver(1, 1, 64, 0)
@@ -59,9 +60,10 @@ def _check_chunk(data: bytes) -> None:
             queue.release(record, 0, "", WAS_LOST)
         queue.write(changes)
     for _ in records:
+        queue.pass_time(1 << 64, 1 << 64)
         for record in queue.deliver(1, 1, 64, 0):
             queue.accept(record)
-    expect(not lane.count, "each record can be finished")
+    expect(not lane.count + lane.delayed.count, "each record can be finished")
 
 
 QUEUE_TARGETS: Final = (

@@ -44,7 +44,7 @@ class Queue(RuleBasedStateMachine):
         self.ordered = self.ordered if ordered is None else ordered
         self.state = QueueState("t", QueueSettings(self.max_attempts, self.ordered))
         for source in SOURCES:
-            self.state.add_lane(self.table, source)
+            list(self.state.add_lane(self.table, source))
         for source, offset in self.records:
             if offset >= self.state.lanes[source].position:
                 self.read(source, offset)
@@ -141,6 +141,7 @@ class Queue(RuleBasedStateMachine):
                 self.settle("accept", 0)
             assert all(each.is_finished for each in self.records.values())
             assert not list(rows_of(self.table, keys.PENDING))
+            assert self.state._cached_bytes == 0
 
 
 TestQueue = Queue.TestCase

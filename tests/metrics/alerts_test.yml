@@ -377,6 +377,25 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_queue_blocked_partitions{job="quorumlog",instance="a",group="g",topic="t"}', values: 1x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogQueueBlocked
+        exp_alerts:
+          - exp_labels: {job: quorumlog, group: g, topic: t, severity: warning}
+            exp_annotations:
+              summary: "Queue g has too many unfinished records of t, and later ones wait."
+              description: "See `quorumlog queue describe`, and the limits of queues."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_queue_blocked_partitions{job="quorumlog",instance="a",group="g",topic="t"}', values: 0x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogQueueBlocked
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_scrape_failures_total{job="quorumlog",instance="a",part="files"}', values: 0+1x60}
     alert_rule_test:
       - eval_time: 30m

@@ -12,6 +12,7 @@ from quorumlog.api._pb.quorumlog_pb2_grpc import LogStub
 from quorumlog.broker.status.backlogs import MAX_POSITIONS
 from quorumlog.channels import open_channel
 from quorumlog.errors import Corrupt
+from quorumlog.groups import queue_state
 from quorumlog.node.metrics import group_lag
 from quorumlog.rpc_status import error_from_rpc
 from quorumlog.tables._pb import table_pb2
@@ -140,6 +141,17 @@ async def test_the_groups_with_the_greatest_lag_have_their_own_series(node, clie
     await client.delete_topic("t")
     await fill(client, "t", 1)
     await scrape_until(lambda found: found("group_lag_records") is None, node)
+
+
+async def test_a_queue_at_its_limit_has_a_blocked_partition(node, client, monkeypatch):
+    monkeypatch.setattr(queue_state, "MAX_PENDING", 1)
+    await fill(client, "t", 2)
+    async with client.queue("t", "q") as queue:
+        job = await anext(queue)
+        await scrape_until(lambda found: found("queue_blocked_partitions", group="q") == 1, node)
+        await job.accept()
+        await anext(queue)
+        await scrape_until(lambda found: found("queue_blocked_partitions", group="q") == 0, node)
 
 
 async def test_groups_and_queues_agree_with_describe(node, client, monkeypatch):

@@ -25,7 +25,7 @@ _FAILED_AFTER_S: Final = 1.0
 
 def member(node_id: NodeId, address: str) -> Member:
     host, _, port = address.partition(":")
-    tags = {"id": node_id, "cluster": CLUSTER_ID, "rpc": address, "ver": "0.2.0"}
+    tags = {"id": node_id, "cluster": CLUSTER_ID, "rpc": address, "ver": "0.3.0"}
     return Member(node_id, host, int(port), MemberState.ALIVE, tags)
 
 

@@ -9,8 +9,9 @@ from unittest.mock import patch
 from quorumlog.client.groups.member import Member
 from quorumlog.coordination.transactions import TransactionBuilder
 from quorumlog.groups import assignor, dead_letters, keys, reading
+from quorumlog.groups.delayed import Delayed
 from quorumlog.groups.queue_server import QueueServer
-from quorumlog.groups.queue_state import QueueState
+from quorumlog.groups.queue_state import Lane, QueueState
 from quorumlog.tables.replica import TableReplica
 from sim.groups.workload import with_members
 from sim.mutant import Mutant
@@ -150,7 +151,16 @@ def _order_forgotten(add_lane: Any) -> Any:
     def mutant(self: QueueState, state: Any, source: Any) -> Any:
         """A new leader does not restore which records wait for their key."""
         with patch.object(self, "_ordered", False):
-            return add_lane(self, state, source)
+            yield from add_lane(self, state, source)
+
+    return mutant
+
+
+def _delayed_replaced(add: Any) -> Any:
+    def mutant(self: Delayed, chunk: int, *states: Any) -> None:
+        """A chunk keeps only the records that were delayed last."""
+        self.chunks.pop(chunk, None)
+        add(self, chunk, *states)
 
     return mutant
 
@@ -255,6 +265,21 @@ GROUP_MUTANTS: Final = (
         "add_lane",
         _order_forgotten,
         _with(ORDERED, "transfer", "kill"),
+    ),
+    _mutant("delayed record lost", Delayed, "add", _delayed_replaced, _with(WORKERS)),
+    _mutant(
+        "delayed record forgotten behind its key",
+        Delayed,
+        "unblock",
+        lambda unblock: lambda self, offset: None,
+        _with(ORDERED, "reset"),
+    ),
+    _mutant(
+        "delayed record passes its key",
+        Lane,
+        "waits_for_key",
+        lambda waits_for_key: lambda self, chunk, state: False,
+        _with(ORDERED),
     ),
     _mutant(
         "records of a lost worker not taken back",

@@ -274,7 +274,7 @@ class Simulation:
             try:
                 with (
                     self.coordination.seeded_request_ids(),
-                    self.groups.seeded_identities(),
+                    self.groups.seeded_modules(),
                     self._network.installed(),
                 ):
                     self.loop.run_until_complete(self._phases())

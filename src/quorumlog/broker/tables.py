@@ -178,6 +178,9 @@ class NodeTables:
         metadata = self._metadata()
         return number < metadata.next_group and metadata.group(GroupId(number)) is None
 
+    def every_node_runs(self, release: tuple[int, int]) -> bool:
+        return self._metadata().every_node_runs(release)
+
     async def fetch(self, source: Source, offset: int, max_bytes: int, wait_s: float) -> Buffer:
         if self._fetch is None:
             raise Unavailable("this node has not started yet")

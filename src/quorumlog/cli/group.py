@@ -75,6 +75,12 @@ def _print_group(context: CliContext, info: "GroupInfo") -> None:
             for each in info.partitions
         ],
     )
+    for each in info.partitions:
+        if each.is_blocked:
+            print(
+                f"{escaped(each.topic)}/{each.partition} is blocked: the queue is at a limit of "
+                f"unfinished records, so the records from offset {each.position} on have to wait"
+            )
     for topic, count in info.dead_letters.items():
         print(f"topic {escaped(topic)}: {plural(count, 'dead letter')}")
     if info.members:
@@ -168,6 +174,7 @@ def describe_queue(context: CliContext, name: str) -> None:
 
     LAG is the number of records that are not finished. Of these, workers have the DELIVERED ones.
     The WAITING ones wait for a time, for an earlier record of their key, or for another attempt.
+    A line below the table names each partition that is blocked by a limit of such records.
     """
     info = with_client(context, lambda client: client.group(name).describe())
     if info.kind != "queue":

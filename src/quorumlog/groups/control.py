@@ -19,6 +19,7 @@ POLL_S: Final = 0.1
 _REST_S: Final = 0.02
 """Between two steps, so that one step covers many changes of a busy table."""
 _RETRY_S: Final = 0.5
+_PAGE_KEYS: Final = 64
 
 
 async def control(
@@ -63,6 +64,16 @@ def rows_of(state: TableState, prefix: str, limit: int = 1 << 62) -> Iterator[tu
     """The keys that begin with ``prefix``, sorted, with their rows."""
     for key in state.keys.page(prefix.encode(), b"", limit):
         yield key.decode(), state.rows[key]
+
+
+def rows_in_pages(state: TableState, prefix: str) -> Iterator[tuple[str, Row]]:
+    """As :func:`rows_of`, but ``state`` may change between two rows."""
+    after = b""
+    while page := state.keys.page(prefix.encode(), after, _PAGE_KEYS):
+        for key in page:
+            if (row := state.rows.get(key)) is not None:
+                yield key.decode(), row
+        after = page[-1]
 
 
 def value_of(state: TableState, key: str) -> bytes | None:

@@ -15,6 +15,7 @@ key                                 value
 ``receipt/`` token                  the sequence number of the member's last delivery
 ``dead/`` source ``/`` offset       :class:`Death`. The record is not in the dead-letter topic yet
 ``redrive/`` source                 the queue reads its dead letters up to this offset
+``blocked/`` source                 empty. The queue is at a limit, and later records have to wait
 ``reset``                           empty. A change makes the leader read all keys again
 ==================================  =============================================================
 
@@ -37,6 +38,7 @@ PENDING: Final = "pending/"
 RECEIPT: Final = "receipt/"
 DEAD: Final = "dead/"
 REDRIVE: Final = "redrive/"
+BLOCKED: Final = "blocked/"
 RESET: Final = "reset"
 
 MAX_REASON_BYTES: Final = 500

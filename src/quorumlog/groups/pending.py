@@ -19,6 +19,7 @@ offset  size  field       meaning (little-endian)
 import struct
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import starmap
 from typing import Final, NamedTuple
 
 from quorumlog.groups.keys import Source
@@ -28,7 +29,16 @@ IS_SCHEDULED: Final = 1
 WAS_LOST: Final = 2
 MAX_ATTEMPTS: Final = 10_000
 
+State = tuple[int, int, int, int, int, int, int, int]
+"""The fields in their stored order. It takes a fraction of the time to make a :class:`Pending`."""
+PLACE: Final = 0
+FLAGS: Final = 1
+KEY_HASH: Final = 4
+HOLDER: Final = 5
+DUE_MS: Final = 7
+
 _STATE: Final = struct.Struct("<BBHIIQQQ")
+STATE_BYTES: Final = _STATE.size
 
 
 class Content(NamedTuple):
@@ -54,35 +64,50 @@ class Pending:
     content: Content | None = None
 
 
-def encode_chunk(records: Iterable[Pending]) -> bytes:
-    pack = _STATE.pack
-    return b"".join(
-        [
-            pack(
-                each.offset % CHUNK,
-                each.flags,
-                each.attempts,
-                each.size_bytes,
-                each.key_hash,
-                each.holder,
-                each.sequence,
-                each.due_ms,
-            )
-            for each in records
-        ]
+def state_of(record: Pending) -> State:
+    return (
+        record.offset % CHUNK,
+        record.flags,
+        record.attempts,
+        record.size_bytes,
+        record.key_hash,
+        record.holder,
+        record.sequence,
+        record.due_ms,
     )
+
+
+def encode_chunk(records: Iterable[Pending]) -> bytes:
+    return encode_states(map(state_of, records))
+
+
+def encode_states(states: Iterable[State]) -> bytes:
+    return b"".join(starmap(_STATE.pack, states))
+
+
+def encode_state(state: State) -> bytes:
+    return _STATE.pack(*state)
+
+
+def states_in(value: bytes) -> list[State]:
+    """One state for each place, in any order. Nothing if ``value`` does not have this form."""
+    if len(value) % STATE_BYTES:
+        return []
+    states = list(_STATE.iter_unpack(value))
+    places = value[PLACE::STATE_BYTES]
+    if len(set(places)) < len(places) or max(places, default=0) >= CHUNK:
+        return list({each[PLACE]: each for each in states if each[PLACE] < CHUNK}.values())
+    return states
+
+
+def record_of(source: Source, chunk: int, state: State) -> Pending:
+    place, flags, attempts, size_bytes, key_hash, holder, sequence, due_ms = state
+    offset, attempts = chunk * CHUNK + place, min(attempts, MAX_ATTEMPTS)
+    return Pending(source, offset, flags, attempts, size_bytes, key_hash, holder, sequence, due_ms)
 
 
 def decode_chunk(source: Source, chunk: int, value: bytes) -> Iterator[Pending]:
     """Nothing if ``value`` does not have this form."""
-    if len(value) % _STATE.size == 0 and chunk * CHUNK < 1 << 62:
-        states = {fields[0]: fields for fields in _STATE.iter_unpack(value) if fields[0] < CHUNK}
-        for place, flags, attempts, *rest in sorted(states.values()):
-            yield Pending(source, chunk * CHUNK + place, flags, min(attempts, MAX_ATTEMPTS), *rest)
-
-
-def holders_in(value: bytes) -> dict[int, int]:
-    """The ``holder`` of each ``place``. As :func:`decode_chunk`, and several times as fast."""
-    if len(value) % _STATE.size:
-        return {}
-    return {fields[0]: fields[5] for fields in _STATE.iter_unpack(value) if fields[0] < CHUNK}
+    if chunk * CHUNK < 1 << 62:
+        for state in sorted(states_in(value)):
+            yield record_of(source, chunk, state)

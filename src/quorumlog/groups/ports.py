@@ -23,6 +23,10 @@ class Topics(Targets, Protocol):
         """Whether the topic with this number is known to be deleted. Raises Unavailable."""
         ...
 
+    def every_node_runs(self, release: tuple[int, int]) -> bool:
+        """Whether no node of an earlier release can become the leader. Raises Unavailable."""
+        ...
+
     async def fetch(self, source: Source, offset: int, max_bytes: int, wait_s: float) -> Buffer:
         """Committed batches from the one with ``offset`` on, from the leader of the partition.
 

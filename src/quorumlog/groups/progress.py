@@ -1,17 +1,15 @@
-"""Reads from the table of a group how far the group is, without blocking the event loop."""
+"""Tells from the keys of a group how far the group is, for its metrics and for operators."""
 
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Container
 from dataclasses import dataclass, field
-from typing import Final
 
 from quorumlog.groups import keys
+from quorumlog.groups.control import rows_in_pages
 from quorumlog.groups.keys import Member, Source
-from quorumlog.groups.pending import CHUNK, holders_in
+from quorumlog.groups.pending import CHUNK, HOLDER, PLACE, states_in
 from quorumlog.tables.state import TableState
 from quorumlog.time_slices import TimeSlices
-
-_PAGE_KEYS: Final = 64
 
 
 @dataclass(slots=True)
@@ -24,6 +22,7 @@ class Progress:
         pending: the records before ``position`` that a queue has not finished.
         delivered: those of them that a worker has.
         end: for dead letters, the offset up to which they are redriven.
+        is_blocked: the queue is at a limit, so the records from ``position`` on have to wait.
     """
 
     position: int = 0
@@ -31,6 +30,14 @@ class Progress:
     pending: int = 0
     delivered: int = 0
     end: int | None = None
+    is_blocked: bool = False
+
+    def add_chunk(self, chunk: int, value: bytes, members: Container[int | None]) -> None:
+        """Count the records of a key ``pending``. ``members`` has the tokens of the workers."""
+        if states := states_in(value):
+            self.oldest = min(self.oldest, chunk * CHUNK + min(states)[PLACE])
+            self.pending += len(states)
+            self.delivered += sum(each[HOLDER] in members for each in states if each[HOLDER])
 
     def lag(self, start: int, end: int) -> int:
         """The records that are not finished, if the partition has the offsets ``[start, end)``."""
@@ -62,14 +69,13 @@ async def read_progress(state: TableState, slices: TimeSlices) -> GroupProgress:
     async for rest, value in _values(state, keys.REDRIVE, slices):
         if (source := Source.parse(rest)) in group.partitions:
             group.partitions[source].end = keys.number_of(value)
+    async for rest, _ in _values(state, keys.BLOCKED, slices):
+        if (source := Source.parse(rest)) in group.partitions:
+            group.partitions[source].is_blocked = True
     async for rest, value in _values(state, keys.PENDING, slices):
         group.other_keys += 1
-        at, holders = keys.parse_numbered(rest, ""), holders_in(value)
-        if at is not None and at[0] in group.partitions and holders:
-            progress = group.partitions[at[0]]
-            progress.oldest = min(progress.oldest, at[1] * CHUNK + min(holders))
-            progress.pending += len(holders)
-            progress.delivered += sum(holder in tokens for holder in holders.values())
+        if (at := keys.parse_numbered(rest, "")) is not None and at[0] in group.partitions:
+            group.partitions[at[0]].add_chunk(at[1], value, tokens)
     return group
 
 
@@ -77,13 +83,6 @@ async def _values(
     state: TableState, prefix: str, slices: TimeSlices
 ) -> AsyncIterator[tuple[str, bytes]]:
     """The keys that begin with ``prefix``, without it, and their values."""
-    after = b""
-    while True:
-        page = state.keys.page(prefix.encode(), after, _PAGE_KEYS)
-        for key in page:
-            if (row := state.rows.get(key)) is not None:
-                yield key[len(prefix) :].decode(), row.value or b""
-            await slices.pause_if_due()
-        if len(page) < _PAGE_KEYS:
-            return
-        after = page[-1]
+    for key, row in rows_in_pages(state, prefix):
+        yield key[len(prefix) :], row.value or b""
+        await slices.pause_if_due()

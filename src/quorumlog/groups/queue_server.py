@@ -14,20 +14,27 @@ from quorumlog.groups.dead_letters import DeadLetters
 from quorumlog.groups.keys import MAX_REASON_BYTES, QueueSettings, Source
 from quorumlog.groups.pending import WAS_LOST, Pending
 from quorumlog.groups.ports import Topics
-from quorumlog.groups.queue_state import QueueState
+from quorumlog.groups.queue_state import QueueState, unfinished_limit
 from quorumlog.groups.reading import LaneReader, Rereader, warn_of_deletion
+from quorumlog.logger import get_logger
 from quorumlog.names import QUEUE_TABLE, dead_letter_topic
 from quorumlog.ports import Clock
+from quorumlog.rate_limit import RateLimit
 from quorumlog.tables import limits
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.commands import keep_time
 from quorumlog.tables.replica import TableReplica
 
+_log = get_logger(__name__)
+
 T = TypeVar("T")
 
 _LOST: Final = "the worker ended, or lost its lease, without settling the record"
 _LOST_AT_ONCE: Final = 500
+_LOAD_WAIT_S: Final = 2.0
+"""Less than the time after which a client repeats its call."""
+_WARNING_INTERVAL_S: Final = 60.0
 
 
 class _Open:
@@ -38,7 +45,10 @@ class _Open:
         self.state = state
         self.number = number
         self.stamp = stamp
-        self.readers: list[tuple[LaneReader, asyncio.Task[None]]] = []
+        self.readers: list[LaneReader] = []
+        self.tasks: list[asyncio.Task[None]] = []
+        self.loading: asyncio.Task[None] | None = None
+        """While this task reads keys, nothing else may use ``state``."""
         self.waiters: dict[asyncio.Event, None] = {}
 
     def wake(self) -> None:
@@ -47,7 +57,7 @@ class _Open:
             next(iter(self.waiters)).set()
 
     def close(self) -> None:
-        for _, task in self.readers:
+        for task in self.tasks:
             task.cancel()
         for waiter in self.waiters:
             waiter.set()
@@ -70,6 +80,7 @@ class QueueServer:
         self._dead_letters = DeadLetters(table, replica, topics)
         self._open: dict[str, _Open] = {}
         self._tasks: asyncio.TaskGroup | None = None
+        self._warnings = RateLimit(_WARNING_INTERVAL_S)
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as self._tasks:
@@ -92,7 +103,7 @@ class QueueServer:
         deadline_s = loop.time() + min(request.wait_ms, limits.MAX_WAIT_MS) / 1000
         while True:
             queue = await self._queue_of(request.topic, request.lease)
-            last = self._receipt(request.lease)
+            last, end = self._receipt(request.lease), self._replica.state.end
             if request.sequence <= last:
                 given = queue.state.delivered(request.lease, request.sequence)
             elif self._dead_letters.is_backed_up:
@@ -105,6 +116,10 @@ class QueueServer:
                 return await self._response(request, queue, given)
             if (remaining_s := deadline_s - loop.time()) <= 0:
                 return pb.ReceiveResponse()
+            if self._replica.state.end > end:
+                # All records that were taken have to wait. The next ones may not.
+                await self._replica.committed()
+                continue
             waiter = asyncio.Event()
             queue.waiters[waiter] = None
             try:
@@ -116,10 +131,11 @@ class QueueServer:
 
     def _deliver(self, queue: _Open, request: pb.ReceiveRequest, changes: Changes) -> list[Pending]:
         limit, wall_ms = request.max_records or 1, self._clock.wall_ms()
+        self._set_limit(queue.state)
         given = queue.state.deliver(request.lease, request.sequence, limit, wall_ms)
         if given:
             self._write_receipt(changes, request.lease, request.sequence)
-        for reader, _ in queue.readers:
+        for reader in queue.readers:
             reader.wake()
         return given
 
@@ -132,10 +148,9 @@ class QueueServer:
         for record in given:
             source, content = record.source, record.content
             if content is None:
-                batch, content = reader.batch, await reader.read(source, record.offset)
-                if reader.batch is not batch:
-                    for offset, each in reader.batch.items():
-                        queue.state.cache(source, offset, each)
+                last, content = reader.last, await reader.read(source, record.offset)
+                if reader.last is not last and queue.loading is None:
+                    queue.state.cache(source, reader.last.offsets, reader.last.content)
             if content is None:
                 removed.append(record)
                 continue
@@ -229,12 +244,18 @@ class QueueServer:
     async def _queue_of(self, topic: str, lease: int) -> _Open:
         """The queue, which is valid until the next ``await``."""
         replica = self._replica
-        await replica.log.confirm()
-        await replica.lead()
-        if lease - self._first_token not in replica.state.leases:
-            await replica.committed()
-            raise LeaseEnded(lease)
-        return self._current(topic)
+        while True:
+            await replica.log.confirm()
+            await replica.lead()
+            if lease - self._first_token not in replica.state.leases:
+                await replica.committed()
+                raise LeaseEnded(lease)
+            queue = self._current(topic)
+            if queue.loading is None:
+                return queue
+            done, _ = await asyncio.wait([queue.loading], timeout=_LOAD_WAIT_S)
+            if not done:
+                raise Unavailable(f"the unfinished records of {self._table!r} are being loaded")
 
     def _current(self, topic: str) -> _Open:
         replica, layout = self._replica, self._topics.layout(topic)
@@ -265,11 +286,27 @@ class QueueServer:
         if (dead := self._topics.layout(name)) is not None:
             source = Source(name, dead.number, 0)
             ends[source] = lambda: keys.number_of(value_of(table, f"{keys.REDRIVE}{source}")) or 0
-        for each, end in ends.items():
-            if each not in queue.state.lanes:
-                lane = queue.state.add_lane(table, each)
-                reader = LaneReader(lane, self._topics, end, queue.wake)
-                queue.readers.append((reader, tasks.create_task(reader.run())))
+        if new := {each: end for each, end in ends.items() if each not in queue.state.lanes}:
+            queue.loading = tasks.create_task(self._load(queue, new, tasks))
+            queue.tasks.append(queue.loading)
+
+    async def _load(
+        self, queue: _Open, ends: dict[Source, Callable[[], int] | None], tasks: asyncio.TaskGroup
+    ) -> None:
+        replica, state = self._replica, queue.state
+        for source in ends:
+            for _ in state.add_lane(replica.state, source):
+                await asyncio.sleep(0)  # other tasks run between two steps
+        for source, end in ends.items():
+            reader = LaneReader(state.lanes[source], self._topics, end, queue.wake)
+            queue.readers.append(reader)
+            queue.tasks.append(tasks.create_task(reader.run()))
+        state.pass_time(replica.now_ms(), self._clock.wall_ms())
+        queue.loading = None
+
+    def _set_limit(self, state: QueueState) -> None:
+        is_upgraded = self._topics.every_node_runs((0, 3))
+        state.max_unfinished = unfinished_limit(self._replica.state.size_bytes, is_upgraded)
 
     def _change(self, topic: str, decide: Callable[[Changes], T]) -> T:
         """Call ``decide``, which changes the state of the queue, and append those changes."""
@@ -308,10 +345,14 @@ class QueueServer:
                 self._close(topic)
                 continue
             queue = self._current(topic)
-            self._add_lanes(topic, queue, self._tasks)
+            if queue.loading is None:
+                self._add_lanes(topic, queue, self._tasks)
+            if queue.loading is not None:
+                continue
             self._change(topic, partial(self._take_back, queue.state))
+            self._change(topic, partial(self._report_limits, queue.state))
             due_s = min(due_s, queue.state.pass_time(replica.now_ms(), self._clock.wall_ms()))
-            for reader, _ in queue.readers:
+            for reader in queue.readers:
                 reader.wake()
             queue.wake()
         return due_s
@@ -325,6 +366,23 @@ class QueueServer:
         )
         for record in list(islice(lost, _LOST_AT_ONCE)):
             state.release(record, 0, _LOST, WAS_LOST)
+
+    def _report_limits(self, state: QueueState, changes: Changes) -> None:
+        """Keep a key for each partition that is at a limit, for ``describe`` and the metrics."""
+        self._set_limit(state)
+        for source, lane in state.lanes.items():
+            if (is_blocked := state.is_blocked(lane)) != lane.is_reported:
+                changes.write(f"{keys.BLOCKED}{source}".encode(), b"" if is_blocked else None)
+                lane.is_reported = is_blocked
+            if is_blocked and self._warnings.allows(asyncio.get_running_loop().time()):
+                _log.warning(
+                    "queue_blocked",
+                    table=self._table,
+                    partition=f"{source.topic}/{source.partition}",
+                    delayed_records=lane.delayed.count,
+                    other_records=lane.count,
+                    table_bytes=changes.state.size_bytes,
+                )
 
 
 def _shortened(reason: str) -> str:

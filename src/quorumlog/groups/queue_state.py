@@ -7,37 +7,73 @@ builds a new index.
 
 import heapq
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from itertools import count
 from typing import Final
 
 from quorumlog.groups import keys
-from quorumlog.groups.control import rows_of, value_of
+from quorumlog.groups.control import rows_in_pages, value_of
+from quorumlog.groups.delayed import Delayed, Times, clock_of
+from quorumlog.groups.key_order import KeyOrder
 from quorumlog.groups.keys import Death, QueueSettings, Source
 from quorumlog.groups.pending import (
     CHUNK,
+    DUE_MS,
+    HOLDER,
     IS_SCHEDULED,
+    KEY_HASH,
     MAX_ATTEMPTS,
+    PLACE,
+    STATE_BYTES,
     WAS_LOST,
     Content,
     Pending,
-    decode_chunk,
+    State,
     encode_chunk,
+    encode_state,
+    encode_states,
+    record_of,
+    state_of,
+    states_in,
 )
 from quorumlog.tables.changes import Changes
+from quorumlog.tables.limits import MAX_TABLE_BYTES
 from quorumlog.tables.state import TableState
 
+MAX_UNFINISHED: Final = 2_000_000
+"""Of one partition. Later records wait until there is room."""
 MAX_PENDING: Final = 100_000
-"""Of one partition: delivered, delayed, or waiting for their key. Later records wait until there is
-room."""
+"""Of these, the ones that are not delayed: delivered, available, or waiting for their key."""
 MAX_HELD: Final = 10_000
 """Of one worker."""
 
+_LARGE_TABLE_BYTES: Final = MAX_TABLE_BYTES * 3 // 4
+_FULL_TABLE_BYTES: Final = MAX_TABLE_BYTES * 7 // 8
 _DELIVERY_BYTES: Final = 4 * 1024 * 1024
 _CACHE_BYTES: Final = 64 * 1024 * 1024
-_STEPS: Final = 5000
-"""One call looks at no more new records and timers than this."""
+_CONTENT_BYTES: Final = 200
+"""About the memory that a content takes beside its bytes."""
+_SOON_MS: Final = 60_000
+"""The content of a delayed record is worth keeping if the record is due within this time."""
+_STEPS: Final = 2000
+"""One call, or one step of loading, looks at no more records than this."""
+_READY: Final = 2000
+"""Records whose time has come stay encoded while their partition has this number to deliver."""
+
+
+def unfinished_limit(table_bytes: int, is_upgraded: bool) -> int:
+    """The number of unfinished records from which a partition takes no more.
+
+    The last eighth of the table stays free, because no worker can join a full one. The eighth
+    before it is for partitions with few records, so that the others do not block them.
+
+    Args:
+        is_upgraded: whether every node runs release 0.3. A leader of 0.2 reads the same keys, but
+            decodes all of them in one turn of its event loop.
+    """
+    if table_bytes >= _FULL_TABLE_BYTES:
+        return 0
+    return MAX_UNFINISHED if is_upgraded and table_bytes < _LARGE_TABLE_BYTES else MAX_PENDING
 
 
 @dataclass(slots=True, eq=False)
@@ -46,42 +82,58 @@ class Lane:
 
     Attributes:
         position: the first offset without a state.
+        order: None unless the queue is ordered.
         fresh: records from ``position`` on. One without content marks removed offsets.
+        chunks: the unfinished records that are not in ``delayed``. ``count`` is their number.
         ready: a heap of the offsets that can be delivered again.
-        by_key: in an ordered queue, the offsets of each key. Only the first can be delivered.
+        contents: of some records in ``delayed``, by offset.
+        is_reported: whether the table has its key ``blocked``.
     """
 
     source: Source
     position: int
+    order: KeyOrder | None
     fresh: deque[Pending] = field(default_factory=deque)
     chunks: dict[int, dict[int, Pending]] = field(default_factory=dict)
     count: int = 0
     ready: list[int] = field(default_factory=list)
-    by_key: dict[int, deque[int]] = field(default_factory=dict)
+    delayed: Delayed = field(default_factory=Delayed)
+    contents: dict[int, Content] = field(default_factory=dict)
+    is_reported: bool = False
 
     def find(self, offset: int) -> Pending | None:
         chunk = self.chunks.get(offset // CHUNK)
         return None if chunk is None else chunk.get(offset)
 
-    @property
-    def has_work(self) -> bool:
-        return bool(self.ready or (self.fresh and self.count < MAX_PENDING))
+    def is_first(self, key_hash: int, offset: int) -> bool:
+        """Whether no earlier record of its key has to be finished before this one."""
+        return self.order is None or not key_hash or self.order.first(key_hash) == offset
+
+    def waits_for_key(self, chunk: int, state: State) -> bool:
+        return not self.is_first(state[KEY_HASH], chunk * CHUNK + state[PLACE])
+
+    def room(self, max_unfinished: int) -> int:
+        """The number of fresh records that can still get a state."""
+        return min(MAX_PENDING, max_unfinished - self.delayed.count) - self.count
 
 
 class QueueState:
-    """The records of one topic for one group."""
+    """The records of one topic for one group.
+
+    Attributes:
+        max_unfinished: its owner sets it, by :func:`unfinished_limit`.
+    """
 
     def __init__(self, topic: str, settings: QueueSettings) -> None:
         self.lanes: dict[Source, Lane] = {}
         self.held: dict[int, dict[Pending, None]] = {}
         """By the token of their worker."""
+        self.max_unfinished = MAX_PENDING
         self._topic = topic
         self._ordered = settings.ordered
         self._max_attempts = min(max(settings.max_attempts, 1), MAX_ATTEMPTS)
         self._turns: deque[Lane] = deque()
-        self._timers: tuple[list[tuple[int, int, Pending]], ...] = [], []
-        """Heaps: by the table's clock, and by the wall clock."""
-        self._numbers = count()
+        self._times: Times = 0, 0
         self._suspects: deque[Pending] = deque()
         """Records whose worker was lost, before their last attempt. One of them may be what kills
         workers. So a worker gets one at a time, and the others do not become dead letters."""
@@ -91,27 +143,63 @@ class QueueState:
         self._moved: dict[Lane, None] = {}
         self._deaths: list[tuple[Pending, str]] = []
 
-    def add_lane(self, state: TableState, source: Source) -> Lane:
-        lane = Lane(source, keys.number_of(value_of(state, f"{keys.POSITION}{source}")) or 0)
-        self.lanes[source] = lane
+    def add_lane(self, state: TableState, source: Source) -> Iterator[None]:
+        """Load the keys of a partition. It yields after each step, so that other tasks can run.
+
+        No other method may be called until it has ended.
+        """
+        position = keys.number_of(value_of(state, f"{keys.POSITION}{source}")) or 0
+        lane = self.lanes[source] = Lane(source, position, KeyOrder() if self._ordered else None)
+        lane.is_reported = value_of(state, f"{keys.BLOCKED}{source}") is not None
         self._turns.append(lane)
-        records: list[Pending] = []
-        for key, row in rows_of(state, f"{keys.PENDING}{source}/"):
-            parsed = keys.parse_numbered(key, keys.PENDING)
-            if parsed is not None and key == f"{keys.PENDING}{source}/{parsed[1]}":
-                records += decode_chunk(source, parsed[1], row.value or b"")
-        for record in sorted(records, key=lambda each: each.offset):
-            if record.offset < lane.position:
-                is_first = self._add(lane, record)
+        prefix, steps = f"{keys.PENDING}{source}/", 0
+        for key, row in rows_in_pages(state, prefix):
+            chunk, value = keys.number_of(key[len(prefix) :]), row.value or b""
+            if chunk is not None and key == f"{prefix}{chunk}":
+                self._load_chunk(lane, chunk, value)
+            if (steps := steps + 4 + len(value) // STATE_BYTES) >= _STEPS:
+                steps = 0
+                yield
+        # Only now is it known which record of a key is the first.
+        for chunk in sorted(lane.chunks):
+            for record in lane.chunks[chunk].values():
                 if record.holder:
                     self._hold(record)
-                elif is_first:
-                    self._schedule(record)
-        return lane
+                elif lane.is_first(record.key_hash, record.offset):
+                    self._offer(lane, record)
+            if (steps := steps + len(lane.chunks[chunk])) >= _STEPS:
+                steps = 0
+                yield
+        if steps:
+            yield
+
+    def _load_chunk(self, lane: Lane, chunk: int, value: bytes) -> None:
+        first, states = chunk * CHUNK, states_in(value)
+        if first + CHUNK > lane.position:
+            states = [each for each in states if first + each[PLACE] < lane.position]
+        if lane.order is not None:
+            for each in states:
+                if each[KEY_HASH]:
+                    lane.order.add(each[KEY_HASH], first + each[PLACE])
+        delayed = [each for each in states if each[DUE_MS] and not each[HOLDER]]
+        if delayed:
+            is_all = len(delayed) * STATE_BYTES == len(value)
+            lane.delayed.add(chunk, delayed, value if is_all else encode_states(delayed))
+        if len(delayed) < len(states):
+            for each in sorted(states):
+                if each[HOLDER] or not each[DUE_MS]:
+                    self._add(lane, record_of(lane.source, chunk, each))
 
     @property
     def has_work(self) -> bool:
-        return bool(self._suspects) or any(lane.has_work for lane in self._turns)
+        return bool(self._suspects) or any(
+            lane.ready or (lane.fresh and lane.room(self.max_unfinished) > 0)
+            for lane in self._turns
+        )
+
+    def is_blocked(self, lane: Lane) -> bool:
+        """Whether records of the partition wait because the queue is at a limit."""
+        return bool(lane.fresh) and lane.room(self.max_unfinished) <= 0
 
     # -- deliveries ----------------------------------------------------------------------------
 
@@ -145,79 +233,103 @@ class QueueState:
             while lane.ready:
                 offset = heapq.heappop(lane.ready)
                 yield lane.chunks[offset // CHUNK][offset]
-            while lane.fresh and lane.count < MAX_PENDING and steps:
+            for _ in range(min(len(lane.fresh), lane.room(self.max_unfinished), steps)):
                 steps -= 1
                 record = lane.fresh.popleft()
                 lane.position, self._moved[lane] = record.offset + 1, None
-                if record.content is None:
-                    continue
-                is_first = self._add(lane, record)
-                self._changed_chunks[lane, record.offset // CHUNK] = None
-                if is_first and record.due_ms <= wall_ms:
-                    record.flags = 0
+                if record.content is not None and self._take(lane, record, wall_ms):
                     yield record
-                    continue
-                self.trim(record)
-                if is_first:
-                    self._schedule(record)
 
-    def _add(self, lane: Lane, record: Pending) -> bool:
-        """Returns whether no earlier record of its key has to be finished first."""
+    def _take(self, lane: Lane, record: Pending, wall_ms: int) -> bool:
+        """Give a fresh record a state. Returns whether it can be delivered now."""
+        self._changed_chunks[lane, record.offset // CHUNK] = None
+        if lane.order is not None and record.key_hash:
+            lane.order.add(record.key_hash, record.offset)
+        if record.due_ms > wall_ms:
+            self._delay(lane, record)
+            return False
+        record.flags = record.due_ms = 0
+        self._add(lane, record)
+        if lane.order is None or lane.is_first(record.key_hash, record.offset):
+            return True
+        self.trim(record)
+        return False
+
+    def _add(self, lane: Lane, record: Pending) -> None:
         lane.chunks.setdefault(record.offset // CHUNK, {})[record.offset] = record
         lane.count += 1
         if record.content is not None:
-            self._cached_bytes += record.size_bytes
-        if not (self._ordered and record.key_hash):
-            return True
-        offsets = lane.by_key.setdefault(record.key_hash, deque())
-        offsets.append(record.offset)
-        return len(offsets) == 1
+            self._cached_bytes += record.size_bytes + _CONTENT_BYTES
+
+    def _remove(self, lane: Lane, record: Pending) -> None:
+        chunk = lane.chunks[record.offset // CHUNK]
+        del chunk[record.offset]
+        if not chunk:
+            del lane.chunks[record.offset // CHUNK]
+        lane.count -= 1
+        if record.content is not None:
+            self._cached_bytes -= record.size_bytes + _CONTENT_BYTES
 
     def _hold(self, record: Pending) -> None:
         self.held.setdefault(record.holder, {})[record] = None
         if record.flags & WAS_LOST and record.attempts >= self._max_attempts:
             self._suspect_of[record.holder] = record
 
-    def _schedule(self, record: Pending) -> None:
-        if record.due_ms:
-            timers = self._timers[record.flags & IS_SCHEDULED]
-            heapq.heappush(timers, (record.due_ms, next(self._numbers), record))
-        elif record.flags & WAS_LOST and record.attempts + 1 >= self._max_attempts:
+    def _offer(self, lane: Lane, record: Pending) -> None:
+        if record.flags & WAS_LOST and record.attempts + 1 >= self._max_attempts:
             self._suspects.append(record)
         else:
-            heapq.heappush(self.lanes[record.source].ready, record.offset)
+            heapq.heappush(lane.ready, record.offset)
+
+    # -- delays --------------------------------------------------------------------------------
+
+    def _delay(self, lane: Lane, record: Pending) -> None:
+        state = state_of(record)
+        lane.delayed.add(record.offset // CHUNK, (state,), encode_state(state))
+        if record.content is not None and self._is_worth_keeping(state):
+            self._keep(lane, record.offset, record.content)
 
     def pass_time(self, now_ms: int, wall_ms: int) -> float:
         """Make the records available whose time has come. Returns the seconds until the next."""
-        next_s = float("inf")
-        for timers, time_ms in zip(self._timers, (now_ms, wall_ms), strict=True):
-            for _ in range(_STEPS):
-                if not timers or timers[0][0] > time_ms:
+        times = self._times = now_ms, wall_ms
+        next_ms, steps = float("inf"), _STEPS
+        # Partitions that have nothing to deliver come first.
+        waiting = (lane for lane in self._turns if lane.delayed.count)
+        for lane in sorted(waiting, key=lambda each: len(each.ready)):
+            while steps > 0 and len(lane.ready) < _READY:
+                if (found := lane.delayed.take_due(times, lane.waits_for_key)) is None:
                     break
-                record = heapq.heappop(timers)[2]
-                record.due_ms, record.flags = 0, record.flags & ~IS_SCHEDULED
-                self._schedule(record)
-            if timers:
-                next_s = min(next_s, (timers[0][0] - time_ms) / 1000)
-        return next_s
+                self._wake(lane, *found)
+                steps -= 8 + len(found[1])
+            if len(lane.ready) < _READY:
+                next_ms = min(next_ms, lane.delayed.until_next_ms(times))
+        return max(next_ms, 0) / 1000
+
+    def _wake(self, lane: Lane, chunk: int, states: list[State]) -> None:
+        for state in states:
+            record = record_of(lane.source, chunk, state)
+            record.due_ms, record.flags = 0, record.flags & ~IS_SCHEDULED
+            if (content := lane.contents.pop(record.offset, None)) is not None:
+                self._cached_bytes -= len(content.encoded) + _CONTENT_BYTES
+                record.content = content
+            self._add(lane, record)
+            self._offer(lane, record)
 
     # -- outcomes, for records that a worker holds ---------------------------------------------
 
     def accept(self, record: Pending) -> None:
         lane = self._let_go(record)
-        chunk = lane.chunks[record.offset // CHUNK]
-        del chunk[record.offset]
-        if not chunk:
-            del lane.chunks[record.offset // CHUNK]
-        lane.count -= 1
-        self._drop_content(record)
-        if (offsets := lane.by_key.get(record.key_hash)) is not None:
-            was_first = offsets[0] == record.offset
-            offsets.remove(record.offset)
-            if not offsets:
-                del lane.by_key[record.key_hash]
-            elif was_first and (following := lane.find(offsets[0])) and not following.holder:
-                self._schedule(following)
+        self._remove(lane, record)
+        record.content = None
+        if lane.order is not None and record.key_hash:
+            lane.order.remove(record.key_hash, record.offset)
+            offset = lane.order.first(record.key_hash)
+            if offset is None or offset < record.offset:
+                return
+            if (following := lane.find(offset)) is None:
+                lane.delayed.unblock(offset)
+            elif not following.holder:
+                self._offer(lane, following)
 
     def reject(self, record: Pending, reason: str) -> None:
         self.accept(record)
@@ -237,10 +349,14 @@ class QueueState:
         self._offer_again(record)
 
     def _offer_again(self, record: Pending) -> None:
-        offsets = self._let_go(record).by_key.get(record.key_hash)
+        lane = self._let_go(record)
+        if record.due_ms:
+            self._remove(lane, record)
+            self._delay(lane, record)
+            record.content = None
         # It is not the first of its key if it was delivered before the queue became ordered.
-        if offsets is None or offsets[0] == record.offset:
-            self._schedule(record)
+        elif lane.is_first(record.key_hash, record.offset):
+            self._offer(lane, record)
 
     def _let_go(self, record: Pending) -> Lane:
         holder, record.holder = record.holder, 0
@@ -256,31 +372,47 @@ class QueueState:
 
     # -- contents ------------------------------------------------------------------------------
 
-    def cache(self, source: Source, offset: int, content: Content) -> None:
-        """Keep a record that was read again, if it is pending and there is room."""
-        record = self.lanes[source].find(offset)
-        if record is not None and record.content is None and self._cached_bytes < _CACHE_BYTES:
-            record.content = content
-            self._cached_bytes += record.size_bytes
+    def cache(self, source: Source, offsets: range, read: Callable[[int], Content | None]) -> None:
+        """Keep the records of a batch that was read again, if they are needed soon and there is
+        room. Otherwise each of them could cost another read of the whole batch."""
+        lane, steps = self.lanes[source], _STEPS
+        for chunk in range(offsets.start // CHUNK, (offsets.stop - 1) // CHUNK + 1):
+            for offset, record in lane.chunks.get(chunk, {}).items():
+                if record.content is None and self._cached_bytes < _CACHE_BYTES:
+                    record.content, steps = read(offset), steps - 1
+                    if record.content is not None:
+                        self._cached_bytes += record.size_bytes + _CONTENT_BYTES
+            for state in filter(self._is_worth_keeping, lane.delayed.states(chunk)):
+                offset, steps = chunk * CHUNK + state[PLACE], steps - 1
+                if offset not in lane.contents and (content := read(offset)) is not None:
+                    self._keep(lane, offset, content)
+            if steps <= 0:
+                return
+
+    def _is_worth_keeping(self, delayed: State) -> bool:
+        """Half of the room is left for records that can be delivered."""
+        is_soon = delayed[DUE_MS] < self._times[clock_of(delayed)] + _SOON_MS
+        return is_soon and self._cached_bytes < _CACHE_BYTES // 2
+
+    def _keep(self, lane: Lane, offset: int, content: Content) -> None:
+        lane.contents[offset] = content
+        self._cached_bytes += len(content.encoded) + _CONTENT_BYTES
 
     def trim(self, record: Pending) -> None:
         """Forget the content of a record if too many are in memory."""
-        if self._cached_bytes > _CACHE_BYTES:
-            self._drop_content(record)
-
-    def _drop_content(self, record: Pending) -> None:
-        if record.content is not None:
+        if self._cached_bytes > _CACHE_BYTES and record.content is not None:
             record.content = None
-            self._cached_bytes -= record.size_bytes
+            self._cached_bytes -= record.size_bytes + _CONTENT_BYTES
 
     # -- keys ----------------------------------------------------------------------------------
 
     def write(self, changes: Changes) -> None:
         """Write the keys that have changed since the last call."""
         for lane, number in self._changed_chunks:
-            chunk = lane.chunks.get(number)
-            key = f"{keys.PENDING}{lane.source}/{number}".encode()
-            changes.write(key, None if chunk is None else encode_chunk(chunk.values()))
+            value = lane.delayed.chunks.get(number, b"")
+            if (chunk := lane.chunks.get(number)) is not None:
+                value += encode_chunk(chunk.values())
+            changes.write(f"{keys.PENDING}{lane.source}/{number}".encode(), value or None)
         for lane in self._moved:
             changes.write(f"{keys.POSITION}{lane.source}".encode(), b"%d" % lane.position)
         for record, reason in self._deaths:

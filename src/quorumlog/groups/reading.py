@@ -1,7 +1,8 @@
 """Reads the records of a queue from its topic."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -13,7 +14,7 @@ from quorumlog.groups.pending import IS_SCHEDULED, Content, Pending
 from quorumlog.groups.ports import Topics
 from quorumlog.groups.queue_state import Lane
 from quorumlog.log._pb.record_pb2 import Record
-from quorumlog.log.batch import Kind, iterate_batches
+from quorumlog.log.batch import Batch, Kind, iterate_batches
 from quorumlog.log.records import parse_records
 from quorumlog.logger import get_logger
 from quorumlog.rate_limit import RateLimit
@@ -24,6 +25,9 @@ _log = get_logger(__name__)
 _FETCH_BYTES: Final = 256 * 1024
 _AHEAD_RECORDS: Final = 2000
 """A partition is read until this number of records, or about ``_FETCH_BYTES``, waits in memory."""
+_RECORDS_PER_TURN: Final = 1000
+_REREAD_BYTES: Final = 8 * 1024
+"""Small batches are read again together, because their records are often due together."""
 _WAIT_S: Final = 2.0
 _RETRY_S: Final = 0.2
 _PREFIX: Final = b"quorumlog-del"
@@ -61,7 +65,8 @@ class LaneReader:
                 self._may_read.clear()
                 await self._may_read.wait()
             try:
-                self._accept(await self._topics.fetch(source, self._offset, _FETCH_BYTES, _WAIT_S))
+                data = await self._topics.fetch(source, self._offset, _FETCH_BYTES, _WAIT_S)
+                await self._accept(data)
             except QuorumlogError as error:
                 if isinstance(error, OffsetOutOfRange) and error.start > self._offset:
                     warn_of_deletion(source, error.start - self._offset)
@@ -72,12 +77,13 @@ class LaneReader:
                     _log.warning("queue_not_read", partition=str(source), error=str(error))
                 await asyncio.sleep(_RETRY_S)
 
-    def _accept(self, data: Buffer) -> None:
+    async def _accept(self, data: Buffer) -> None:
         lane, end = self._lane, (1 << 63) if self._end is None else self._end()
         added = size_bytes = 0
-        for records, timestamp_ms, next_offset in _batches(data):
-            for offset, record in records:
-                if self._offset <= offset < end:
+        for batch in iterate_batches(data):
+            base_offset, timestamp_ms = batch.header.base_offset, batch.header.timestamp_ms
+            for delta, record in zip(*_records_of(batch), strict=True):
+                if self._offset <= (offset := base_offset + delta) < end:
                     encoded, key = record.SerializeToString(), record.key
                     key_hash = crc32c(key) | 1 if key or record.HasField("key") else 0
                     pending = Pending(lane.source, offset, 0, 0, len(encoded), key_hash)
@@ -88,7 +94,9 @@ class LaneReader:
                     lane.fresh.append(pending)
                     self._offset = offset + 1
                     added, size_bytes = added + 1, size_bytes + len(encoded)
-            self._skip_to(min(next_offset, end))
+                    if added % _RECORDS_PER_TURN == 0:
+                        await asyncio.sleep(0)  # a batch can have 100,000 records
+            self._skip_to(min(batch.header.next_offset, end))
         if added:
             self._ahead = min(_AHEAD_RECORDS, 1 + _FETCH_BYTES * added // (size_bytes + 1))
             self._on_read()
@@ -100,15 +108,10 @@ class LaneReader:
             self._on_read()
 
 
-def _batches(data: Buffer) -> Iterator[tuple[Iterable[tuple[int, Record]], int, int]]:
-    """Of each batch: its records by offset, its timestamp, and the offset after it."""
-    for batch in iterate_batches(data):
-        header = batch.header
-        deltas, records = (
-            parse_records(header, batch.body) if header.kind is Kind.RECORDS else ((), ())
-        )
-        offsets = (header.base_offset + delta for delta in deltas)
-        yield zip(offsets, records, strict=True), header.timestamp_ms, header.next_offset
+def _records_of(batch: Batch) -> tuple[Sequence[int], Sequence[Record]]:
+    """The offsets of the records, minus that of the batch, and the records."""
+    header = batch.header
+    return parse_records(header, batch.body) if header.kind is Kind.RECORDS else ((), ())
 
 
 def _due_ms(record: Record, timestamp_ms: int) -> int:
@@ -123,36 +126,54 @@ def _due_ms(record: Record, timestamp_ms: int) -> int:
     return due_ms
 
 
+class Fetched:
+    """Consecutive batches. Each is parsed when one of its records is needed."""
+
+    def __init__(self, batches: Sequence[Batch], start: int) -> None:
+        self.offsets = range(start, batches[-1].header.next_offset if batches else start + 1)
+        self._batches = batches
+        self._ends = [each.header.next_offset for each in batches]
+        self._parsed: dict[int, tuple[Sequence[int], Sequence[Record]]] = {}
+
+    def content(self, offset: int) -> Content | None:
+        """None: these batches do not have the record."""
+        if (number := bisect_right(self._ends, offset)) == len(self._ends):
+            return None
+        batch = self._batches[number]
+        if number not in self._parsed:
+            self._parsed[number] = _records_of(batch)
+        (deltas, records), delta = self._parsed[number], offset - batch.header.base_offset
+        if (at := bisect_left(deltas, delta)) == len(deltas) or deltas[at] != delta:
+            return None
+        return Content(records[at].SerializeToString(), batch.header.timestamp_ms)
+
+
 class Rereader:
-    """Reads records by their offsets, and keeps the last batch."""
+    """Reads records by their offsets, and keeps the last batches."""
 
     def __init__(self, topics: Topics) -> None:
-        self.batch: dict[int, Content] = {}
+        self.last = Fetched((), 0)
         self._topics = topics
         self._source: Source | None = None
 
     async def read(self, source: Source, offset: int) -> Content | None:
         """None: retention or compaction has removed the record."""
-        if source != self._source or offset not in self.batch:
-            self.batch, self._source = await _read_batch(self._topics, source, offset), source
-        return self.batch.get(offset)
+        if source != self._source or offset not in self.last.offsets:
+            self.last, self._source = await _fetch(self._topics, source, offset), source
+        return self.last.content(offset)
 
 
-async def _read_batch(topics: Topics, source: Source, offset: int) -> dict[int, Content]:
-    """The records of the batch with ``offset``. Retention or compaction may have removed it."""
+async def _fetch(topics: Topics, source: Source, offset: int) -> Fetched:
+    """The batches from the one with ``offset`` on. Retention or compaction may have removed it."""
     try:
-        data = await topics.fetch(source, offset, 1, 0.0)
+        batches = list(iterate_batches(await topics.fetch(source, offset, _REREAD_BYTES, 0.0)))
     except OffsetOutOfRange as error:
         if error.start > offset:
-            return {}
+            return Fetched((), offset)
         raise Unavailable(f"partition {source} does not have offset {offset} yet") from error
-    found, end = {}, offset
-    for records, timestamp_ms, next_offset in _batches(data):
-        end = next_offset
-        found.update({at: Content(each.SerializeToString(), timestamp_ms) for at, each in records})
-    if end <= offset:
+    if not batches or batches[-1].header.next_offset <= offset:
         raise Unavailable(f"partition {source} does not have offset {offset} yet")
-    return found
+    return Fetched(batches, min(batches[0].header.base_offset, offset))
 
 
 def warn_of_deletion(source: Source, records: int) -> None:

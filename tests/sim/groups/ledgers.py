@@ -5,7 +5,7 @@ from typing import Any
 
 from quorumlog.client.groups.consumer import GroupConsumer
 from quorumlog.client.groups.jobs import Job
-from quorumlog.groups import keys
+from quorumlog.groups import keys, queue_state
 from quorumlog.groups.pending import Pending, decode_chunk
 from quorumlog.tables.rows import StoredRow
 from sim.coordination.ledger import Ledger
@@ -123,6 +123,8 @@ class QueueLedger(_MembersLedger):
     def _key_changed(self, found: StoredRow, appended_s: float) -> None:
         super()._key_changed(found, appended_s)
         key = found.key.decode()
+        if key.startswith(keys.BLOCKED) and found.row.value is not None:
+            self._check_blocked(int(key.rpartition("/")[2]))
         if not key.startswith(keys.PENDING):
             return
         source, chunk = keys.parse_numbered(key, keys.PENDING)
@@ -133,6 +135,16 @@ class QueueLedger(_MembersLedger):
             self._check_change(place, before.get(place), after.get(place), found.row.revision)
             self._pending.pop(place, None)
         self._pending |= after
+        if (count := self._unfinished(source.partition)) > queue_state.MAX_UNFINISHED:
+            raise Violation(f"{self.name}: {source} has {count} unfinished records")
+
+    def _unfinished(self, partition: int) -> int:
+        return sum(place[0] == partition for place in self._pending)
+
+    def _check_blocked(self, partition: int) -> None:
+        self.check.counts["blocked partitions"] += 1
+        if (count := self._unfinished(partition)) < queue_state.MAX_PENDING:
+            raise Violation(f"{self.name}: {partition} is blocked by only {count} records")
 
     def _check_change(
         self, place: Place, before: Pending | None, after: Pending | None, revision: int
@@ -141,6 +153,8 @@ class QueueLedger(_MembersLedger):
         # The leader writes the position after the states.
         if before is None and place[1] < self.positions.get(place[0], 0):
             raise Violation(f"{self.name}: {place} was finished, and is pending again")
+        if before and not before.holder and after is None:
+            raise Violation(f"{self.name}: {place} is gone, although no worker had it: {before}")
         if old != new and place in self._jobs and self._jobs[place].is_held:
             raise Violation(f"{self.name}: {self._jobs[place]} is held, but becomes {after}")
         if old != new and new[0] and self._deliveries.setdefault(new, revision) != revision:

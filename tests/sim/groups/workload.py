@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 from quorumlog.client.groups import joining
 from quorumlog.errors import Unavailable
-from quorumlog.groups import headers
+from quorumlog.groups import headers, queue_state
 from quorumlog.log.batch import Kind
 from quorumlog.log.records import decode_records
 from quorumlog.names import dead_letter_topic
@@ -76,6 +76,21 @@ def with_members(drawn: Swarm, *groups: str) -> Swarm:
     )
 
 
+def _queue_limits(swarm: Swarm) -> dict[str, int]:
+    """Half of the seeds have limits of ``queue_state`` that a few records reach."""
+    rng = rng_for(swarm.seed, "limits of queues")
+    if rng.random() < 0.5:
+        return {}
+    pending = rng.randint(2, 6)
+    return {
+        "MAX_PENDING": pending,
+        "MAX_UNFINISHED": pending + rng.randint(0, 6),
+        "_STEPS": rng.choice((1, 3, 2000)),
+        "_READY": rng.choice((1, 2000)),
+        "_CACHE_BYTES": rng.choice((0, 1000)),
+    }
+
+
 class _Member(Program):
     """A program in a simulated process."""
 
@@ -133,6 +148,7 @@ class Groups:
         self._machines = machines
         self._history = history
         self._sizes = Counter(swarm.groups)
+        self._limits = _queue_limits(swarm)
         self._ends = [0] * INPUT_PARTITIONS
         self._is_calm = False
         self._started = 0
@@ -158,8 +174,9 @@ class Groups:
         return {**topics, INPUTS: {"partitions": INPUT_PARTITIONS}} if topics else {}
 
     @contextmanager
-    def seeded_identities(self) -> Iterator[None]:
-        """Request ids, host names and process ids are stored, so the trace depends on them."""
+    def seeded_modules(self) -> Iterator[None]:
+        """Set the limits of queues. Also set request ids, host names and process ids: they are
+        stored, so the trace depends on them."""
         rng = rng_for(self.swarm.seed, "request ids")
         with ExitStack() as stack:
             if self.names:
@@ -169,6 +186,8 @@ class Groups:
                     (joining, "os", SimpleNamespace(getpid=lambda: 1)),
                 ):
                     stack.enter_context(patch.object(module, name, value))
+                for name, limit in self._limits.items():
+                    stack.enter_context(patch.object(queue_state, name, limit))
             yield
 
     def counts(self) -> dict[str, int]:
@@ -219,6 +238,7 @@ class Groups:
         swarm, rng = self.swarm, rng_for(self.swarm.seed, "feeder")
         async with self._fabric.new_client(self._machines.servers, process, rng, 600.0) as client:
             producer = client.producer(INPUTS, delivery_timeout_s=600.0)
+            share = 0.5 if self._limits else 0.1
             while sum(self._ends) < _RECORDS:
                 partition = rng.randrange(INPUT_PARTITIONS)
                 for _ in range(rng.randint(1, 5)):
@@ -227,7 +247,7 @@ class Groups:
                     await producer.submit(
                         value_at(partition, offset),
                         key=rng.choice((None, b"a", b"a", b"b")),
-                        headers=self._delay(partition, offset) if rng.random() < 0.1 else {},
+                        headers=self._delay(partition, offset) if rng.random() < share else {},
                         partition=partition,
                     )
                 await asyncio.sleep(rng.uniform(0, 6 * swarm.fault_duration_s / _RECORDS))
@@ -236,11 +256,12 @@ class Groups:
     def _delay(self, partition: int, offset: int) -> dict[str, bytes]:
         if "clock_jump" in self.swarm.faults:
             return {}
-        least_s = 1.0 - (2 * self.swarm.max_skew_ms + 1) / 1000
+        delay_s = (1.0, 0.3, 1.5)[offset % 3]
+        least_s = delay_s - (2 * self.swarm.max_skew_ms + 1) / 1000
         for ledger in self.ledgers.values():
             if ledger.name in QUEUES:
                 ledger.report("scheduled", self.loop.time(), partition, offset, least_s)
-        return headers.deliver_after(1.0)
+        return headers.deliver_after(delay_s)
 
     # -- checks --------------------------------------------------------------------------------
 

@@ -19,15 +19,14 @@ from quorumlog.client.groups.joining import (
 from quorumlog.client.groups.models import (
     DeadLetter,
     GroupInfo,
-    GroupMember,
     GroupPartition,
     Reset,
     TopicPartition,
 )
+from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.routes import TopicLayout
 from quorumlog.coordination import arguments
 from quorumlog.coordination.coordinator import AsyncTable
-from quorumlog.coordination.models import Entry
 from quorumlog.errors import (
     ComparisonFailed,
     InvalidArgument,
@@ -37,8 +36,8 @@ from quorumlog.errors import (
     UnsafeChange,
 )
 from quorumlog.groups import headers, keys
-from quorumlog.groups.keys import Member, Owner, Source
-from quorumlog.groups.pending import Pending, decode_chunk
+from quorumlog.groups.keys import Source
+from quorumlog.groups.progress import Progress
 from quorumlog.names import GROUP_TABLE, QUEUE_TABLE, dead_letter_topic
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.limits import ALL_TRANSACTIONS
@@ -92,7 +91,7 @@ class Group:
     async def describe(self) -> GroupInfo:
         """Return the members, and the position and the lag in each partition."""
         kind, table = await self._table()
-        stored = _Stored(await table.list())
+        stored = await StoredGroup.read(table)
         partitions: list[GroupPartition] = []
         dead_letters = {}
         for topic in sorted({source.topic for source in stored.positions}):
@@ -113,22 +112,30 @@ class Group:
         return GroupInfo(self.name, kind, tuple(stored.members), tuple(partitions), dead_letters)
 
     async def _describe(
-        self, stored: "_Stored", layout: TopicLayout, source: Source, end: int | None
+        self, stored: StoredGroup, layout: TopicLayout, source: Source, end: int | None
     ) -> GroupPartition:
         place, services = TopicPartition(source.topic, source.partition), self._services
         start = await services.offset(place, layout.id, "earliest")
         end = await services.offset(place, layout.id, "latest") if end is None else end
-        position, pending = stored.positions.get(source, start), stored.pending.get(source, [])
-        lag, lag_s = max(end - max(position, start), 0) + len(pending), 0.0
+        position = stored.positions.get(source, start)
+        found = stored.progress.get(source) or Progress(position, position)
+        lag, lag_s = found.lag(start, end), 0.0
         if lag:
-            oldest = max(min([position, *(each.offset for each in pending)]), start)
             with suppress(OffsetOutOfRange):
-                for batch in (await self._fetch(source, layout, oldest, 1))[:1]:
+                for batch in (await self._fetch(source, layout, max(found.oldest, start), 1))[:1]:
                     lag_s = max(services.tables.clock.wall_ms() - batch.timestamp_ms, 0) / 1000
-        delivered = sum(each.holder in stored.ids for each in pending)
-        member = stored.owners.get(source)
+        member, waiting = stored.owners.get(source), found.pending - found.delivered
+        is_blocked = found.is_blocked and lag > found.pending
         return GroupPartition(
-            *place, position, end, lag, lag_s, member, delivered, len(pending) - delivered
+            *place,
+            position,
+            end,
+            lag,
+            lag_s,
+            member,
+            found.delivered,
+            waiting,
+            is_blocked=is_blocked,
         )
 
     async def _fetch(
@@ -164,7 +171,7 @@ class Group:
             if not 0 <= partition < layout.partitions:
                 raise PartitionOutOfRange(topic, partition, layout.partitions)
         wanted = sources if partitions is None else [sources[at] for at in sorted(set(partitions))]
-        stored = _Stored(await table.list())
+        stored = await StoredGroup.read(table)
         resets, changes = [], dict[str, bytes | None]()
         for source in wanted:
             place = TopicPartition(topic, source.partition)
@@ -179,7 +186,7 @@ class Group:
             first = await self._services.offset(TopicPartition(topic, 0), layout.id, "earliest")
             changes.setdefault(position_key(sources[0]), b"%d" % first)
         # After the positions: if this call fails in between, no record is skipped by accident.
-        changes |= {key: None for source in wanted for key in stored.chunks.get(source, ())}
+        changes |= {key: None for source in wanted for key in stored.unfinished_keys(source)}
         if not dry_run:
             self._check_empty(stored)
             await self._write(table, stored.generation, list(changes.items()), kind)
@@ -209,7 +216,7 @@ class Group:
                     "the group again"
                 ) from None
 
-    def _check_empty(self, stored: "_Stored") -> None:
+    def _check_empty(self, stored: StoredGroup) -> None:
         if stored.members:
             raise UnsafeChange(
                 f"group {self.name!r} has members, for example {stored.members[0].client}: stop "
@@ -223,7 +230,7 @@ class Group:
             UnsafeChange: the group has members, or outputs that have not reached their topics.
         """
         _, table = await self._table()
-        stored = _Stored(await table.list())
+        stored = await StoredGroup.read(table)
         self._check_empty(stored)
         result = await table.port.write(pb.Command(await_parts=ALL_TRANSACTIONS))
         if stored.deaths or result.has_pending_parts:
@@ -298,49 +305,6 @@ class Group:
                 await transaction.put(key, b"%d" % offsets.stop).commit()
                 return len(offsets)
         return 0
-
-
-class _Stored:
-    """The keys of a group's table, sorted by their meaning."""
-
-    def __init__(self, entries: Sequence[Entry[bytes]]) -> None:
-        self.members: list[GroupMember] = []
-        self.positions: dict[Source, int] = {}
-        self.redriven: dict[Source, int] = {}
-        self.owners: dict[Source, int] = {}
-        self.pending: dict[Source, list[Pending]] = {}
-        self.chunks: dict[Source, list[str]] = {}
-        self.generation = self.deaths = 0
-        for entry in entries:
-            self._add(entry)
-        self.ids = {member.id for member in self.members}
-        # The leader deletes the assignments of a member a moment after it has left.
-        self.owners = {each: token for each, token in self.owners.items() if token in self.ids}
-
-    def _add(self, entry: Entry[bytes]) -> None:
-        head, slash, rest = entry.key.partition("/")
-        prefix = head + slash
-        numbers = {keys.POSITION: self.positions, keys.REDRIVE: self.redriven}.get(prefix)
-        if numbers is not None:
-            source, number = Source.parse(rest), keys.number_of(entry.value)
-            if source is not None and number is not None:
-                numbers[source] = number
-        elif prefix == keys.MEMBER and entry.lease:
-            if (member := keys.decode(Member, entry.value)) is not None:
-                instance = member.seat[1:] if member.seat.startswith("@") else None
-                self.members.append(
-                    GroupMember(entry.lease, instance, member.client, tuple(member.topics))
-                )
-        elif prefix == keys.SEAT and (seat := keys.parse_seat_key(entry.key)):
-            if (owner := keys.decode(Owner, entry.value)) and owner.token:
-                self.owners[seat[2]] = owner.token
-        elif prefix == keys.PENDING and (at := keys.parse_numbered(entry.key, keys.PENDING)):
-            self.pending.setdefault(at[0], []).extend(decode_chunk(*at, entry.value))
-            self.chunks.setdefault(at[0], []).append(entry.key)
-        elif prefix == keys.DEAD:
-            self.deaths += 1
-        elif entry.key == keys.GENERATION:
-            self.generation = entry.revision
 
 
 class SyncGroup:

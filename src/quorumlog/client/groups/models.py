@@ -1,6 +1,6 @@
 """The values that groups and queues return."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from quorumlog.client.models import ConsumedRecord
@@ -40,6 +40,8 @@ class GroupPartition:
         delivered: in a queue, the records that workers have.
         waiting: in a queue, the records before ``position`` that wait for a time, for an earlier
             record of their key, or for another attempt.
+        is_blocked: the queue has reached a limit of unfinished records. So the records from
+            ``position`` on have to wait, even if they are due.
     """
 
     topic: str
@@ -51,6 +53,7 @@ class GroupPartition:
     member: int | None = None
     delivered: int = 0
     waiting: int = 0
+    is_blocked: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)

@@ -186,6 +186,11 @@ WAITING = _gauge(
     "Records that wait for a retry, for their time, or for an earlier record of their key.",
     *_GROUP,
 )
+BLOCKED = _gauge(
+    "quorumlog_queue_blocked_partitions",
+    "Partitions whose later records wait, because the queue is at a limit of unfinished records.",
+    *_GROUP,
+)
 DEAD_LETTERS = _gauge(
     "quorumlog_queue_dead_letters", "Dead letters that were not redriven.", *_GROUP
 )

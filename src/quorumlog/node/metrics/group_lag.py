@@ -44,6 +44,7 @@ class _Lag:
     seconds: float = 0.0
     delivered: int = 0
     waiting: int = 0
+    blocked: int = 0
     dead_letters: int = 0
     unmeasured: int = 0
 
@@ -55,6 +56,7 @@ class _Lag:
             self.seconds = max(self.seconds, backlog.age_ms / 1000)
         self.delivered += progress.delivered
         self.waiting += progress.pending - progress.delivered
+        self.blocked += progress.is_blocked and records > progress.pending
 
     def add_dead_letters(self, progress: Progress, backlog: Backlog) -> None:
         self.dead_letters = max(backlog.end - max(backlog.start, progress.end or 0), 0)
@@ -233,4 +235,5 @@ def _write_lag(samples: Samples, lag: _Lag, *labels: str) -> None:
     if lag.is_queue:
         samples.add(f.DELIVERED, lag.delivered, *labels)
         samples.add(f.WAITING, lag.waiting, *labels)
+        samples.add(f.BLOCKED, lag.blocked, *labels)
         samples.add(f.DEAD_LETTERS, lag.dead_letters, *labels)

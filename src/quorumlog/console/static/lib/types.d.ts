@@ -152,6 +152,7 @@ export interface GroupPartition {
   member: number | null;
   delivered: number;
   waiting: number;
+  is_blocked: boolean;
 }
 
 export interface Group extends GroupSummary {

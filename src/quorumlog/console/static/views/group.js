@@ -124,6 +124,8 @@ function summary(group) {
     ["Members", number(group.members.length)],
   ];
   if (group.kind === "queue") shown.push(["Dead letters", number(deadLetters(group))]);
+  const blocked = group.partitions.filter((each) => each.is_blocked).length;
+  if (blocked) shown.push(["Blocked partitions", number(blocked)]);
   return figures(shown);
 }
 
