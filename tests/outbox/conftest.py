@@ -21,13 +21,14 @@ class Shop:
     client: AsyncClient
     topic: str
 
-    def add(self, *values, topic=None):
+    def add(self, *values, topic=None, key=None):
         with self.engine.begin() as connection:
             for value in values:
-                self.outbox.add(connection, topic or self.topic, value)
+                self.outbox.add(connection, topic or self.topic, value, key=key)
 
-    def relay(self, **options):
-        return AsyncRelay(self.outbox, self.engine, self.client, poll_s=0.01, **options)
+    def relay(self, engine=None, client=None, **options):
+        engine, client = engine or self.engine, client or self.client
+        return AsyncRelay(self.outbox, engine, client, poll_s=0.01, **options)
 
     def row_count(self):
         with self.engine.connect() as connection:

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import threading
 
 import pytest
 import sqlalchemy as sql
@@ -9,17 +10,19 @@ import sqlalchemy as sql
 from quorumlog import OutcomeUnknown
 from quorumlog.coordination import AsyncTable, AsyncTransaction
 from quorumlog.outbox.rows import Rows
+from support.waiting import until
 
 
 class Steps:
     """Stops the task ``victim`` before one of its calls to the database or the cluster."""
 
     def __init__(self, monkeypatch):
-        monkeypatch.setattr("quorumlog.outbox.rows.BATCH_ROWS", 2)
+        monkeypatch.setattr("quorumlog.outbox.work._BATCH_ROWS", 2)
         for kind, name in [
             (AsyncTable, "get"),
             (Rows, "oldest"),
-            (AsyncTransaction, "commit"),
+            (Rows, "read"),
+            (AsyncTransaction, "_decide"),
             (Rows, "delete"),
         ]:
             monkeypatch.setattr(kind, name, self._stopping(getattr(kind, name)))
@@ -77,17 +80,17 @@ async def test_each_row_is_appended_once_wherever_a_relay_stops(shop, monkeypatc
 
 
 async def test_a_batch_that_arrives_after_its_time_limit_counts_once(shop, monkeypatch) -> None:
-    commit, late = AsyncTransaction.commit, []
+    commit, late = AsyncTransaction._decide, []
 
     async def delayed(transaction):
         if not late:
             late.append(transaction)
             raise OutcomeUnknown("no answer")
-        monkeypatch.setattr(AsyncTransaction, "commit", commit)
+        monkeypatch.setattr(AsyncTransaction, "_decide", commit)
         await commit(late[0])
         return await commit(transaction)
 
-    monkeypatch.setattr(AsyncTransaction, "commit", delayed)
+    monkeypatch.setattr(AsyncTransaction, "_decide", delayed)
     monkeypatch.setattr("quorumlog.outbox.relay._RETRY_S", 0.0)
     shop.add(b"1", b"2")
     async with shop.relay():
@@ -95,18 +98,20 @@ async def test_a_batch_that_arrives_after_its_time_limit_counts_once(shop, monke
     assert await shop.values() == [b"1", b"2"]
 
 
-async def test_a_waiting_relay_takes_over_from_one_without_a_database(shop, monkeypatch) -> None:
-    failing = shop.relay()
-    is_working = asyncio.Event()
+async def test_a_waiting_relay_takes_over_from_one_without_a_database(shop) -> None:
+    engine = shop.engine.execution_options()
+    failing = shop.relay(engine)
+    is_working = threading.Event()
 
-    async def oldest(*arguments):
-        is_working.set()
-        raise sql.exc.OperationalError("SELECT", {}, OSError("connection refused"))
+    @sql.event.listens_for(engine, "before_execute")
+    def fail(connection, statement, *arguments):
+        if "is_refused" in str(statement):
+            is_working.set()
+            raise Exception("an error that SQLAlchemy does not wrap")
 
-    monkeypatch.setattr(failing._rows, "oldest", oldest)
     shop.add(b"1")
     async with failing:
-        await is_working.wait()
+        await until(is_working.is_set)
         async with shop.relay():
             await shop.until_empty()
     assert await shop.values() == [b"1"]
@@ -116,8 +121,8 @@ async def test_drain_ends_while_rows_keep_arriving(shop, monkeypatch) -> None:
     delete = Rows.delete
 
     async def delete_and_add(rows, ids):
-        await delete(rows, ids)
         shop.add(b"later")
+        return await delete(rows, ids)
 
     monkeypatch.setattr(Rows, "delete", delete_and_add)
     shop.add(b"1")

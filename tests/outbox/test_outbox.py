@@ -70,6 +70,9 @@ async def test_wrong_arguments_add_no_row(shop) -> None:
             await shop.outbox.add_async(connection, "t", b"v")
         with pytest.raises(InvalidArgument, match="Engine"):
             AsyncRelay(shop.outbox, connection, shop.client)
+    for limit_s in (0, float("inf"), None):
+        with pytest.raises(InvalidArgument, match="database_timeout_s"):
+            shop.relay(database_timeout_s=limit_s)
     with pytest.raises(InvalidArgument, match="Session"):
         shop.outbox.add(shop.engine, "t", b"v")
     assert shop.row_count() == 0
@@ -85,7 +88,7 @@ async def test_refused_rows_are_reported_and_kept_while_the_others_continue(shop
         connection.execute(table.update().where(table.c.id == 5).values(record_headers=b"\xc1"))
     with capture_logs() as logs:
         assert await shop.relay().drain() == 3
-    assert [each["id"] for each in logs if each["event"] == "outbox_row_refused"] == [2, 4, 5]
+    assert sorted(each["id"] for each in logs if each["event"] == "outbox_row_refused") == [2, 4, 5]
     assert [(row.id, row.is_refused) for row in shop.failed()] == [(2, True), (4, True), (5, True)]
     assert "600000" in shop.failed()[0].error
     shop.add(b"4")
@@ -99,7 +102,7 @@ async def test_refused_rows_are_reported_and_kept_while_the_others_continue(shop
 
 
 async def test_rows_wait_in_order_for_a_missing_topic(shop, monkeypatch) -> None:
-    monkeypatch.setattr("quorumlog.outbox.relay._MISSING_TOPIC_S", 0.1)
+    monkeypatch.setattr("quorumlog.outbox.waiting.CHECK_S", 0.1)
     shop.add(b"1", b"2", topic="later")
     shop.add(b"other")
     async with shop.relay():

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from sqlalchemy import Engine
 
     from quorumlog.client.client import AsyncClient
-    from quorumlog.outbox import AsyncRelay
+    from quorumlog.outbox import AsyncRelay, FailedRow
 
 
 @click.group()
@@ -42,9 +42,19 @@ def outbox() -> None:
 @click.option(
     "--once", is_flag=True, help="Exit after the present rows, with code 1 if rows have failed."
 )
+@click.option(
+    "--database-timeout",
+    type=click.FloatRange(min=0.1),
+    default=10.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="Give up a call to the database after this time.",
+)
 @client_options
 @pass_context
-def relay(context: CliContext, database: str, table: str, once: bool) -> int:
+def relay(
+    context: CliContext, database: str, table: str, once: bool, database_timeout: float
+) -> int:
     """Append the rows of an outbox to their topics, each exactly once, until SIGTERM or Ctrl-C.
 
     Several relays can run for one outbox. One of them works, and the others wait.
@@ -55,7 +65,7 @@ def relay(context: CliContext, database: str, table: str, once: bool) -> int:
     from sqlalchemy.exc import SQLAlchemyError
 
     from quorumlog.node.main import configure_logging
-    from quorumlog.outbox.relay import describe
+    from quorumlog.outbox.database import Database, describe
 
     schema, _, name = table.rpartition(".")
     source = Outbox(MetaData(), name, schema=schema or None)
@@ -63,16 +73,21 @@ def relay(context: CliContext, database: str, table: str, once: bool) -> int:
     if not once:
         configure_logging("info", "json" if context.json else "auto")
 
-    async def work(client: "AsyncClient") -> int:
-        relay = AsyncRelay(source, engine, client)
-        return await (relay.drain() if once else _until_terminated(relay))
+    def relay_of(client: "AsyncClient") -> AsyncRelay:
+        return AsyncRelay(source, engine, client, database_timeout_s=database_timeout)
+
+    async def drain(client: "AsyncClient") -> "tuple[int, list[FailedRow]]":
+        appended = await relay_of(client).drain()
+        limited = Database(engine, database_timeout)
+        try:
+            return appended, await limited.run(source.failed)
+        finally:
+            await limited.close()
 
     try:
-        appended = with_client(context, work)
         if not once:
-            return 0
-        with engine.connect() as connection:
-            failed = source.failed(connection)
+            return with_client(context, lambda client: _until_terminated(relay_of(client)))
+        appended, failed = with_client(context, drain)
     except SQLAlchemyError as error:
         raise click.ClickException(f"the outbox cannot be used: {describe(error)}") from error
     finally:
@@ -91,9 +106,12 @@ def _engine_of(url: str) -> "Engine":
     from sqlalchemy.exc import ArgumentError
 
     try:
-        if make_url(url).get_dialect().is_async:
+        dialect = make_url(url).get_dialect()
+        if dialect.is_async:
             raise ConfigError("the driver in --database needs asyncio: name another one")
-        return create_engine(url, pool_pre_ping=True)
+        # PgBouncer before 1.21 loses prepared statements, and a URL cannot turn them off.
+        options = {"prepare_threshold": None} if dialect.driver == "psycopg" else {}
+        return create_engine(url, pool_pre_ping=True, connect_args=options)
     except ImportError as error:
         raise ConfigError(f"the driver of the database is missing: install {error.name}") from error
     except ConfigError:

@@ -2,7 +2,7 @@
 
 import inspect
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, overload
 
 import msgpack
@@ -14,6 +14,7 @@ from quorumlog.coordination import arguments
 from quorumlog.errors import InvalidArgument, RecordTooLarge
 from quorumlog.log.records import encode_record
 from quorumlog.names import MAX_NAME_CHARACTERS, check_topic_name
+from quorumlog.outbox import by_id
 from quorumlog.tables.limits import MAX_COMMAND_BYTES
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordData
@@ -39,7 +40,7 @@ class FailedRow(NamedTuple):
 
     Attributes:
         is_refused: the relay does not try it again before ``Outbox.retry``. False: the row waits
-            for its topic to be created.
+            for its topic, its partition or a permission.
     """
 
     id: int
@@ -72,7 +73,7 @@ class Outbox:
             sql.Column("uuid", sql.String(32), nullable=False, default=lambda: uuid.uuid4().hex),
             sql.Column(
                 "topic",
-                sql.String(MAX_NAME_CHARACTERS).with_variant(exact, "mysql", "mariadb"),
+                sql.String(MAX_NAME_CHARACTERS).with_variant(exact, *by_id.MYSQL),
                 nullable=False,
             ),
             sql.Column("record_key", _BYTES),
@@ -204,17 +205,30 @@ class Outbox:
     def retry(self, database: "Database", ids: Iterable[int] | None = None) -> None:
         """Let the relay try these refused rows again, or all of them. The caller commits."""
         _check_is_sync(database)
-        update = self.table.update().where(self.table.c.is_refused)
-        if ids is not None:
-            update = update.where(self.table.c.id.in_(list(ids)))
-        database.execute(update.values(error=None, is_refused=False))
+        is_refused = self.table.c.is_refused
+        for part in self._ids_where(database, is_refused, ids):
+            update = by_id.update(self.table, part).where(is_refused)
+            database.execute(update.values(error=None, is_refused=False))
 
     def discard(self, database: "Database", ids: Iterable[int]) -> None:
         """Delete these rows, as far as they have failed. The caller commits."""
         _check_is_sync(database)
-        columns = self.table.c
-        delete = self.table.delete().where(columns.id.in_(list(ids)), columns.error.is_not(None))
-        database.execute(delete)
+        has_failed = self.table.c.error.is_not(None)
+        for part in self._ids_where(database, has_failed, list(ids)):
+            database.execute(by_id.delete(self.table, part).where(has_failed))
+
+    def _ids_where(
+        self, database: "Database", condition: sql.ColumnElement[bool], ids: Iterable[int] | None
+    ) -> Iterator[Sequence[int]]:
+        """Find rows without locking any. In MySQL, a change that searches would lock all rows until
+        the commit, and block ``add`` and the relay."""
+        column = self.table.c.id
+        query = sql.select(column).where(condition).order_by(column)
+        queries = [query]
+        if ids is not None:
+            queries = [query.where(column.in_(part)) for part in by_id.chunks(list(ids))]
+        for each in queries:
+            yield from by_id.chunks(database.execute(each).scalars().all())
 
 
 def decoded_headers(data: bytes | None) -> Any:

@@ -1,46 +1,26 @@
-"""Moves the rows of an outbox to their topics, each exactly once.
-
-Each outbox has a table in the cluster with one key, the *marker*: the rows of the last batch. A
-relay repeats these steps:
-
-1. Read the marker, and delete its rows from the database.
-2. Read the oldest rows.
-3. In one transaction of the cluster: require that the marker is unchanged, set it to these rows,
-   and append their records.
-
-If step 3 succeeds, no batch was appended since step 1, and the rows of all earlier batches were
-deleted before step 2. So no row of the batch was appended before, wherever relays crash or pause.
-The lock of ``run`` only keeps relays from doing the same work.
-"""
+"""``AsyncRelay``: does the work of an outbox under a lock, and starts again after each error."""
 
 import asyncio
-import json
 import os
 import socket
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final, Self
 
 import sqlalchemy as sql
-from sqlalchemy.exc import DBAPIError, SQLAlchemyError
+from sqlalchemy.exc import SQLAlchemyError
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.coordination import arguments
-from quorumlog.coordination.coordinator import DEFAULT_TTL_S, AsyncTable
-from quorumlog.errors import (
-    Closed,
-    ComparisonFailed,
-    InvalidArgument,
-    QuorumlogError,
-    UnknownTopic,
-    WrongContext,
-)
-from quorumlog.logger import error_text, get_logger, text_of
-from quorumlog.names import OUTBOX_TABLE, check_topic_name
-from quorumlog.outbox.outbox import Outbox, decoded_headers
-from quorumlog.outbox.rows import Row, RowId, Rows
+from quorumlog.coordination.coordinator import DEFAULT_TTL_S
+from quorumlog.errors import Closed, InvalidArgument, LockLost, QuorumlogError, WrongContext
+from quorumlog.logger import get_logger
+from quorumlog.names import OUTBOX_TABLE
+from quorumlog.outbox.database import Database, describe
+from quorumlog.outbox.outbox import Outbox
+from quorumlog.outbox.rows import Rows
+from quorumlog.outbox.work import Work
 from quorumlog.tables.limits import MIN_LEASE_TTL_MS
-from quorumlog.tracing import hooks
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -48,14 +28,13 @@ if TYPE_CHECKING:
 _log = get_logger(__name__)
 
 DEFAULT_POLL_S: Final = 0.1
+DEFAULT_DATABASE_TIMEOUT_S: Final = 10.0
 
-_MARKER: Final = "last-batch"
+_MAX_DATABASE_TIMEOUT_S: Final = 86_400
 _LOCK: Final = "relay"
 _RETRY_S: Final = 1.0
-_MISSING_TOPIC_S: Final = 5.0
-"""The relay looks for a missing topic again after this time."""
-_MAX_MISSING_TOPICS: Final = 100
-"""Rows for further missing topics are refused."""
+_RELEASE_S: Final = 1.0
+"""A relay does not wait longer for the release of its lock, which then expires."""
 
 
 class AsyncRelay:
@@ -65,9 +44,11 @@ class AsyncRelay:
     ``async with`` runs it in the background until the block ends.
 
     Args:
-        engine: an ``AsyncEngine``, or an ``Engine``, which the relay uses in threads.
+        engine: an ``AsyncEngine``, or an ``Engine``, which the relay uses in a thread.
         poll_s: how long the relay waits after it has found no rows.
         ttl_s: another relay takes over this long after the working one has died.
+        database_timeout_s: the time limit of each call to the database. After it, the relay
+            releases its lock, and continues with a new connection.
     """
 
     def __init__(
@@ -78,6 +59,7 @@ class AsyncRelay:
         *,
         poll_s: float = DEFAULT_POLL_S,
         ttl_s: float = DEFAULT_TTL_S,
+        database_timeout_s: float = DEFAULT_DATABASE_TIMEOUT_S,
     ) -> None:
         if not isinstance(client, AsyncClient):
             raise InvalidArgument(
@@ -87,8 +69,20 @@ class AsyncRelay:
         if not arguments.seconds("poll_s", poll_s) > 0:
             raise InvalidArgument(f"poll_s must be greater than 0, not {poll_s}")
         arguments.ttl_ms(ttl_s, MIN_LEASE_TTL_MS)
+        limit_s = arguments.seconds("database_timeout_s", database_timeout_s)
+        if not 0 < limit_s <= _MAX_DATABASE_TIMEOUT_S:
+            raise InvalidArgument(
+                f"database_timeout_s must be greater than 0 and at most {_MAX_DATABASE_TIMEOUT_S}, "
+                f"not {database_timeout_s}"
+            )
+        if not isinstance(getattr(engine, "sync_engine", engine), sql.Engine):
+            raise InvalidArgument(
+                f"engine must be an Engine or an AsyncEngine, not {type(engine).__name__}"
+            )
         self._name = outbox.table.fullname
-        self._rows = Rows(outbox, engine)
+        self._outbox = outbox
+        self._engine = engine
+        self._database_timeout_s = limit_s
         self._client = client
         self._poll_s = poll_s
         self._ttl_s = ttl_s
@@ -121,21 +115,31 @@ class AsyncRelay:
         Raises:
             Closed: the client was closed.
         """
-        holder = f"{socket.gethostname()}, process {os.getpid()}"
+        database = Database(self._engine, self._database_timeout_s)
         while True:
             try:
-                work = await self._new_work()
-                # An error releases the lock, because another relay may reach the database.
-                async with work.table.lock(_LOCK, ttl_s=self._ttl_s, value=holder) as held:
-                    _log.info("outbox_relay_started", outbox=self._name, table=work.table.name)
-                    while held.is_valid and work.is_current:
-                        if not await work.step():
-                            await asyncio.sleep(self._poll_s)
+                async with self._work(database) as work:
+                    await self._work_under_lock(work)
             except Closed:
                 raise
             except (QuorumlogError, SQLAlchemyError, OSError) as error:
                 _log.warning("outbox_relay_interrupted", outbox=self._name, error=describe(error))
                 await asyncio.sleep(_RETRY_S)
+
+    async def _work_under_lock(self, work: Work) -> None:
+        holder = f"{socket.gethostname()}, process {os.getpid()}"
+        held = await work.table.lock(_LOCK, ttl_s=self._ttl_s, value=holder).acquire()
+        try:
+            _log.info("outbox_relay_started", outbox=self._name, table=work.table.name)
+            while work.is_current:
+                if not held.is_valid:
+                    raise LockLost(held.id)
+                if not await work.step():
+                    await asyncio.sleep(self._poll_s)
+        finally:
+            # Also after an error, because another relay may reach the database.
+            if (releasing := held.abandon()) is not None:
+                await asyncio.wait([releasing], timeout=_RELEASE_S)
 
     async def drain(self) -> int:
         """Relay the rows that are committed now, unless they fail, and return how many this call
@@ -145,116 +149,25 @@ class AsyncRelay:
             QuorumlogError, SQLAlchemyError: the cluster or the database has failed. The call can be
                 repeated.
         """
-        appended = 0
+        database, appended = Database(self._engine, self._database_timeout_s), 0
         while True:
-            work = await self._new_work()
-            last_id = await self._rows.highest_id()
-            while work.is_current and await work.step(last_id):
-                pass
-            appended += work.appended
+            async with self._work(database) as work:
+                appended += await work.drain()
             if work.is_current:
                 return appended
 
-    async def _new_work(self) -> "_Work":
-        identity = await self._rows.identity()
-        table: AsyncTable = self._client.table(f"{OUTBOX_TABLE}{identity}")
+    @asynccontextmanager
+    async def _work(self, database: Database) -> AsyncIterator[Work]:
+        rows = Rows(self._outbox, database)
+        try:
+            identity = await rows.identity()
+        finally:
+            await database.close()  # the wait for the lock can be long
+        table = self._client.table(f"{OUTBOX_TABLE}{identity}")
         # Created here, so that an error of the table is not taken for that of a row.
         await table.port.open()
-        return _Work(self._name, self._rows, identity, table)
-
-
-@dataclass(eq=False)
-class _Work:
-    """The steps of a relay up to its next error.
-
-    Attributes:
-        is_current: False after the SQL tables were created again. They have another marker then.
-    """
-
-    name: str
-    rows: Rows
-    identity: str
-    table: AsyncTable
-    is_current: bool = True
-    appended: int = 0
-
-    def __post_init__(self) -> None:
-        self._revision: int | None = None
-        """That of the marker whose rows are deleted. None: the marker has to be read."""
-        self._missing: set[str] = set()
-        self._missing_until_s = 0.0
-
-    async def step(self, last_id: int | None = None) -> bool:
-        """Relay a batch, or find out why that is impossible. Returns False if there are no rows."""
-        if self._revision is None:
-            marker = await self.table.get(_MARKER)
-            if marker is not None:
-                await self.rows.delete(json.loads(marker.value))
-            self._revision = 0 if marker is None else marker.revision
-        if asyncio.get_running_loop().time() >= self._missing_until_s:
-            self._missing.clear()
-        batch = await self.rows.oldest(self._missing, last_id)
-        if not batch:
-            return False
-        self.is_current = await self.rows.identity() == self.identity
-        if self.is_current:
-            await self._relay(batch, self._revision)
-        return True
-
-    async def _relay(self, batch: Sequence[Row], revision: int) -> None:
-        while True:
-            try:
-                return await self._append(batch, revision)
-            except ComparisonFailed:
-                self._revision = None
-                return
-            except UnknownTopic as error:
-                waiting = [row for row in batch if row.topic == error.topic]
-                if not waiting:
-                    raise  # the table of the marker was deleted
-                return await self._wait_for_topic(waiting[0], error)
-            except InvalidArgument as error:
-                if len(batch) == 1:
-                    return await self._refuse(batch[0], error)
-                # The error does not say which row has caused it.
-                batch = batch[: len(batch) // 2]
-
-    async def _append(self, batch: Sequence[Row], revision: int) -> None:
-        ids: list[RowId] = [(row.id, row.uuid) for row in batch]
-        transaction = self.table.transaction().untraced().if_revision(_MARKER, revision)
-        transaction.put(_MARKER, json.dumps(ids, separators=(",", ":")).encode())
-        outgoing = hooks.tracer.outgoing()
-        for row in batch:
-            check_topic_name(row.topic)
-            headers = decoded_headers(row.record_headers)
-            transaction.append(row.topic, row.record_value, key=row.record_key, headers=headers)
-            outgoing.forward(row.topic, headers)
-        with outgoing.send():
-            committed = await transaction.commit()
-        self.appended += len(batch)
-        if not committed.is_delivered:
-            _log.warning("outbox_delivery_delayed", outbox=self.name, rows=len(batch))
-        await self.rows.delete(ids)
-        self._revision = committed.revision
-
-    async def _wait_for_topic(self, row: Row, error: UnknownTopic) -> None:
-        if len(self._missing) >= _MAX_MISSING_TOPICS:
-            return await self._refuse(row, error)
-        _log.error("outbox_topic_missing", outbox=self.name, topic=row.topic)
-        await self.rows.mark_waiting(row.topic, str(error))
-        self._missing.add(row.topic)
-        self._missing_until_s = asyncio.get_running_loop().time() + _MISSING_TOPIC_S
-
-    async def _refuse(self, row: Row, error: QuorumlogError) -> None:
-        _log.error(
-            "outbox_row_refused", outbox=self.name, id=row.id, topic=row.topic, error=str(error)
-        )
-        await self.rows.refuse(row, str(error))
-
-
-def describe(error: BaseException) -> str:
-    """Return the text of an error, without the statement and its parameters."""
-    if isinstance(error, DBAPIError) and error.orig is not None:
-        # The statements of a relay contain no records, so the driver's text has none either.
-        return " ".join(text_of(error.orig).split())
-    return error_text(error)
+        work = Work(self._name, rows, identity, table)
+        try:
+            yield work
+        finally:
+            await asyncio.gather(work.close(), database.close())

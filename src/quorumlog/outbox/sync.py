@@ -9,7 +9,7 @@ from quorumlog.client.sync import Client
 from quorumlog.coordination.coordinator import DEFAULT_TTL_S
 from quorumlog.errors import Closed, InvalidArgument
 from quorumlog.outbox.outbox import Outbox
-from quorumlog.outbox.relay import DEFAULT_POLL_S, AsyncRelay
+from quorumlog.outbox.relay import DEFAULT_DATABASE_TIMEOUT_S, DEFAULT_POLL_S, AsyncRelay
 
 
 class Relay:
@@ -27,6 +27,7 @@ class Relay:
         *,
         poll_s: float = DEFAULT_POLL_S,
         ttl_s: float = DEFAULT_TTL_S,
+        database_timeout_s: float = DEFAULT_DATABASE_TIMEOUT_S,
     ) -> None:
         if not (isinstance(client, Client) and isinstance(engine, sql.Engine)):
             raise InvalidArgument(
@@ -34,7 +35,14 @@ class Relay:
                 f"{type(client).__name__}: with asyncio, use `AsyncRelay`"
             )
         self._background = client._background
-        self._relay = AsyncRelay(outbox, engine, client._client, poll_s=poll_s, ttl_s=ttl_s)
+        self._relay = AsyncRelay(
+            outbox,
+            engine,
+            client._client,
+            poll_s=poll_s,
+            ttl_s=ttl_s,
+            database_timeout_s=database_timeout_s,
+        )
 
     def __enter__(self) -> Self:
         self._background.run(self._relay.__aenter__())

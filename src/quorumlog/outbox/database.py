@@ -1,0 +1,230 @@
+"""Calls to a database that end within a time limit, whatever the driver and the server do.
+
+Most drivers wait forever on a silent connection. So a call runs in a thread or a task of its own,
+which the relay can leave behind.
+"""
+
+import asyncio
+import contextvars
+import math
+import os
+import socket
+import threading
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+from queue import SimpleQueue
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+
+import sqlalchemy as sql
+from sqlalchemy.exc import DBAPIError, OperationalError, SQLAlchemyError
+from sqlalchemy.util import greenlet_spawn
+
+from quorumlog.logger import error_text, text_of
+
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncEngine
+
+T = TypeVar("T")
+
+_CLOSE_S: Final = 1.0
+"""The time that a call gets to end by itself, before it is interrupted."""
+_CANCEL_AGAIN_S: Final = 0.2
+_MAX_ABANDONED: Final = 16
+"""Of calls that do not end. A thread cannot be interrupted while its driver connects."""
+
+
+class Database:
+    """Runs one call at a time. Each statement sees all that was committed before it.
+
+    Calls use a connection outside the pool of the engine. So they do not wait for the transactions
+    of the program that fill this pool, and a silent connection takes no place in it.
+    """
+
+    def __init__(self, engine: "sql.Engine | AsyncEngine", timeout_s: float) -> None:
+        self._is_async = not isinstance(engine, sql.Engine)
+        plain = engine if isinstance(engine, sql.Engine) else engine.sync_engine
+        # Behind PgBouncer, asyncpg works only in transactions, and so do settings. Elsewhere, each
+        # statement commits by itself, so that a paused relay holds no lock.
+        self._has_transactions = plain.dialect.name == "postgresql"
+        level = "READ COMMITTED" if self._has_transactions else "AUTOCOMMIT"
+        self._engine = plain.execution_options(isolation_level=level)
+        self._timeout_s = timeout_s
+        self._link: _InThread | _InTasks | None = None
+        self._abandoned: list[asyncio.Future[Any]] = []
+
+    async def run(self, work: Callable[[sql.Connection], T]) -> T:
+        """Return the result of ``work``. After an error or a cancellation, call :meth:`close`.
+
+        Raises:
+            SQLAlchemyError: also after the time limit. The call may still take effect.
+        """
+        link = self._link = self._link or self._new_link()
+        call = link.start(partial(self._outcome, link.pool, work))
+        await asyncio.wait([call], timeout=self._timeout_s)
+        if not call.done() or call.cancelled():
+            raise failure(TimeoutError(f"the database has not answered in {self._timeout_s:g} s"))
+        outcome = call.result()
+        if isinstance(outcome, SQLAlchemyError):
+            raise outcome
+        if isinstance(outcome, Exception):
+            # SQLAlchemy does not wrap all errors of drivers, such as those of asyncpg's `connect`.
+            raise failure(outcome) from outcome
+        return cast(T, outcome)
+
+    async def close(self) -> None:
+        """Close the connection, or abandon it after a second. The next call opens another one."""
+        link, self._link = self._link, None
+        if link is None:
+            return
+        closed = link.close()
+        try:
+            await asyncio.wait([closed], timeout=_CLOSE_S)
+        finally:
+            if not closed.done():
+                link.interrupt()
+                self._abandoned.append(closed)
+
+    def _new_link(self) -> "_InThread | _InTasks":
+        self._abandoned = [each for each in self._abandoned if not each.done()]
+        if len(self._abandoned) >= _MAX_ABANDONED:
+            problem = (
+                f"{len(self._abandoned)} calls still wait for the database: give its driver a time "
+                "limit for connecting"
+            )
+            raise failure(TimeoutError(problem))
+        # Another connection of SQLite may be one to another database in memory.
+        pool = None if self._engine.dialect.name == "sqlite" else self._engine.pool.recreate()
+        return _InTasks(pool) if self._is_async else _InThread(pool)
+
+    def _outcome(self, pool: sql.Pool | None, work: Callable[[sql.Connection], T]) -> T | Exception:
+        engine = self._engine
+        try:
+            if getattr(engine.dialect, "server_version_info", None) is None:
+                # The first connection initializes the dialect. Only the pool of the engine keeps
+                # the program from using it meanwhile.
+                engine.connect().close()
+            with (
+                closing((pool or engine.pool).connect()) as pooled,
+                sql.Connection(engine, pooled) as connection,
+                connection.begin(),
+            ):
+                if self._has_transactions:
+                    self._limit_transaction(connection)
+                return work(connection)
+        except Exception as error:
+            return error
+
+    def _limit_transaction(self, connection: sql.Connection) -> None:
+        """PostgreSQL would keep the locks of a relay that is gone, and its place in their queue."""
+        limit_ms = str(math.ceil(self._timeout_s * 1000))
+        connection.exec_driver_sql(
+            f"SELECT set_config('statement_timeout', '{limit_ms}', true), "
+            f"set_config('idle_in_transaction_session_timeout', '{limit_ms}', true)"
+        ).close()
+
+
+class _InThread:
+    """Calls a driver without asyncio. The thread is a daemon, so it keeps no process alive."""
+
+    def __init__(self, pool: sql.Pool | None) -> None:
+        self.pool = pool
+        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._lock = threading.Lock()
+        self._socket: int | None = None
+        """A copy of the descriptor, because the driver may close its own at any time."""
+        if pool is not None:
+            sql.event.listen(pool, "connect", lambda driver, _: self._keep(_socket_of(driver)))
+        threading.Thread(target=self._work, name="quorumlog-outbox", daemon=True).start()
+
+    def start(self, function: Callable[[], object]) -> "asyncio.Future[Any]":
+        loop, context = asyncio.get_running_loop(), contextvars.copy_context()
+        future: asyncio.Future[Any] = loop.create_future()
+
+        def call() -> None:
+            result = context.run(function)
+            with suppress(RuntimeError):  # the event loop is closed
+                loop.call_soon_threadsafe(future.set_result, result)
+
+        self._calls.put(call)
+        return future
+
+    def close(self) -> "asyncio.Future[Any]":
+        closed = self.start(self._dispose)
+        self._calls.put(None)
+        return closed
+
+    def interrupt(self) -> None:
+        """Shut the socket down, so that the driver returns with an error."""
+        with self._lock, suppress(OSError):
+            if self._socket is not None:
+                with socket.socket(fileno=os.dup(self._socket)) as copy:
+                    copy.shutdown(socket.SHUT_RDWR)
+
+    def _work(self) -> None:
+        while (call := self._calls.get()) is not None:
+            call()
+            del call  # its result may be large
+
+    def _keep(self, descriptor: int | None) -> None:
+        with self._lock:
+            if self._socket is not None:
+                os.close(self._socket)
+            self._socket = descriptor
+
+    def _dispose(self) -> None:
+        _dispose(self.pool)
+        self._keep(None)
+
+
+class _InTasks:
+    """Calls a driver for asyncio."""
+
+    _call: "asyncio.Task[Any]"
+    _closed: "asyncio.Task[None]"
+
+    def __init__(self, pool: sql.Pool | None) -> None:
+        self.pool = pool
+
+    def start(self, function: Callable[[], object]) -> "asyncio.Future[Any]":
+        self._call = asyncio.create_task(greenlet_spawn(function), name="quorumlog-outbox")
+        return self._call
+
+    def close(self) -> "asyncio.Future[Any]":
+        async def dispose() -> None:
+            await asyncio.wait([self._call])
+            await asyncio.wait([self.start(partial(_dispose, self.pool))])
+
+        self._closed = asyncio.create_task(dispose())
+        return self._closed
+
+    def interrupt(self) -> None:
+        """Cancel the call until it ends. After one cancellation, drivers wait for the server."""
+        if not (self._call.done() and self._closed.done()):
+            self._call.cancel()
+            asyncio.get_running_loop().call_later(_CANCEL_AGAIN_S, self.interrupt)
+
+
+def failure(error: Exception) -> OperationalError:
+    return OperationalError(None, None, error)
+
+
+def describe(error: BaseException) -> str:
+    """Return the text of an error, without the statement and its parameters."""
+    if isinstance(error, DBAPIError) and error.orig is not None:
+        # The statements of a relay contain no records, so the driver's text has none either.
+        return " ".join(text_of(error.orig).split()) or type(error.orig).__name__
+    return error_text(error)
+
+
+def _dispose(pool: sql.Pool | None) -> None:
+    if pool is not None:
+        with suppress(Exception):  # the connection is not needed any more
+            pool.dispose()
+
+
+def _socket_of(driver: Any) -> int | None:
+    """Return a new descriptor for the socket of psycopg, psycopg2, mysqlclient or PyMySQL."""
+    with suppress(AttributeError, OSError):
+        return os.dup(getattr(driver, "_sock", driver).fileno())
+    return None

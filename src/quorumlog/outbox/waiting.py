@@ -1,0 +1,177 @@
+"""The topics and partitions that accept no records now. Their rows wait in the database."""
+
+import asyncio
+from collections.abc import Collection, Set
+from contextlib import suppress
+from typing import Final
+
+from quorumlog.coordination import arguments
+from quorumlog.coordination.coordinator import AsyncTable
+from quorumlog.errors import (
+    ComparisonFailed,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    QuorumlogError,
+)
+from quorumlog.logger import get_logger
+from quorumlog.outbox.by_id import chunks
+from quorumlog.partitioning import partition_of_key
+from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables.limits import ALL_TRANSACTIONS
+from quorumlog.tasks import Tasks
+
+_log = get_logger(__name__)
+
+REJECTIONS: Final = (InvalidArgument, NotFound, PermissionDenied)
+"""The errors of a commit that one of its rows may have caused."""
+
+CHECK_S: Final = 5.0
+"""The pause between two checks of the waiting topics."""
+
+_MAX_TOPICS: Final = 10_000
+_CONCURRENT_CHECKS: Final = 50
+_DELIVERY_PAUSE_S: Final = 0.1
+
+Partition = tuple[str, int]
+
+
+class Waiting:
+    """Checks in the background what can continue, so that no other row waits for the checks.
+
+    Attributes:
+        topics: those that are missing or forbidden, with the error.
+        partitions: those that lack records which the cluster has committed. Further records would
+            delay their batches, and fill the table of the outbox in the cluster.
+    """
+
+    def __init__(self, name: str, table: AsyncTable) -> None:
+        self.topics: dict[str, str] = {}
+        self.partitions: set[Partition] = set()
+        self._name = name
+        self._table = table
+        self._ready_topics: set[str] = set()
+        self._ready_partitions: set[Partition] = set()
+        self._delayed_revision = 0
+        self._tasks = Tasks()
+        self._watcher: asyncio.Task[None] | None = None
+        self._tasks.start(self._check_topics(), f"topics of {name}")
+
+    async def close(self) -> None:
+        await self._tasks.close()
+
+    def release(self) -> None:
+        """Forget what can continue. Call this only before rows are listed from the lowest id,
+        because later rows would overtake those that were left out."""
+        for topic in self._ready_topics:
+            self.topics.pop(topic, None)
+        self.partitions -= self._ready_partitions
+        self._ready_topics.clear()
+        self._ready_partitions.clear()
+
+    # -- topics --------------------------------------------------------------------------------
+
+    async def rejected(self, topics: Collection[str]) -> dict[str, QuorumlogError]:
+        """Return those of ``topics`` to which the relay can append no record, with the error.
+
+        Raises:
+            QuorumlogError: an error that does not depend on a topic.
+        """
+        outcomes = await asyncio.gather(*map(self._check, topics))
+        errors = {topic: error for topic, error in zip(topics, outcomes, strict=True) if error}
+        for error in errors.values():
+            if not isinstance(error, REJECTIONS):
+                raise error
+        if (of_table := await self._check(None)) is not None:
+            raise of_table
+        return errors
+
+    def add_topic(self, topic: str, error: QuorumlogError) -> bool:
+        """Returns False if waiting does not help, or too many topics wait."""
+        if isinstance(error, InvalidArgument) or len(self.topics) >= _MAX_TOPICS:
+            return False
+        event = "outbox_topic_missing" if isinstance(error, NotFound) else "outbox_topic_forbidden"
+        _log.error(event, outbox=self._name, topic=topic, error=str(error))
+        self.topics[topic] = str(error)
+        return True
+
+    async def _check(self, topic: str | None) -> QuorumlogError | None:
+        """Return the error of an append. A node checks the targets of a transaction before its
+        conditions, and these are never met."""
+        transaction = self._table.transaction().untraced().if_present("-").if_absent("-")
+        if topic is not None:
+            transaction.append(topic, b"", key=b"-")
+        try:
+            await transaction.commit()
+        except QuorumlogError as error:
+            if not isinstance(error, ComparisonFailed):
+                return error
+        return None
+
+    async def _check_topics(self) -> None:
+        while True:
+            await asyncio.sleep(CHECK_S)
+            for part in chunks(list(self.topics.items()), _CONCURRENT_CHECKS):
+                outcomes = await asyncio.gather(*(self._check(topic) for topic, _ in part))
+                for (topic, known), error in zip(part, outcomes, strict=True):
+                    # After another error, the rows are tried again, and get its text.
+                    if error is None or (isinstance(error, REJECTIONS) and str(error) != known):
+                        self._ready_topics.add(topic)
+
+    # -- partitions ----------------------------------------------------------------------------
+
+    def add_delayed(self, result: pb.Result, rows: int) -> None:
+        """Note the partitions that have not got their parts of a committed transaction."""
+        names = [f"{topic}/{number}" for topic, number in sorted(_delayed(result))]
+        _log.warning("outbox_delivery_delayed", outbox=self._name, rows=rows, partitions=names)
+        self.partitions |= _delayed(result)
+        self._delayed_revision = result.revision
+        if self._watcher is None or self._watcher.done():
+            self._watcher = self._tasks.start(self._watch_delivery(), f"parts of {self._name}")
+
+    async def partition_counts(self, topics: Set[str]) -> dict[str, int]:
+        """Return the numbers of partitions of those ``topics`` that have a delayed one. A topic
+        that cannot be described begins to wait."""
+        counts = {}
+        for topic in topics & {topic for topic, _ in self.partitions}:
+            try:
+                _, counts[topic] = await self._table.port.topic(topic, is_cached=True)
+            except (NotFound, PermissionDenied) as error:
+                if not self.add_topic(topic, error):
+                    raise
+        return counts
+
+    def partition_of(self, topic: str, key: bytes | None, count: int) -> int:
+        """Return the partition for a record. Without a key, it is one that works, if one does."""
+        if key is not None:
+            return partition_of_key(arguments.raw("the key of a record", key), count)
+        return next((each for each in range(count) if (topic, each) not in self.partitions), 0)
+
+    async def until_delivered(self) -> bool:
+        """Wait for delayed records, up to the time limit of the client. Returns whether a partition
+        can continue."""
+        if self._watcher is not None:
+            await asyncio.wait([self._watcher], timeout=self._table.port.timeout_s)
+        return bool(self._ready_partitions)
+
+    async def _watch_delivery(self) -> None:
+        while True:
+            revision, before = self._delayed_revision, set(self.partitions)
+            with suppress(QuorumlogError):  # the next batch reports it
+                result = await self._table.port.write(pb.Command(await_parts=ALL_TRANSACTIONS))
+                # A leader that is being replaced names no partitions.
+                if result.delayed or not result.has_pending_parts:
+                    self._ready_partitions |= before - _delayed(result)
+                if not result.has_pending_parts and revision == self._delayed_revision:
+                    return
+            await asyncio.sleep(_DELIVERY_PAUSE_S)
+
+
+def delay_of(partition: Partition) -> str:
+    """Return the error of the rows that wait for ``partition``."""
+    topic, number = partition
+    return f"partition {topic}/{number} accepts no records now: check its leader and its disks"
+
+
+def _delayed(result: pb.Result) -> set[Partition]:
+    return {(part.topic, part.partition) for part in result.delayed}

@@ -1,0 +1,215 @@
+"""Moves the rows of an outbox to their topics, each exactly once.
+
+Each outbox has a table in the cluster with one key, the *marker*: the rows that were appended, and
+may still be in the database. A relay repeats these steps:
+
+1. Read the marker, and delete its rows from the database. Rows that are locked there remain.
+2. Read the oldest other rows.
+3. In one transaction of the cluster: require that the marker is unchanged, set it to these rows
+   and the remaining ones, and append the records.
+
+If step 3 succeeds, no batch was appended since step 1, and each row of an earlier batch was deleted
+before step 2 or left out. So no row of the batch was appended before, wherever relays crash or
+pause. The lock of the relays only keeps them from doing the same work.
+"""
+
+import asyncio
+import json
+from collections import deque
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from quorumlog.coordination.coordinator import AsyncTable
+from quorumlog.coordination.transactions import AsyncTransaction
+from quorumlog.errors import ComparisonFailed, InvalidArgument, QuorumlogError, RecordTooLarge
+from quorumlog.logger import get_logger
+from quorumlog.names import check_topic_name
+from quorumlog.outbox.database import failure
+from quorumlog.outbox.outbox import decoded_headers
+from quorumlog.outbox.rows import Row, RowId, Rows
+from quorumlog.outbox.waiting import CHECK_S, REJECTIONS, Waiting, delay_of
+from quorumlog.tracing import hooks
+
+_log = get_logger(__name__)
+
+_MARKER: Final = "last-batch"
+_BATCH_ROWS: Final = 400
+_MARKER_ROWS: Final = 900
+"""A stalled relay can have locked a batch, and a full one still fits beside that."""
+
+
+class Work:
+    """The steps of a relay up to its next error.
+
+    Attributes:
+        is_current: False after the SQL tables were created again. They have another marker then.
+    """
+
+    def __init__(self, name: str, rows: Rows, identity: str, table: AsyncTable) -> None:
+        self.table = table
+        self._waiting = Waiting(name, table)
+        self.is_current = True
+        self._appended = 0
+        self._name = name
+        self._rows = rows
+        self._identity = identity
+        self._revision: int | None = None
+        """That of the marker. None: the marker has to be read."""
+        self._undeleted: list[RowId] = []
+        """The rows of the marker that are still in the database."""
+        self._listed: deque[tuple[RowId, str]] = deque()
+        """The rows for the next batches, with their topics."""
+        self._listed_count = 0
+        self._locked_count = 0
+        """Of the listed rows that have failed and could not be marked."""
+        self._next_marks_s = 0.0
+
+    async def close(self) -> None:
+        await self._waiting.close()
+
+    async def drain(self) -> int:
+        """Relay the rows that are committed now, and return how many were appended."""
+        last_id = await self._rows.highest_id()
+        while self.is_current:
+            if not (await self.step(last_id) or await self._waiting.until_delivered()):
+                break
+        return self._appended
+
+    async def step(self, last_id: int | None = None) -> bool:
+        """Relay a batch, or find out why that is impossible. False: there is nothing to do now."""
+        if not self._listed and not await self._list(last_id):
+            return False
+        try:
+            await self._relay(await self._next_batch())
+        except ComparisonFailed:
+            self._revision = None
+            self._listed.clear()
+        return True
+
+    async def _list(self, last_id: int | None) -> bool:
+        if self._revision is None:
+            marker = await self.table.get(_MARKER)
+            self._undeleted = [] if marker is None else [*map(tuple, json.loads(marker.value))]
+            self._revision = 0 if marker is None else marker.revision
+        self._undeleted = await self._rows.delete(self._undeleted)
+        were_all_locked = 0 < self._listed_count == self._locked_count
+        self._listed_count = self._locked_count = 0
+        if were_all_locked:
+            return False
+        self._waiting.release()
+        await self._mark_later_rows()
+        delays = [*map(delay_of, self._waiting.partitions)]
+        found = await self._rows.oldest([*self._waiting.topics], delays, last_id)
+        appended = set(self._undeleted)
+        self._listed.extend(each for each in found if each[0] not in appended)
+        self._listed_count = len(self._listed)
+        return bool(self._listed)
+
+    async def _mark_later_rows(self) -> None:
+        """Store the error in rows that have joined a waiting topic."""
+        topics, now_s = self._waiting.topics, asyncio.get_running_loop().time()
+        if topics and now_s >= self._next_marks_s:
+            self._next_marks_s = now_s + CHECK_S
+            found = await self._rows.unmarked([*topics], _BATCH_ROWS)
+            await self._rows.mark({row: topics[topic] for row, topic in found})
+
+    async def _next_batch(self) -> list[Row]:
+        room = min(_MARKER_ROWS - len(self._undeleted), _BATCH_ROWS)
+        if room <= 0:
+            problem = (
+                f"{len(self._undeleted)} appended rows cannot be deleted: end the transaction that "
+                "has locked them"
+            )
+            raise failure(BlockingIOError(problem))
+        wanted: list[tuple[RowId, str]] = []
+        while self._listed and len(wanted) < room:
+            if (each := self._listed.popleft())[1] not in self._waiting.topics:
+                wanted.append(each)
+        batch = await self._rows.read([row for row, _ in wanted])
+        self._listed.extendleft(reversed(wanted[batch.covered :]))
+        self.is_current = batch.identity == self._identity
+        return batch.rows if self.is_current else []
+
+    async def _relay(self, batch: Sequence[Row]) -> None:
+        """Append the rows, or mark them as failed."""
+        topics = {row.topic for row in batch if row.topic not in self._waiting.topics}
+        counts = await self._waiting.partition_counts(topics)
+        batch = [row for row in batch if row.topic not in self._waiting.topics]
+        transaction = self.table.transaction().untraced()
+        outgoing = hooks.tracer.outgoing()
+        accepted: list[Row] = []
+        invalid: dict[Row, QuorumlogError] = {}
+        delayed: dict[RowId, str] = {}
+        for row in batch:
+            topic, key, partition = row.topic, row.record_key, None
+            try:
+                if topic in counts:
+                    partition = self._waiting.partition_of(topic, key, counts[topic])
+                    if (topic, partition) in self._waiting.partitions:
+                        delayed[row.row_id] = delay_of((topic, partition))
+                        continue
+                check_topic_name(topic)
+                headers = decoded_headers(row.record_headers)
+                transaction.append(
+                    topic, row.record_value, key=key, headers=headers, partition=partition
+                )
+            except InvalidArgument as error:
+                invalid[row] = error
+            else:
+                outgoing.forward(topic, headers)
+                accepted.append(row)
+        await self._refuse(invalid)
+        self._locked_count += len(await self._rows.mark(delayed))
+        if not accepted:
+            return
+        try:
+            with outgoing.send():
+                await self._commit(transaction, accepted)
+        except REJECTIONS as error:
+            await self._relay_others(accepted, error)
+        else:
+            self._undeleted = await self._rows.delete(self._undeleted)
+
+    async def _commit(self, transaction: AsyncTransaction[bytes], batch: Sequence[Row]) -> None:
+        marked = [*self._undeleted, *(row.row_id for row in batch)]
+        transaction.if_revision(_MARKER, self._revision or 0)
+        transaction.put(_MARKER, json.dumps(marked, separators=(",", ":")).encode())
+        result = await transaction._decide()
+        self._revision, self._undeleted = result.revision, marked
+        self._appended += len(batch)
+        if result.has_pending_parts:
+            self._waiting.add_delayed(result, len(batch))
+
+    async def _relay_others(self, batch: Sequence[Row], error: QuorumlogError) -> None:
+        """Find the rows that have caused ``error``, which does not name them. Relay the others."""
+        topics = {row.topic for row in batch}
+        rejected = {} if isinstance(error, RecordTooLarge) else await self._waiting.rejected(topics)
+        if rejected:
+            waits = {each for each in rejected if self._waiting.add_topic(each, rejected[each])}
+            failed = {row: rejected[row.topic] for row in batch if row.topic in rejected}
+            await self._rows.mark(
+                {row.row_id: str(cause) for row, cause in failed.items() if row.topic in waits}
+            )
+            await self._refuse({row: failed[row] for row in failed if row.topic not in waits})
+            await self._relay([row for row in batch if row.topic not in rejected])
+        elif not isinstance(error, InvalidArgument):
+            raise error
+        elif len(batch) == 1:
+            await self._refuse({batch[0]: error})
+        else:
+            await self._relay(batch[: len(batch) // 2])
+            await self._relay(batch[len(batch) // 2 :])
+
+    async def _refuse(self, errors: Mapping[Row, QuorumlogError]) -> None:
+        texts = {row.row_id: str(error) for row, error in errors.items()}
+        locked = await self._rows.mark(texts, is_refused=True)
+        self._locked_count += len(locked)
+        for row in errors:
+            if row.row_id not in locked:
+                _log.error(
+                    "outbox_row_refused",
+                    outbox=self._name,
+                    id=row.id,
+                    topic=row.topic,
+                    error=texts[row.row_id],
+                )
