@@ -1,4 +1,4 @@
-"""A rolling upgrade from release 0.1 under load."""
+"""A rolling upgrade from earlier releases under load."""
 
 import os
 import subprocess
@@ -11,7 +11,7 @@ from examples.local_cluster import NodeProcess, free_address
 from examples.local_cluster.node_process import wait_all_serving
 from quorumlog import Client, __version__, follow
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_1, source_of
+from upgrade.release import RELEASE_0_1, RELEASE_0_2, source_of
 
 _NODES = 3
 
@@ -38,10 +38,11 @@ def make_node(
     )
 
 
-def test_a_rolling_upgrade_from_release_0_1_loses_no_record(
-    tmp_path: Path, places: list[tuple[str, str]]
+@pytest.mark.parametrize("commit", [pytest.param(RELEASE_0_1, marks=pytest.mark.slow), RELEASE_0_2])
+def test_a_rolling_upgrade_loses_no_record(
+    commit: str, tmp_path: Path, places: list[tuple[str, str]]
 ) -> None:
-    release = source_of(RELEASE_0_1)
+    release = source_of(commit)
     nodes = [make_node(number, tmp_path, places, release) for number in range(_NODES)]
     try:
         for node in nodes:

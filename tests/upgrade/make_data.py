@@ -1,10 +1,10 @@
 """Writes the test data of a release, with the code of that release.
 
-    git worktree add ../release c6cea4e
-    PYTHONPATH=../release/src python tests/upgrade/make_data.py tests/upgrade/data-0.1.tar.xz
+    git worktree add ../release 7de5bd52
+    PYTHONPATH=../release/src:tests python -m upgrade.make_data tests/upgrade/data-0.2.tar.xz
 
-``test_released_data.py`` opens the archive with the present code. Existing archives are never
-written again. A new release gets another one.
+``test_released_data.py`` and ``test_released_layers.py`` open the archive with the present code.
+Existing archives are never written again. A new release gets another one.
 """
 
 import asyncio
@@ -91,7 +91,7 @@ def archive(root: Path, target: Path) -> None:
     """
     with tarfile.open(target, "w:xz") as tar:
         for path in sorted(root.rglob("*")):
-            if path.is_file() and path.suffix != ".lock":
+            if path.is_file() and path.suffix not in (".lock", ".reserve"):
                 entry = tarfile.TarInfo(str(path.relative_to(root)))
                 data = path.read_bytes()
                 entry.size = len(data)
@@ -104,6 +104,10 @@ async def main(target: Path) -> None:
         await asyncio.to_thread(write_embedded_log, root / "embedded")
         await write_node(root / "node", root / "killed")
         await write_replicated(root / "replicated")
+        if not quorumlog.__version__.startswith("0.1."):
+            from upgrade.make_layers import write_layers
+
+            await asyncio.to_thread(write_layers, root / "layers")
         archive(root, target)
 
 

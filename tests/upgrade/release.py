@@ -1,4 +1,4 @@
-"""Extracts the source code of an earlier release from the history of this repository."""
+"""Extracts the data of an earlier release, and its source from the history of this repository."""
 
 import subprocess
 import tarfile
@@ -13,6 +13,12 @@ RELEASE_0_2: Final = "7de5bd52"
 
 _PARTS: Final = ("src", "api", "log", "replication", "discovery", "tests/sim")
 _ROOT: Final = Path(__file__).parents[2]
+
+
+def extract_data(release: str, target: Path) -> None:
+    """Extract the golden files that ``make_data.py`` has written with ``release``."""
+    with tarfile.open(Path(__file__).parent / f"data-{release}.tar.xz") as archive:
+        archive.extractall(target, filter="data")
 
 
 def source_of(commit: str) -> Path:

@@ -1,96 +1,234 @@
-"""Lists the public API: Python names and arguments, commands and their flags, gRPC calls.
+"""Lists the public API: Python names and arguments, commands, gRPC calls and HTTP routes.
 
-PYTHONPATH=../release/src python tests/upgrade/surface.py >tests/upgrade/surface-0.1.json
+PYTHONPATH=../release/src python tests/upgrade/surface.py >tests/upgrade/surface-0.2.json
+
+It runs with every release, so it leaves out what a release does not have.
 """
 
+import dataclasses
+import importlib
 import inspect
 import json
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import click
-from google.protobuf.descriptor import FileDescriptor
+from google.protobuf.descriptor import Descriptor, FileDescriptor
 
 import quorumlog
 from quorumlog import errors
-from quorumlog.api._pb import proglog_pb2, quorumlog_pb2
 from quorumlog.cli.main import cli
 
+_PACKAGES = (
+    "",
+    ".coordination",
+    ".eventsourcing",
+    ".eventstore",
+    ".outbox",
+    ".projections",
+    ".testing",
+    ".tracing",
+)
+_PROTOCOLS = (
+    "api._pb.permissions_pb2",
+    "api._pb.plain_pb2",
+    "api._pb.proglog_pb2",
+    "api._pb.quorumlog_pb2",
+    "log._pb.record_pb2",
+    "tables._pb.table_pb2",
+)
+_ALSO_RETURNED = {
+    "CompactionReport": "quorumlog.log.cleaning.compaction",
+    "Permissions": "quorumlog.client.permissions",
+    "SyncPermissions": "quorumlog.client.permissions",
+}
+"""No annotation leads to these classes while a program runs."""
+_INTERNAL_RESULTS = re.compile(
+    r"\.(confirm|take_batch|ready_batch|drafter|commits|source|require_keyed|open_chunks)$"
+    r"|(ConsumedBatch.batch|Job.settle_soon|EventTypes.encode|Projection.tables)$"
+)
+"""These members look public and keep working, but what they return is not public."""
 
-def surface() -> dict[str, Any]:
+
+def surface() -> dict[str, dict[str, Any]]:
+    files = [module.DESCRIPTOR for name in _PROTOCOLS if (module := _module(f"quorumlog.{name}"))]
     return {
         "python": _python(),
-        "command line": _commands(cli, ""),
-        "grpc": _grpc(quorumlog_pb2.DESCRIPTOR) | _grpc(proglog_pb2.DESCRIPTOR),
+        "command line": dict(_commands(cli, "")),
+        "grpc": dict(each for file in files for each in _grpc(file)),
+        "http": dict(_http()),
     }
 
 
-def _python() -> dict[str, Any]:
-    """Return the public names, with the parameters of functions and whether they are required."""
-    exported = {f"quorumlog.{name}": getattr(quorumlog, name) for name in quorumlog.__all__}
+def _module(name: str) -> ModuleType | None:
+    # By its file, because an installed package may offer the modules of another release.
+    path = Path(quorumlog.__file__).parent.joinpath(*name.split(".")[1:])
+    exists = (path / "__init__.py").exists() or path.with_suffix(".py").exists()
+    return importlib.import_module(name) if exists else None
+
+
+def _python() -> dict[str, list[str] | None]:
+    """Return the exported names and the classes that their methods return, with parameters."""
+    exported = {
+        f"{module.__name__}.{name}": getattr(module, name)
+        for package in _PACKAGES
+        if (module := _module(f"quorumlog{package}"))
+        for name in getattr(module, "__all__", ())
+    }
     exported |= {
         f"quorumlog.errors.{name}": value
         for name, value in vars(errors).items()
         if isinstance(value, type) and value.__module__ == errors.__name__
     }
-    with quorumlog.Client("127.0.0.1:1") as client:
-        objects = {"Producer": client.producer("t"), "Consumer": client.consumer("t")}
-    exported |= {f"quorumlog.client.{name}": type(value) for name, value in objects.items()}
-    found: dict[str, Any] = {}
-    for name, value in exported.items():
-        found[name] = _parameters(value) if callable(value) else None
-        if isinstance(value, type):
-            for attribute in dir(value):
-                if not attribute.startswith("_"):
-                    member = getattr(value, attribute)
-                    found[f"{name}.{attribute}"] = _parameters(member) if callable(member) else None
+    found = {name: _parameters(value) for name, value in exported.items()}
+    waiting = list(exported.items())
+    for name, place in _ALSO_RETURNED.items():
+        if module := _module(place):
+            found[name] = None
+            waiting.append((name, getattr(module, name)))
+    seen = {value for value in exported.values() if isinstance(value, type)}
+    for name, value in waiting:
+        members = dict(_members(name, value)) if isinstance(value, type) else {name: value}
+        for path, member in members.items():
+            found[path] = _parameters(member)
+            if _INTERNAL_RESULTS.search(path):
+                continue
+            for result in _results(value, path, member):
+                if result not in seen:
+                    seen.add(result)
+                    # Programs unpack tuples. They construct none of the other classes.
+                    is_tuple = issubclass(result, tuple)
+                    found[result.__name__] = _parameters(result) if is_tuple else None
+                    waiting.append((result.__name__, result))
     return found
 
 
-def _parameters(function: Any) -> dict[str, bool] | None:
+def _members(name: str, kind: type) -> Iterator[tuple[str, Any]]:
+    fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
+    for each in sorted({*dir(kind), *(field.name for field in fields)}):
+        is_builtin = any(each in dir(base) for base in kind.__mro__ if _is_foreign(base))
+        if not each.startswith("_") and not is_builtin:
+            yield f"{name}.{each}", getattr(kind, each, None)
+
+
+def _is_foreign(kind: type) -> bool:
+    return not kind.__module__.startswith("quorumlog")
+
+
+def _results(owner: Any, path: str, member: Any) -> Iterator[type]:
+    """The classes in the annotation of a result or of a field, which may be text."""
+    function = getattr(member, "fget", None) or getattr(member, "func", member)
+    if inspect.isfunction(function):
+        annotation = inspect.unwrap(function).__annotations__.get("return", "")
+    else:
+        annotation = getattr(owner, "__annotations__", {}).get(path.rpartition(".")[2], "")
+    for name in re.findall(r"[\w.]+", str(annotation)):
+        module, _, last = name.rpartition(".")
+        found = getattr(sys.modules.get(module or getattr(owner, "__module__", "")), last, None)
+        if isinstance(found, type) and not _is_foreign(found):
+            yield found
+
+
+def _parameters(function: Any) -> list[str] | None:
+    """As in a signature: ``name=`` is optional, and keywords follow ``*`` or ``*name``."""
+    if not callable(function):
+        return None
     try:
-        parameters = inspect.signature(function).parameters.values()
+        signature = inspect.signature(function)
     except ValueError:  # built in
         return None
-    variadic = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
-    return {
-        each.name: each.default is inspect.Parameter.empty and each.kind not in variadic
-        for each in parameters
-    }
-
-
-def _commands(command: click.Command, path: str) -> dict[str, list[str]]:
-    context = click.Context(command)
-    options = [
-        option
-        for parameter in command.get_params(context)
-        if isinstance(parameter, click.Option)
-        for option in (*parameter.opts, *parameter.secondary_opts)
+    bare = [
+        each.replace(
+            annotation=each.empty, default=each.empty if each.default is each.empty else None
+        )
+        for each in signature.parameters.values()
     ]
-    found = {path: sorted(options)}
+    text = str(inspect.Signature(bare))[1:-1].replace("=None", "=")
+    return text.split(", ") if text else []
+
+
+def _commands(command: click.Command, path: str) -> Iterator[tuple[str, Any]]:
+    context = click.Context(command)
+    for number, each in enumerate(
+        each for each in command.params if isinstance(each, click.Argument)
+    ):
+        yield f"{path} argument {number}", {"is_required": each.required, "count": each.nargs}
+    for each in command.get_params(context):
+        if isinstance(each, click.Option):
+            for flag in (*each.opts, *each.secondary_opts):
+                yield f"{path} {flag}", {"is_required": each.required, "is_flag": each.is_flag}
     if isinstance(command, click.Group):
         for name in command.list_commands(context):
             below = command.get_command(context, name)
             assert below is not None
-            found |= _commands(below, f"{path} {name}".strip())
-    return found
+            yield from _commands(below, f"{path} {name}".strip())
 
 
-def _grpc(file: FileDescriptor) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+def _grpc(file: FileDescriptor) -> Iterator[tuple[str, Any]]:
     for service in file.services_by_name.values():
         for method in service.methods:
-            found[f"{service.full_name}/{method.name}"] = [
-                method.input_type.full_name,
-                method.output_type.full_name,
-                method.client_streaming,
-                method.server_streaming,
-            ]
+            types = [method.input_type.full_name, method.output_type.full_name]
+            streams = [method.client_streaming, method.server_streaming]
+            yield f"{service.full_name}/{method.name}", types + streams
+    yield from _enums(file)
     for message in file.message_types_by_name.values():
-        for field in message.fields:
-            kind = field.message_type.full_name if field.message_type else field.type
-            found[f"{message.full_name}.{field.name}"] = [field.number, kind, field.is_repeated]
-    return found
+        yield from _fields(message)
+
+
+def _fields(message: Descriptor) -> Iterator[tuple[str, Any]]:
+    for field in message.fields:
+        kind = field.message_type.full_name if field.message_type else field.type
+        yield field.full_name, [field.number, kind, field.is_repeated]
+    yield from _enums(message)
+    for nested in message.nested_types:
+        yield from _fields(nested)
+
+
+def _enums(owner: FileDescriptor | Descriptor) -> Iterator[tuple[str, Any]]:
+    for enum in owner.enum_types_by_name.values():
+        for value in enum.values:
+            yield f"{enum.full_name}.{value.name}", value.number
+
+
+def _http() -> Iterator[tuple[str, Any]]:
+    """Routes, their parameters, and the members of their JSON, which ``--json`` has too."""
+    routes, openapi = _module("quorumlog.http_api.routes"), _module("quorumlog.http_api.openapi")
+    if routes is None or openapi is None:
+        return
+    described = openapi.describe(routes.ROUTES)
+    for name, schema in described["components"]["schemas"].items():
+        yield from _json_members(name, schema)
+    for path, operations in described["paths"].items():
+        for method, operation in operations.items():
+            route = f"{method.upper()} {path}"
+            yield route, {}
+            for each in operation.get("parameters", ()):
+                yield f"{route} {each['name']}", {"is_required": each.get("required", False)}
+            yield from _json_members(f"{route} request", operation.get("requestBody"))
+            yield from _json_members(f"{route} response", operation["responses"])
+
+
+def _json_members(path: str, schema: Any) -> Iterator[tuple[str, Any]]:
+    if isinstance(schema, list):
+        for each in schema:
+            yield from _json_members(path, each)
+    elif isinstance(schema, dict):
+        for key, value in schema.items():
+            if key != "properties":
+                yield from _json_members(path, value)
+                continue
+            for name, member in value.items():
+                yield f"{path}.{name}", {}
+                yield from _json_members(f"{path}.{name}", member)
 
 
 if __name__ == "__main__":
-    print(json.dumps(surface(), indent=1, sort_keys=True))
+    parts = []
+    for part, entries in surface().items():
+        lines = (f"  {json.dumps(name)}: {json.dumps(entries[name])}" for name in sorted(entries))
+        parts.append(f' "{part}": {{\n' + ",\n".join(lines) + "\n }")
+    print("{\n" + ",\n".join(parts) + "\n}")

@@ -4,7 +4,6 @@
 """
 
 import json
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -16,17 +15,16 @@ from quorumlog.errors import UnknownTopic
 from quorumlog.log.state_snapshot import read_snapshot
 from quorumlog.system import SystemDisk
 from upgrade.make_data import Ledger
+from upgrade.release import extract_data
 
-_ARCHIVE = Path(__file__).parent / "data-0.1.tar.xz"
 
-
-@pytest.fixture
-def data(tmp_path: Path) -> Path:
-    with tarfile.open(_ARCHIVE) as archive:
-        archive.extractall(tmp_path, filter="data")
+@pytest.fixture(params=["0.1", "0.2"])
+def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    extract_data(request.param, tmp_path)
     return tmp_path
 
 
+@pytest.mark.parametrize("data", ["0.1"], indirect=True)
 def test_the_archive_has_each_format_version_that_the_release_wrote(data: Path) -> None:
     disk = SystemDisk()
     states = {path: read_snapshot(disk, str(path)) for path in data.rglob("*.state")}

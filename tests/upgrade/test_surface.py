@@ -2,35 +2,97 @@
 
 import json
 from dataclasses import replace
+from itertools import takewhile
 from pathlib import Path
+
+import pytest
 
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from upgrade.surface import surface
 
-_RELEASED = json.loads((Path(__file__).parent / "surface-0.1.json").read_text())
-_PRESENT = json.loads(json.dumps(surface()))
+_RELEASED = {
+    path.stem.removeprefix("surface-"): json.loads(path.read_text())
+    for path in sorted(Path(__file__).parent.glob("surface-*.json"))
+}
+_NEWEST = max(_RELEASED)
+
+_MOVED_IN_0_2 = {"quorumlog.NodeConfig": {"max_record_bytes", "log_level", "log_format"}}
+"""No order fits the programs of both releases, so that of 0.2 stays."""
+_INTERNAL = {"Producer.reported"}
+"""Only other parts of the client called it. Release 0.2 does not have it."""
 
 
-def test_python_names_and_arguments_of_the_release_exist() -> None:
-    for name, parameters in _RELEASED["python"].items():
-        assert name in _PRESENT["python"], name
-        present = _PRESENT["python"][name]
-        if parameters is not None and present is not None:
-            assert parameters.keys() <= present.keys(), name
-            added = [each for each, is_required in present.items() if is_required]
-            assert set(added) <= {each for each, required in parameters.items() if required}, name
+@pytest.fixture(scope="module")
+def present():
+    return json.loads(json.dumps(surface()))
 
 
-def test_commands_and_flags_of_the_release_exist() -> None:
-    for command, options in _RELEASED["command line"].items():
-        assert set(options) <= set(_PRESENT["command line"].get(command, [])), command
+def positional(parameters):
+    before_keywords = takewhile(lambda each: not each.startswith("*"), parameters)
+    return [each.rstrip("=") for each in before_keywords if each != "/"]
 
 
-def test_grpc_calls_and_fields_of_the_release_are_unchanged() -> None:
-    for name, described in _RELEASED["grpc"].items():
-        assert _PRESENT["grpc"].get(name) == described, name
+def breaks(released, present, *, is_newest):
+    """What changes for the callers of a function. Both are lists as ``surface`` writes them."""
+    names = {each.rstrip("=") for each in present}
+    for each in released:
+        if each.rstrip("=") not in names and each not in ("*", "/"):
+            yield "is missing", each.rstrip("=")
+    for each in present:
+        if not each.startswith(("*", "/")) and not each.endswith("=") and each not in released:
+            yield "is required", each
+    before, now = positional(released), positional(present)
+    for place, name in enumerate(before):
+        if name in names and now[place : place + 1] != [name]:
+            yield "has moved", name
+    if is_newest:
+        yield from (("must be keyword-only", name) for name in now if name not in before)
+
+
+@pytest.mark.parametrize(
+    ("changed", "expected"),
+    [
+        (["a", "b=", "*", "c=", "d="], []),
+        (["a=", "b=", "*", "c="], []),
+        (["a", "*", "c="], [("is missing", "b")]),
+        (["a", "b", "*", "c="], [("is required", "b")]),
+        (["a", "*", "b=", "c="], [("has moved", "b")]),
+        (["a", "d=", "b=", "*", "c="], [("has moved", "b"), ("must be keyword-only", "d")]),
+        (["a", "b=", "d=", "*", "c="], [("must be keyword-only", "d")]),
+    ],
+)
+def test_the_comparison_notices_each_kind_of_change(changed, expected):
+    assert list(breaks(["a", "b=", "*", "c="], changed, is_newest=True)) == expected
+
+
+@pytest.mark.parametrize("release", _RELEASED)
+def test_python_names_and_arguments_of_the_release_are_unchanged(release, present):
+    released, now = _RELEASED[release]["python"], present["python"]
+    # A class that calls return may have been exported or renamed since.
+    for new, old in (("quorumlog.", ""), ("MaintenanceReport", "HousekeepingReport")):
+        now = {name.replace(new, old): each for name, each in now.items()} | now
+    assert sorted(released.keys() - now.keys() - _INTERNAL) == []
+    moved = _MOVED_IN_0_2 if release == "0.1" else {}
+    found = [
+        f"{name}: {argument} {problem}"
+        for name, parameters in released.items()
+        if parameters is not None and now.get(name) is not None
+        for problem, argument in breaks(parameters, now[name], is_newest=release == _NEWEST)
+        if problem != "has moved" or argument not in moved.get(name, ())
+    ]
+    assert found == []
+
+
+@pytest.mark.parametrize("part", ["command line", "grpc", "http"])
+@pytest.mark.parametrize("release", _RELEASED)
+def test_commands_calls_and_routes_of_the_release_are_unchanged(release, part, present):
+    for name, described in _RELEASED[release][part].items():
+        now = present[part].get(name)
+        if isinstance(now, dict) and described.get("is_required"):
+            now = now | {"is_required": True}  # It may have become optional.
+        assert now == described, name
 
 
 def test_group_hosts_have_the_names_of_the_release() -> None:
