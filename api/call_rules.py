@@ -189,6 +189,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "Fetch": _topic(READ, waits=True),
         "Consume": _topic(READ, waits=True),
         "Tail": CallRule(_subscription, waits=True),
+        "ConsumeSelected": _topic(READ, waits=True),
         "ListOffsets": _topic(DESCRIBE),
         "InitProducer": _PRODUCER_ID,
         "Fence": _topic(WRITE),

@@ -17,7 +17,7 @@ class Limits:
     - ``fetch_bytes``, ``max_fetch_bytes``: default and maximum size of one response. A single
       larger batch is still returned.
     - ``max_wait_s``: maximum wait of a Fetch.
-    - ``heartbeat_s``: interval between messages on an idle Consume stream or subscription of Tail.
+    - ``heartbeat_s``: interval between messages on an idle stream or subscription of Tail.
     """
 
     max_record_bytes: int = MAX_RECORD_BYTES

@@ -23,6 +23,7 @@ from bench.permissions import measure_permissions
 from bench.replicated import measure_replicated
 from bench.report import Report, publish, render
 from bench.storage import measure_storage
+from bench.subscriptions import measure_subscriptions
 from bench.tls import measure_tls
 
 DIRECTORY: Final = Path(".run/bench")
@@ -37,6 +38,7 @@ def _table_of(
 PARTS: Final[dict[str, Callable[[Path, Scale], Report]]] = {
     "storage": _table_of(measure_storage),
     "eventstore": _table_of(measure_eventstore),
+    "subscriptions": _table_of(measure_subscriptions),
     "eventsourcing": _table_of(measure_eventsourcing),
     "replicated": _table_of(measure_replicated),
     "client": _table_of(measure_client),

@@ -353,6 +353,46 @@ class TailResponse(_message.Message):
     deliveries: _containers.RepeatedCompositeFieldContainer[TailResponse.Delivery]
     def __init__(self, deliveries: _Optional[_Iterable[_Union[TailResponse.Delivery, _Mapping]]] = ...) -> None: ...
 
+class Selector(_message.Message):
+    __slots__ = ("value", "is_prefix", "header")
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    IS_PREFIX_FIELD_NUMBER: _ClassVar[int]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    value: bytes
+    is_prefix: bool
+    header: str
+    def __init__(self, value: _Optional[bytes] = ..., is_prefix: bool = ..., header: _Optional[str] = ...) -> None: ...
+
+class ConsumeSelectedRequest(_message.Message):
+    __slots__ = ("topic", "partition", "topic_id", "allow_follower", "offset", "add", "remove", "number")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_FOLLOWER_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    ADD_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    partition: int
+    topic_id: int
+    allow_follower: bool
+    offset: int
+    add: _containers.RepeatedCompositeFieldContainer[Selector]
+    remove: _containers.RepeatedCompositeFieldContainer[Selector]
+    number: int
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., topic_id: _Optional[int] = ..., allow_follower: bool = ..., offset: _Optional[int] = ..., add: _Optional[_Iterable[_Union[Selector, _Mapping]]] = ..., remove: _Optional[_Iterable[_Union[Selector, _Mapping]]] = ..., number: _Optional[int] = ...) -> None: ...
+
+class ConsumeSelectedResponse(_message.Message):
+    __slots__ = ("batches", "next_offset", "number")
+    BATCHES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    batches: bytes
+    next_offset: int
+    number: int
+    def __init__(self, batches: _Optional[bytes] = ..., next_offset: _Optional[int] = ..., number: _Optional[int] = ...) -> None: ...
+
 class ListOffsetsRequest(_message.Message):
     __slots__ = ("topic", "partition", "start", "topic_id")
     TOPIC_FIELD_NUMBER: _ClassVar[int]

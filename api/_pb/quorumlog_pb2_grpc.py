@@ -64,6 +64,11 @@ class LogStub(object):
                 request_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.TailRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.TailResponse.FromString,
                 _registered_method=True)
+        self.ConsumeSelected = channel.stream_stream(
+                '/quorumlog.v1.Log/ConsumeSelected',
+                request_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.ConsumeSelectedRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.ConsumeSelectedResponse.FromString,
+                _registered_method=True)
         self.ListOffsets = channel.unary_unary(
                 '/quorumlog.v1.Log/ListOffsets',
                 request_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.ListOffsetsRequest.SerializeToString,
@@ -163,6 +168,13 @@ class LogServicer(object):
 
     def Tail(self, request_iterator, context):
         """As Consume, for several subscriptions in one stream. They share its flow control, so it suits readers at the end.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ConsumeSelected(self, request_iterator, context):
+        """As Consume with follow, but only the batches that the client selects. Others cause no response. Since release 0.3.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -273,6 +285,11 @@ def add_LogServicer_to_server(servicer, server):
                     servicer.Tail,
                     request_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.TailRequest.FromString,
                     response_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.TailResponse.SerializeToString,
+            ),
+            'ConsumeSelected': grpc.stream_stream_rpc_method_handler(
+                    servicer.ConsumeSelected,
+                    request_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.ConsumeSelectedRequest.FromString,
+                    response_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.ConsumeSelectedResponse.SerializeToString,
             ),
             'ListOffsets': grpc.unary_unary_rpc_method_handler(
                     servicer.ListOffsets,
@@ -497,6 +514,33 @@ class Log(object):
             '/quorumlog.v1.Log/Tail',
             quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.TailRequest.SerializeToString,
             quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.TailResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ConsumeSelected(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/quorumlog.v1.Log/ConsumeSelected',
+            quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.ConsumeSelectedRequest.SerializeToString,
+            quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.ConsumeSelectedResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -12,7 +12,9 @@ import pytest
 
 import quorumlog
 from quorumlog import InvalidArgument, OffsetOutOfRange
+from quorumlog.embedded.record_reader import Chunks, Place
 from quorumlog.eventstore import CaughtUp, Event, EventStore, NewEvent
+from support.waiting import wait_for
 
 
 def noted(data: object) -> NewEvent:
@@ -191,3 +193,64 @@ def test_subscribers_beside_writers_get_each_event_once_and_in_order(tmp_path: P
     for number, stream in ((2, "s0"), (3, "s1")):
         assert found[number] == [each for each in everything if each.stream == stream]
         assert [each.version for each in found[number]] == list(range(len(found[number])))
+
+
+@pytest.mark.parametrize("chosen", [{"stream": "a"}, {"prefix": "a"}, {"types": ["rare"]}], ids=str)
+def test_the_position_passes_other_events_at_a_time_limit(store: Any, chosen: Any) -> None:
+    subscription = store.subscribe(**chosen)
+    assert take(subscription, 1) == [(0,)]
+    for number in range(1, 4):
+        store.append("other", noted(0))
+        with pytest.raises(TimeoutError):
+            subscription.next_batch(timeout_s=0)
+        assert subscription.position == 2 * number - 1
+        store.append("a", NewEvent(number, "rare"))
+        assert shown(subscription.next_batch(timeout_s=0)) == [number]
+
+
+@pytest.fixture
+def reads(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The offsets from which the readers of embedded stores have read."""
+    offsets: list[int] = []
+    read = Chunks.read
+
+    def noting(chunks: Chunks, place: Place, limit: int) -> Any:
+        offsets.append(place.offset)
+        return read(chunks, place, limit)
+
+    monkeypatch.setattr(Chunks, "read", noting)
+    return offsets
+
+
+IDLE = ({"stream": "a"}, {"prefix": "a"}, {"types": ["rare"]}, {"stream": "b"}, {"stream": "c"})
+
+
+def test_idle_threads_read_nothing_and_end_with_a_stop_or_the_store(reads: list[int]) -> None:
+    with ThreadPoolExecutor(len(IDLE)) as threads, quorumlog.open(None, key_index=True) as log:
+        store = EventStore(log)
+        subscriptions = [store.subscribe(**chosen) for chosen in IDLE]
+        assert all(take(each, 1) == [(0,)] for each in subscriptions)
+        *woken, stopped, closed = (threads.submit(each.next_batch) for each in subscriptions)
+        wait_for("all wait", lambda: len(log.commits.watches.active) == len(IDLE))
+        for _ in range(20):
+            store.append("other", noted(0))
+        store.append("a", NewEvent(1, "rare"))
+        assert [shown(each.result()) for each in woken] == [[1]] * 3
+        assert reads == [20] * 3
+        subscriptions[-2].stop()
+        assert stopped.result() == ()
+    assert closed.result() == ()
+
+
+async def test_idle_tasks_read_nothing_and_end_with_the_store(reads: list[int]) -> None:
+    async with quorumlog.open_event_store_async(None) as store:
+        subscriptions = [store.subscribe(**chosen) for chosen in IDLE]
+        assert [await anext(each) for each in subscriptions] == [CaughtUp(0)] * len(IDLE)
+        tasks = [asyncio.ensure_future(each.next_batch()) for each in subscriptions]
+        await asyncio.sleep(0)
+        for _ in range(20):
+            await store.append("other", noted(0))
+        await store.append("a", NewEvent(1, "rare"))
+        assert [shown(await each) for each in tasks[:3]] == [[1]] * 3
+        assert reads == [20] * 3
+    assert await asyncio.gather(*tasks[3:]) == [(), ()]

@@ -25,6 +25,7 @@ from quorumlog.errors import (
     OffsetOutOfRange,
     OutcomeUnknown,
     PartitionOutOfRange,
+    ProtocolError,
     QuorumlogError,
     TopicExists,
     TopicRecreated,
@@ -580,6 +581,9 @@ class FakeConnection:
         node = self._cluster.nodes.get(self._address)
         if node is None or not node.up:
             stream.break_off(Unavailable(f"connection refused by {self._address}"))
+            return stream
+        if method.endswith("/ConsumeSelected"):
+            stream.break_off(ProtocolError("these nodes lack the method, as those of release 0.2"))
             return stream
         self._cluster.opened(stream)
         self._streams.append(stream)

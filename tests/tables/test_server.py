@@ -6,6 +6,7 @@ import pytest
 
 from quorumlog.errors import DiskFull, NotLeader, OutcomeUnknown, Unavailable
 from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables.events import Events
 from quorumlog.tables.lock_queue import LockQueue
 from support.table_logs import ListLog, StuckTargets, grant, put, server_of, transaction
 from support.virtual_time import simulated
@@ -139,3 +140,26 @@ async def test_a_history_has_pages():
     assert [each.revision for each in (*first.events, *last.events)] == list(range(150, 0, -1))
     assert not last.cursor
     assert not (await table.history(pb.HistoryRequest(key="b", cursor=first.cursor))).events
+
+
+@simulated
+async def test_a_write_wakes_only_the_watches_of_its_keys(monkeypatch):
+    table, looks, watched = server_of(ListLog()), [], Events.watched
+
+    def noting(events, request, revision):
+        looks.append(request.prefix)
+        return watched(events, request, revision)
+
+    monkeypatch.setattr(Events, "watched", noting)
+    exact, prefixed, idle = [
+        await started(table.watch(pb.WatchRequest(prefix=prefix, exact=is_exact, wait_ms=5000)))
+        for prefix, is_exact in (("ab", True), ("a", False), ("a", True))
+    ]
+    for _ in range(20):
+        await table.write([put("other", b"")])
+        await asyncio.sleep(0.01)
+    await table.write([put("ab", b"1")])
+    for watch in (exact, prefixed):
+        assert [(each.key, each.revision) for each in (await watch).events] == [("ab", 21)]
+    assert await idle == pb.WatchResponse(next_revision=22, revision=21)
+    assert sorted(looks) == ["a", "ab"]

@@ -59,6 +59,7 @@ from quorumlog.client.producer import (
 from quorumlog.client.reader import ReaderOptions, ReaderServices
 from quorumlog.client.record_source import Wakeup
 from quorumlog.client.routes import Routes
+from quorumlog.client.selection_feed import Feeds
 from quorumlog.client.tables import ClusterTable, TableCalls
 from quorumlog.client.tail import TailLinks
 from quorumlog.client.traced_producer import TracedProducer
@@ -196,6 +197,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         self.reader_services = ReaderServices(
             self._nodes, self._routes, self._leader_calls, TailLinks(self._nodes, self._tasks), rng
         )
+        self.feeds = Feeds(self.reader_services, self.fetch_calls, self._tasks)
         self._groups = GroupServices(
             self._table_calls,
             self.reader_services,

@@ -43,6 +43,8 @@ class FollowerReads:
         self._follower: str | None = None
         self._avoided: dict[str, float] = {}
         """The time until which a follower is not asked, by address."""
+        self._confirmed = -1
+        """The offset of the reader at the last call of :meth:`suits`."""
         self._waiting_since_s: float | None = None
         """Since when the reader waits for records without a confirmation of the leader."""
 
@@ -59,6 +61,23 @@ class FollowerReads:
         if page.next_offset > request.start.offset:
             self._waiting_since_s = None
         return page
+
+    @property
+    def follower(self) -> str | None:
+        """The address of the follower that has sent the last page. None: it was the leader."""
+        return self._follower
+
+    async def suits(self, request: pb.FetchRequest) -> bool:
+        """For a reader that gets records without :meth:`page`, from the same node: whether it can
+        stay there. ``request`` has its offset."""
+        now_s, offset = _now_s(), request.start.offset
+        if self._follower is None:
+            return self._choose(request, []) is None
+        if offset != self._confirmed or self._waiting_since_s is None:
+            self._confirmed, self._waiting_since_s = offset, now_s
+        if now_s - self._waiting_since_s < CONFIRM_S:
+            return True
+        return await self._missed_by(self._follower, request) is None
 
     async def _missed_by(self, follower: str, request: pb.FetchRequest) -> Page | None:
         """Return what the leader has beyond the position, or None."""

@@ -1,12 +1,14 @@
 """A topic as the log of an event store for threads."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
+from contextlib import suppress
 
 from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.topic_log import AsyncTopicLog, TopicReader
-from quorumlog.errors import Closed
+from quorumlog.errors import Closed, WrongContext
+from quorumlog.log.key_index.selectors import Selector
 from quorumlog.tls.settings import Tls
 from quorumlog.types import (
     Appended,
@@ -94,6 +96,9 @@ class SyncTopicReader:
     def end_offset(self) -> int:
         return self._reader.end_offset
 
+    def wait_only_for(self, selectors: Collection[Selector]) -> None:
+        self._reader.wait_only_for(selectors)
+
     def read(self, *, wait: bool, timeout_s: float | None = None) -> Sequence[VersionedRecord]:
         reading = self._reading = self._background.start(
             self._reader.read(wait=wait, timeout_s=timeout_s)
@@ -115,3 +120,8 @@ class SyncTopicReader:
         self._is_stopped = True
         if self._reading is not None:
             self._reading.cancel()
+            with suppress(Closed, WrongContext):
+                self._background.start(self._release())
+
+    async def _release(self) -> None:
+        self._reader.release()

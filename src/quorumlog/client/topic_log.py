@@ -1,7 +1,8 @@
 """A topic as the log of an event store: partition 0, with a key index."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from math import inf
@@ -14,8 +15,10 @@ from quorumlog.client.client_state import checked_token
 from quorumlog.client.consumer import DEFAULT_FETCH_BYTES
 from quorumlog.client.fetch_calls import Page, fetch_request
 from quorumlog.client.follower_reads import FollowerReads
+from quorumlog.client.selection_feed import PARTITION, Slot
 from quorumlog.errors import Closed, InvalidArgument, UnknownTopic
 from quorumlog.log.key_index.reading import decode_versioned
+from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.types import (
     Appended,
     ExpectedVersions,
@@ -28,7 +31,6 @@ from quorumlog.types import (
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
 
-_PARTITION: Final = 0
 _WAIT_S: Final = 10.0
 """A node holds a request for new records for at most this time. Then the client sends another
 one."""
@@ -57,7 +59,7 @@ class AsyncTopicLog:
             self._topic,
             records,
             expected=expected,
-            partition=_PARTITION,
+            partition=PARTITION,
             fencing_token=self._fencing_token,
             topic_id=await self._open(),
         )
@@ -97,7 +99,7 @@ class AsyncTopicLog:
     async def offset_for_time(self, timestamp_ms: int) -> Offset:
         topic_id = await self._open()
         start = datetime.fromtimestamp(timestamp_ms / 1000, UTC)
-        return Offset(await self._client.offset(self._topic, _PARTITION, start, topic_id=topic_id))
+        return Offset(await self._client.offset(self._topic, PARTITION, start, topic_id=topic_id))
 
     async def open_reader(
         self, start: Start, key: bytes | None = None, *, allow_follower: bool = False
@@ -106,16 +108,16 @@ class AsyncTopicLog:
         all that is committed."""
         topic_id = await self._open()
         client, topic = self._client, self._topic
-        end_offset = await client.offset(topic, _PARTITION, "latest", topic_id=topic_id)
-        offset = end_offset
-        if start != "latest":
-            offset = await client.offset(topic, _PARTITION, start, topic_id=topic_id)
         calls, parsed_id = client.fetch_calls, parse_topic_id(topic_id)
+        turns = client.feeds.turns(parsed_id)
+        found = await turns.run(partial(calls.list_offsets, topic, PARTITION, start, parsed_id))
+        end_offset = found.high_watermark
         fetch_page: _FetchPage = partial(calls.page, topic_id=parsed_id)
         if allow_follower:
             fetch_page = FollowerReads(client.reader_services, calls, parsed_id, end_offset).page
+        join = partial(client.feeds.join, topic, parsed_id, allow_follower)
         return TopicReader(
-            client, topic, topic_id, key, offset, end_offset, fetch_page, self._closed
+            client, topic, topic_id, key, found.offset, end_offset, fetch_page, join, self._closed
         )
 
     async def close(self) -> None:
@@ -166,7 +168,7 @@ class TopicReader:
     """Implements ``AsyncRecordReader`` (:mod:`quorumlog.eventstore.ports`).
 
     The older records of one key are found through the index. From ``end_offset`` on, all records
-    are read.
+    are read. A reader that waits only for certain records gets them from the feed of its client.
     """
 
     def __init__(
@@ -178,6 +180,7 @@ class TopicReader:
         start: int,
         end_offset: int,
         fetch_page: _FetchPage,
+        join: Callable[[Collection[Selector]], Slot],
         closed: asyncio.Event,
     ) -> None:
         self.end_offset = end_offset
@@ -187,7 +190,21 @@ class TopicReader:
         self._topic_id = topic_id
         self._key = key
         self._fetch_page = fetch_page
+        self._join = join
+        self._turns = client.feeds.turns(parse_topic_id(topic_id))
         self._closed = closed
+        self._selectors: Collection[Selector] = () if key is None else (Selector(key),)
+        self._slot: Slot | None = None
+        self._is_reading = self._is_released = False
+
+    def wait_only_for(self, selectors: Collection[Selector]) -> None:
+        self._selectors = self._selectors or selectors
+
+    def release(self) -> None:
+        """During a read, this takes effect at its end."""
+        self._is_released = self._is_reading
+        if self._slot is not None and not self._is_reading:
+            self._slot.feed.leave(self._slot)
 
     @property
     def offset(self) -> int:
@@ -197,13 +214,18 @@ class TopicReader:
         self, *, wait: bool, timeout_s: float | None = None
     ) -> Sequence[VersionedRecord]:
         wait_s = (inf if timeout_s is None else timeout_s) if wait else 0.0
-        reading = asyncio.ensure_future(self._read(self._place, wait_s))
+        read = self._read_selected if wait and self._selectors else self._read
+        reading = asyncio.ensure_future(read(self._place, wait_s))
         closing = asyncio.ensure_future(self._closed.wait())
+        self._is_reading = True
         try:
             await asyncio.wait((reading, closing), return_when=asyncio.FIRST_COMPLETED)
         finally:
             reading.cancel()
             closing.cancel()
+            self._is_reading = False
+            if self._is_released or self._closed.is_set():
+                self.release()
             await asyncio.gather(reading, closing, return_exceptions=True)
         if not reading.cancelled():
             records, self._place = reading.result()
@@ -220,15 +242,74 @@ class TopicReader:
         has no new ones for ``wait_s``."""
         while True:
             max_wait_s = min(wait_s, _WAIT_S)
-            if self._key is not None and place.offset < self.end_offset:
-                records, next_place = await self._read_key(self._key, place)
-            else:
-                records, next_place = await self._fetch(place, max_wait_s)
+            records, next_place = await self._page(place, max_wait_s)
             if next_place == place:
                 wait_s -= max_wait_s
             if records or (next_place == place and wait_s <= 0):
                 return records, next_place
             place = next_place
+
+    async def _read_selected(
+        self, place: _Place, wait_s: float
+    ) -> tuple[Sequence[VersionedRecord], _Place]:
+        """As :meth:`_read`, for the selected records. Without any, the place is after all that was
+        committed before the call."""
+        deadline_s = asyncio.get_running_loop().time() + wait_s
+        while True:
+            slot = self._slot
+            if slot is None or (
+                slot.end is not None and (slot.start is None or place.offset >= slot.end)
+            ):
+                slot = self._slot = self._join(self._selectors)
+                question = slot.feed.asked
+            else:
+                question = slot.feed.asked + 1
+            slot.feed.note_reader(slot, is_present=True)
+            try:
+                records, place = await self._read_slot(slot, place, deadline_s, question)
+            finally:
+                slot.feed.note_reader(slot, is_present=False)
+            if records or slot.end is None:
+                return records, place
+
+    async def _read_slot(
+        self, slot: Slot, place: _Place, deadline_s: float, question: int
+    ) -> tuple[Sequence[VersionedRecord], _Place]:
+        """No records: the slot has ended, or it is too late and ``question`` is answered."""
+        feed, now_s = slot.feed, asyncio.get_running_loop().time
+        while True:
+            if slot.start is not None and place.offset < slot.start:
+                records, next_place = await self._page(place, 0.0)
+                if next_place == place:
+                    # The reader's follower is behind that of the feed.
+                    records, next_place = await self._page(place, _WAIT_S)
+                place = next_place
+                if records := selected(self._selectors, records):
+                    return records, place
+                continue
+            if slot.start is not None:
+                records, offset = slot.read(place.offset)
+                place = _Place(offset)
+                if records:
+                    return records, place
+            is_late = now_s() >= deadline_s
+            if slot.end is not None or (is_late and feed.answered >= question):
+                return (), place
+            if is_late:
+                feed.ask(slot, question)
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(None if is_late or deadline_s == inf else deadline_s):
+                    await slot.wakeup.wait()
+            if slot.error is not None and not slot.unread:
+                raise slot.error
+
+    def _page(
+        self, place: _Place, max_wait_s: float
+    ) -> Awaitable[tuple[Sequence[VersionedRecord], _Place]]:
+        if self._key is not None and place.offset < self.end_offset:
+            return self._turns.run(partial(self._read_key, self._key, place))
+        fetch = partial(self._fetch, place, max_wait_s)
+        return fetch() if max_wait_s else self._turns.run(fetch)
 
     async def _read_key(
         self, key: bytes, place: _Place
@@ -245,7 +326,7 @@ class TopicReader:
         self, place: _Place, max_wait_s: float
     ) -> tuple[Sequence[VersionedRecord], _Place]:
         offset = place.offset
-        request = fetch_request(self._topic, _PARTITION, offset, DEFAULT_FETCH_BYTES, max_wait_s)
+        request = fetch_request(self._topic, PARTITION, offset, DEFAULT_FETCH_BYTES, max_wait_s)
         page = await self._fetch_page(request)
         records: list[VersionedRecord] = []
         for each in page.batches:

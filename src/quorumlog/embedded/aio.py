@@ -377,6 +377,7 @@ class AsyncLog:
                     append.outcome.set_exception(copy(error))
                 self._waiting_bytes.release(append.size_bytes)
             self._waiting.clear()
+            self._log.commits.watches.end()
             self._wake_readers()
             if not isinstance(error, Exception):
                 raise
@@ -466,7 +467,12 @@ class AsyncLog:
         from quorumlog.embedded.aio_record_reader import AsyncRecordReader
 
         return AsyncRecordReader(
-            chunks, start, lambda: self.end_offset, self._wait_beyond, self._run_read
+            chunks,
+            start,
+            lambda: self.end_offset,
+            self._wait_beyond,
+            self._run_read,
+            self._log.commits.watches,
         )
 
     async def _read_pages(self, items: Iterator[T]) -> AsyncIterator[T]:

@@ -1,11 +1,14 @@
 """The record reader of :class:`quorumlog.AsyncLog`."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 
 from quorumlog.embedded.record_reader import Chunks, Place
+from quorumlog.embedded.watches import Watch, Watches
 from quorumlog.errors import Closed
+from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.types import Offset, VersionedRecord
 
 Chunk = tuple[list[VersionedRecord], Place]
@@ -24,6 +27,7 @@ class AsyncRecordReader:
         limit: Callable[[], Offset],
         wait_beyond: Callable[[int], Awaitable[bool]],
         run: Callable[[Callable[[], Chunk]], Awaitable[Chunk]],
+        watches: Watches,
     ) -> None:
         """
         Args:
@@ -37,6 +41,14 @@ class AsyncRecordReader:
         self._limit = limit
         self._wait_beyond = wait_beyond
         self._run = run
+        self._watches = watches
+        self._selectors = chunks.selectors
+
+    def wait_only_for(self, selectors: Collection[Selector]) -> None:
+        self._selectors = self._selectors or selectors
+
+    def release(self) -> None:
+        """This reader keeps nothing between two reads."""
 
     @property
     def offset(self) -> int:
@@ -49,6 +61,10 @@ class AsyncRecordReader:
     async def read(
         self, *, wait: bool, timeout_s: float | None = None
     ) -> Sequence[VersionedRecord]:
+        if wait and self._selectors:
+            loop, woken = asyncio.get_running_loop(), asyncio.Event()
+            with self._watches.watch(self._selectors, partial(_set, loop, woken)) as watch:
+                return await self._read_selected(watch, woken, timeout_s)
         while True:
             place, limit = self._place, self._limit()
             if place.offset < limit:
@@ -66,3 +82,34 @@ class AsyncRecordReader:
                 async with asyncio.timeout(timeout_s):
                     if not await self._wait_beyond(place.offset):
                         return ()
+
+    async def _read_selected(
+        self, watch: Watch, woken: asyncio.Event, timeout_s: float | None
+    ) -> Sequence[VersionedRecord]:
+        deadline_s = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
+        while True:
+            limit = self._limit()
+            place = self._place = self._place.skipped(watch, limit)
+            if place.offset < limit:
+                try:
+                    records, self._place = await self._run(partial(self._chunks.read, place, limit))
+                except Closed:
+                    return ()
+                if records := selected(self._selectors, records):
+                    return records
+                continue
+            try:
+                async with asyncio.timeout_at(deadline_s):
+                    if watch.is_idle(place.offset):
+                        await woken.wait()
+                    elif not await self._wait_beyond(place.offset):
+                        return ()
+            except TimeoutError:
+                self._place = place.skipped(watch, self._limit())
+                raise
+
+
+def _set(loop: asyncio.AbstractEventLoop, event: asyncio.Event) -> None:
+    # If the event loop is closed, no task waits.
+    with suppress(RuntimeError):
+        loop.call_soon_threadsafe(event.set)

@@ -15,6 +15,7 @@ from functools import partial
 from threading import Condition, Lock
 from typing import TYPE_CHECKING
 
+from quorumlog.embedded.watches import Watches
 from quorumlog.errors import DiskFull, WrongExpectedOffset
 from quorumlog.log.batch import BatchHeader, Draft
 from quorumlog.log.key_index.conditions import prepare_if_met
@@ -66,6 +67,7 @@ class GroupCommit:
             and after the commit floor of the log.
         keyed: adds the versions of keys to the records. None: the log has no key index.
         followers: number of threads that wait for more records.
+        watches: of the readers that wait for certain records. Only with a key index.
         grown: the condition that is notified when ``durable_end`` moves. Its lock is ``mutex``.
         flush_mutex: held by the thread that flushes. Lock order: a gate, then this, then ``mutex``.
     """
@@ -97,6 +99,7 @@ class GroupCommit:
         self._gate = Lock()
         """The gate of the appends that arrive now. The flush that covers them replaces it."""
         self.followers = 0
+        self.watches = Watches(log)
         self.keyed: KeyedAppends | None = None
         self._full: DiskFull | None = None
         """Set while the appends that a full disk refused are being rolled back."""
@@ -196,7 +199,10 @@ class GroupCommit:
             try:
                 self._waiting.append(ticket)
                 log.append([batch])
+                if self.watches.active:
+                    self.watches.appended(batch)
             except BaseException:
+                self.watches.wake_all(header.base_offset)
                 if log.next_index == ticket.index and ticket in self._waiting:
                     self._waiting.remove(ticket)
                 raise

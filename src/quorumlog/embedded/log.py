@@ -369,6 +369,7 @@ class EmbeddedLog:
             lambda: self.end_offset,
             self._wait_beyond,
             self._commits.wake_followers,
+            self._commits.watches,
         )
 
     def offset_of_start(self, start: Start, end_offset: Offset) -> int:
@@ -506,6 +507,7 @@ class EmbeddedLog:
         with commits.mutex:
             self._is_closed = True
             commits.grown.notify_all()
+        commits.watches.end()
         with self._closing:
             self._end_threads()
             # Wait for maintenance on other threads, which may be removing files.
@@ -574,6 +576,7 @@ class EmbeddedLog:
     def _wake_if_fenced(self) -> None:
         if self._log.is_fenced:
             self._commits.wake_followers()
+            self._commits.watches.end()
             self.on_fenced()
 
     def _read(self, cursor: Cursor, end: int | None, follow: bool) -> Iterator[Record]:

@@ -1,13 +1,17 @@
 """Reads records with their versions: all of them, or those of one key."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import islice
+from threading import Event
+from time import monotonic
 from typing import Final, NamedTuple
 
 from quorumlog.embedded.keyed import KeyedLog
+from quorumlog.embedded.watches import Watch, Watches
 from quorumlog.errors import Closed, IndexOutOfRange, OffsetOutOfRange
 from quorumlog.log.batch import Kind
 from quorumlog.log.key_index.reading import decode_versioned
+from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.log.log import Log
 from quorumlog.types import Index, Offset, VersionedRecord
 
@@ -33,6 +37,11 @@ class Place(NamedTuple):
     version: int | None = None
     size_bytes: int = _FIRST_BYTES
 
+    def skipped(self, watch: Watch, limit: int) -> "Place":
+        """See :meth:`Watch.skip`."""
+        offset = watch.skip(self.offset, limit)
+        return self if offset == self.offset else Place(offset)
+
 
 class Chunks:
     """Reads a log chunk by chunk. Blocks on the disk, and never waits for new records.
@@ -49,6 +58,7 @@ class Chunks:
         self._keyed = keyed
         self._key = key
         self.end_offset = end_offset
+        self.selectors: Collection[Selector] = () if key is None else (Selector(key),)
 
     def read(self, place: Place, limit: int) -> tuple[list[VersionedRecord], Place]:
         """Records from ``place`` on, and the place after them. ``limit`` is the end of the log.
@@ -105,6 +115,7 @@ class RecordReader:
         limit: Callable[[], Offset],
         wait_beyond: Callable[[int, Callable[[], bool], float | None], bool],
         wake: Callable[[], None],
+        watches: Watches,
     ) -> None:
         """
         Args:
@@ -118,7 +129,14 @@ class RecordReader:
         self._limit = limit
         self._wait_beyond = wait_beyond
         self._wake = wake
+        self._watches = watches
+        self._selectors = chunks.selectors
+        self._woken = Event()
         self._is_stopped = False
+
+    def wait_only_for(self, selectors: Collection[Selector]) -> None:
+        """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects."""
+        self._selectors = self._selectors or selectors
 
     @property
     def offset(self) -> int:
@@ -141,6 +159,9 @@ class RecordReader:
             OffsetOutOfRange: the next records were deleted.
             Corrupt, StorageError, LogFenced, Closed
         """
+        if wait and self._selectors:
+            with self._watches.watch(self._selectors, self._woken.set) as watch:
+                return self._read_selected(watch, timeout_s)
         while not self._is_stopped:
             limit = self._limit()
             if self._place.offset < limit:
@@ -158,7 +179,32 @@ class RecordReader:
                 break
         return ()
 
+    def _read_selected(self, watch: Watch, timeout_s: float | None) -> Sequence[VersionedRecord]:
+        deadline_s = monotonic() + (timeout_s or 0.0)
+        while True:
+            self._woken.clear()
+            if self._is_stopped:
+                return ()
+            limit = self._limit()
+            place = self._place = self._place.skipped(watch, limit)
+            remaining_s = None if timeout_s is None else max(deadline_s - monotonic(), 0.0)
+            if place.offset < limit:
+                try:
+                    records, self._place = self._chunks.read(place, limit)
+                except Closed:
+                    return ()
+                if records := selected(self._selectors, records):
+                    return records
+            elif not watch.is_idle(place.offset):
+                if not self._wait_beyond(place.offset, lambda: self._is_stopped, remaining_s):
+                    return ()
+            elif remaining_s == 0:
+                raise TimeoutError(f"the log had no such record for {timeout_s} s")
+            else:
+                self._woken.wait(remaining_s)
+
     def stop(self) -> None:
         """Let the present and all further calls of ``read`` return nothing."""
         self._is_stopped = True
+        self._woken.set()
         self._wake()

@@ -195,8 +195,9 @@ class AsyncEventStore:
             TimeoutError: there was none within ``timeout_s``.
             Closed: the store was closed.
         """
-        async with asyncio.timeout(timeout_s):
-            async for item in self.subscribe(start, stream=stream, types=types, prefix=prefix):
+        subscription = self.subscribe(start, stream=stream, types=types, prefix=prefix)
+        async with asyncio.timeout(timeout_s), subscription:
+            async for item in subscription:
                 if isinstance(item, Event):
                     return item
         raise Closed("the event store was closed")

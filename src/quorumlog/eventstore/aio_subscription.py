@@ -46,7 +46,7 @@ class AsyncSubscription:
         until there is one. Empty: the subscription has ended.
 
         Raises:
-            TimeoutError: the store had no new events for ``timeout_s``. The next call continues to
+            TimeoutError: there were no such events for ``timeout_s``. The next call continues to
                 wait.
         """
         return (await self._filled(timeout_s)).take_all()
@@ -70,6 +70,7 @@ class AsyncSubscription:
 
     async def _open(self) -> tuple[AsyncRecordReader, Inbox]:
         reader = await self._open_reader()
+        reader.wait_only_for(self._chosen.selectors)
         self._opened = reader, Inbox(self._chosen, reader.offset)
         return self._opened
 
@@ -95,4 +96,5 @@ class AsyncSubscription:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """There is nothing to release."""
+        if self._opened is not None:
+            self._opened[0].release()

@@ -4,9 +4,10 @@ An embedded log with a key index has these methods. A topic of a cluster can hav
 client. Streams are keys, positions are offsets, and versions are those of the keys.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
 from typing import Protocol
 
+from quorumlog.log.key_index.selectors import Selector
 from quorumlog.types import (
     Appended,
     ExpectedVersions,
@@ -30,6 +31,11 @@ class RecordReader(Protocol):
     @property
     def end_offset(self) -> int: ...
 
+    def wait_only_for(self, selectors: Collection[Selector]) -> None:
+        """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects, without
+        being woken for them. Empty: skip none. A reader of one key does this already."""
+        ...
+
     def read(self, *, wait: bool, timeout_s: float | None = None) -> Sequence[VersionedRecord]:
         """The next records. Empty at the end of the log.
 
@@ -37,7 +43,7 @@ class RecordReader(Protocol):
         that the log was closed.
 
         Raises:
-            TimeoutError: the log had no new records for ``timeout_s``. The next call continues.
+            TimeoutError: there were no such records for ``timeout_s``. The next call continues.
         """
         ...
 
@@ -84,6 +90,12 @@ class AsyncRecordReader(Protocol):
     def offset(self) -> int: ...
     @property
     def end_offset(self) -> int: ...
+
+    def wait_only_for(self, selectors: Collection[Selector]) -> None: ...
+
+    def release(self) -> None:
+        """Give up what the reader keeps between two reads. It can still be used."""
+        ...
 
     async def read(
         self, *, wait: bool, timeout_s: float | None = None

@@ -24,6 +24,7 @@ class Subscription:
         events_of: Callable[[Sequence[VersionedRecord]], Sequence[Event]],
     ) -> None:
         """Use :meth:`EventStore.subscribe`."""
+        reader.wait_only_for(chosen.selectors)
         self._reader = reader
         self._events_of = events_of
         self._inbox = Inbox(chosen, reader.offset)
@@ -40,7 +41,7 @@ class Subscription:
         until there is one. Empty: the subscription has ended.
 
         Raises:
-            TimeoutError: the store had no new events for ``timeout_s``. The next call continues to
+            TimeoutError: there were no such events for ``timeout_s``. The next call continues to
                 wait.
         """
         self._fill(timeout_s)

@@ -44,6 +44,7 @@ from quorumlog.eventstore.models import (
     Expected,
     NewEvent,
 )
+from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import PRESENT, ExpectedVersions, RecordData, VersionedRecord
 
@@ -196,6 +197,13 @@ class EventFilter:
         """``types`` has the encoded names. None: all types."""
         self._types = types
         self._prefix = prefix
+
+    @property
+    def selectors(self) -> list[Selector]:
+        """They select at least the matching records. Empty: any record may match."""
+        if self._prefix:
+            return [Selector(self._prefix, is_prefix=True)]
+        return [Selector(name, header=TYPE) for name in sorted(self._types or ())]
 
     def select(self, records: Sequence[VersionedRecord]) -> list[VersionedRecord]:
         """The matching ones of ``records``, without those that an event store did not write."""

@@ -27,9 +27,7 @@ class Events:
         Raises:
             RevisionCompacted
         """
-        if self._last[0] != revision:
-            self._last = revision, *self._read(revision)
-        _, rows, end = self._last
+        rows, end = self.rows_from(revision)
         prefix, exact = request.prefix.encode(), request.exact
         events = [
             _event(each)
@@ -37,6 +35,12 @@ class Events:
             if (each.key == prefix if exact else each.key.startswith(prefix))
         ]
         return pb.WatchResponse(events=events, next_revision=end + 1, revision=self._log.end)
+
+    def rows_from(self, revision: int) -> tuple[Sequence[StoredRow], int]:
+        """Some rows of all keys, and the last revision that they cover. As :meth:`watched`."""
+        if self._last[0] != revision:
+            self._last = revision, *self._read(revision)
+        return self._last[1:]
 
     def _read(self, revision: int) -> tuple[Sequence[StoredRow], int]:
         offset = revision - 1

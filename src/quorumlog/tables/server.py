@@ -19,6 +19,7 @@ from quorumlog.errors import (
     TableFull,
     Unavailable,
 )
+from quorumlog.log.key_index.selectors import Selector
 from quorumlog.logger import get_logger
 from quorumlog.ports import Clock
 from quorumlog.rate_limit import RateLimit
@@ -32,6 +33,7 @@ from quorumlog.tables.lock_waiters import LockWaiters
 from quorumlog.tables.ports import TableLog, Targets
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.rows import Row
+from quorumlog.tables.watch_waiters import WatchWaiters
 from quorumlog.types import PAGE_BYTES
 
 _log = get_logger(__name__)
@@ -93,6 +95,7 @@ class TableServer:
         self.expired_leases = 0
         """The number of leases that this server has ended. Its owner may reset it."""
         self._events = Events(log)
+        self._watches = WatchWaiters(log, self._events)
         self._waiters = LockWaiters()
         self._refusals: Recent[pb.Result] = Recent(_REMEMBERED_REFUSALS)
         """The results of commands that changed nothing, by request id. An attempt that arrives
@@ -175,7 +178,8 @@ class TableServer:
                 await asyncio.sleep(0)  # a long log of other keys must not block the event loop
             if (remaining_s := deadline_s - loop.time()) <= 0:
                 return pb.WatchResponse(next_revision=revision, revision=log.end)
-            await log.wait_above(revision - 1, remaining_s)
+            keys = Selector(request.prefix.encode(), is_prefix=not request.exact)
+            revision = await self._watches.wait(keys, revision, remaining_s)
 
     async def read_lock(self, request: pb.ReadLockRequest) -> pb.ReadLockResponse:
         """Raises LeaseEnded."""

@@ -1,0 +1,355 @@
+"""One stream for all readers of a client that wait for certain records of a topic.
+
+The node sends only the batches that one of them selects (``ConsumeSelected``), and only those
+readers are woken. While there is no such stream, as with a node of release 0.2, the feed fetches
+all new batches once for all readers. These fetches also find the leader and report final errors.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from copy import copy
+from functools import partial
+from itertools import islice, takewhile
+from typing import Final
+from weakref import WeakValueDictionary
+
+from quorumlog.api._pb import quorumlog_pb2 as pb
+from quorumlog.broker.topic_id import TopicId
+from quorumlog.client.consumer import DEFAULT_FETCH_BYTES
+from quorumlog.client.fetch_calls import FetchCalls, Page, fetch_request
+from quorumlog.client.follower_reads import FollowerReads
+from quorumlog.client.reader import SILENCE_LIMIT_S, ReaderServices
+from quorumlog.client.retry import Backoff
+from quorumlog.client.transport import LOG_SERVICE, Stream
+from quorumlog.client.turns import Turns
+from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError
+from quorumlog.log.batch import Batch, Kind, iterate_batches
+from quorumlog.log.key_index.reading import decode_versioned
+from quorumlog.log.key_index.selectors import Selector, SelectorIndex
+from quorumlog.tasks import Tasks, Wakeup
+from quorumlog.types import VersionedRecord
+
+PARTITION: Final = 0
+
+MAX_UNREAD_BYTES: Final = 256 * 1024
+"""A slot ends if records arrive while this much is not read. Its reader then fetches them itself,
+because the stream cannot wait for one reader without stopping the others."""
+
+LINGER_S: Final = 10.0
+"""A slot ends if its reader has not come back for this time. A program may just drop a reader."""
+
+_SELECTORS_PER_REQUEST: Final = 1000
+_POLL_S: Final = 5.0
+_RETRY_S: Final = (0.05, 30.0)
+"""The first and the longest time between two streams."""
+
+
+class Slot:
+    """The place of one reader in a feed. It gets the selected records from ``start`` on.
+
+    Attributes:
+        start: None until the node knows the selectors.
+        end: the slot has ended, and lacks the records from this offset on.
+        error: why the feed has ended.
+    """
+
+    def __init__(self, feed: "Feed", selectors: Collection[Selector]) -> None:
+        self.feed = feed
+        self.selectors = selectors
+        self.start: int | None = None
+        self.end: int | None = None
+        self.error: BaseException | None = None
+        self.wakeup = Wakeup()
+        self.unread: list[VersionedRecord] = []
+
+    def read(self, offset: int) -> tuple[list[VersionedRecord], int]:
+        """The records from ``offset`` on, which is not before ``start``, and the offset after them.
+        They remain here until the next call, because the reader may be cancelled."""
+        self.unread = [record for record in self.unread if record.offset >= offset]
+        return [*self.unread], max(offset, self.feed.offset if self.end is None else self.end)
+
+    @property
+    def is_full(self) -> bool:
+        return sum(map(_size_of, self.unread)) >= MAX_UNREAD_BYTES
+
+
+class Feed:
+    """Runs while it has slots. They all end with it.
+
+    A question has a number. When it is answered, the node knows the selectors that were added
+    before it, and the slots have everything that was committed before it.
+
+    Attributes:
+        offset: the slots have their records before this offset.
+        asked, answered: the numbers of the newest question, and of the newest that is answered.
+    """
+
+    def __init__(
+        self,
+        services: ReaderServices,
+        fetches: FetchCalls,
+        topic: str,
+        topic_id: TopicId,
+        allow_follower: bool,
+        on_empty: Callable[[], None],
+    ) -> None:
+        """``on_empty`` is called when the last slot has ended, and has to cancel :meth:`run`."""
+        self.offset = 0
+        self._on_empty = on_empty
+        self.asked = self.answered = 0
+        self._services = services
+        self._fetches = fetches
+        self._topic = topic
+        self._topic_id = topic_id
+        self._allow_follower = allow_follower
+        self._followers: FollowerReads | None = None
+        self._now_s = asyncio.get_running_loop().time
+        self._slots: dict[Slot, None] = {}
+        self._selectors: SelectorIndex[Slot] = SelectorIndex()
+        self._changed: dict[Selector, None] = {}
+        """The selectors that were added or removed, and are not sent yet."""
+        self._asking: dict[Slot, int] = {}
+        self._absent_since_s: dict[Slot, float] = {}
+        self._has_request = Wakeup()
+        self._long_poll: asyncio.Timeout | None = None
+
+    # -- for readers ---------------------------------------------------------------------------
+
+    def join(self, selectors: Collection[Selector]) -> Slot:
+        slot = Slot(self, selectors)
+        self._slots[slot] = None
+        for selector in selectors:
+            if selector not in self._selectors:
+                self._changed[selector] = None
+            self._selectors.add(selector, slot)
+        self.ask(slot, self.asked + 1)
+        return slot
+
+    def ask(self, slot: Slot, number: int) -> None:
+        """Wake ``slot`` when question ``number`` is answered, which is at most the next one."""
+        self._asking.setdefault(slot, number)
+        self.asked = max(self.asked, number)
+        self._has_request.notify()
+        if self._long_poll is not None:
+            self._long_poll.reschedule(self._now_s())
+            self._long_poll = None
+
+    def note_reader(self, slot: Slot, *, is_present: bool) -> None:
+        self._absent_since_s.pop(slot, None)
+        if not is_present and slot.end is None:
+            self._absent_since_s[slot] = self._now_s()
+
+    def leave(self, slot: Slot) -> None:
+        if slot.end is None:
+            self._end(slot, self.offset)
+
+    # -- slots ---------------------------------------------------------------------------------
+
+    def _accept(self, batches: Iterable[Batch], next_offset: int) -> None:
+        found: dict[Slot, list[VersionedRecord]] = {}
+        for batch in batches:
+            if batch.header.kind is Kind.RECORDS:
+                for record in decode_versioned(batch.header, batch.body, self.offset):
+                    for slot in self._selectors.owners_of(record.key, record.headers.items()):
+                        found.setdefault(slot, []).append(record)
+        for slot, records in found.items():
+            if slot.is_full:
+                self._end(slot, records[0].offset)
+            elif slot.start is not None:
+                slot.unread += records
+                slot.wakeup.notify()
+        self.offset = next_offset
+        absent, limit_s = self._absent_since_s, self._now_s() - LINGER_S
+        for slot in [*takewhile(lambda each: absent[each] <= limit_s, absent)]:
+            self._end(slot, self.offset)
+
+    def _answer(self, number: int) -> None:
+        if number > self.answered:
+            self.answered = number
+            for slot in [each for each, asked in self._asking.items() if asked <= number]:
+                del self._asking[slot]
+                if slot.start is None:
+                    slot.start = self.offset
+                slot.wakeup.notify()
+
+    def _end(self, slot: Slot, offset: int) -> None:
+        slot.end = offset
+        slot.wakeup.notify()
+        del self._slots[slot]
+        self._asking.pop(slot, None)
+        self._absent_since_s.pop(slot, None)
+        for selector in slot.selectors:
+            self._selectors.discard(selector, slot)
+            if selector not in self._selectors:
+                self._changed[selector] = None
+                self._has_request.notify()
+        if not self._slots:
+            self._on_empty()
+
+    def end(self, error: BaseException) -> None:
+        """End all slots. The readers that wait raise ``error``."""
+        for slot in [*self._slots]:
+            slot.error = copy(error)
+            self._end(slot, self.offset)
+
+    # -- reading -------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Read until this is cancelled. If a fetch fails, end all slots with its error."""
+        try:
+            await self._read()
+        except Exception as error:
+            self.end(error)
+
+    async def _read(self) -> None:
+        self.offset = await self._fetches.end(self._topic, PARTITION, self._topic_id)
+        if self._allow_follower:
+            self._followers = FollowerReads(
+                self._services, self._fetches, self._topic_id, self.offset
+            )
+        backoff = Backoff(self._services.rng, *_RETRY_S)
+        await self._poll(0.0)
+        while True:
+            if await self._stream():
+                backoff.reset()
+            retry_at_s = self._now_s() + backoff.next_s()
+            wait_s = 0.0
+            while wait_s >= 0:
+                await self._poll(min(wait_s, _POLL_S))
+                wait_s = retry_at_s - self._now_s()
+
+    async def _poll(self, wait_s: float) -> None:
+        """Fetch up to the present end. Without an open question, wait for a record first."""
+        number = self.asked
+        self._changed.clear()
+        try:
+            async with asyncio.timeout(None) as limit:
+                self._long_poll = limit if wait_s and number == self.answered else None
+                page = await self._fetch(wait_s if self._long_poll else 0.0)
+        except TimeoutError:
+            return  # a reader has a question
+        finally:
+            self._long_poll = None
+        while self.offset < page.high_watermark:
+            await self._fetch(0.0)
+        self._answer(number)
+
+    async def _fetch(self, wait_s: float) -> Page:
+        fetch = partial(self._fetches.page, topic_id=self._topic_id)
+        page = await (self._followers.page if self._followers else fetch)(self._request(wait_s))
+        self._accept((each.batch for each in page.batches), page.next_offset)
+        return page
+
+    def _request(self, wait_s: float) -> pb.FetchRequest:
+        return fetch_request(self._topic, PARTITION, self.offset, DEFAULT_FETCH_BYTES, wait_s)
+
+    async def _stream(self) -> bool:
+        """Read from one node while that works, and return whether it has responded."""
+        routes, follower = self._services.routes, self._followers and self._followers.follower
+        address, has_responded = follower, False
+        try:
+            address = follower or await routes.leader(self._topic, PARTITION, None, self._topic_id)
+            connection = self._services.nodes.connection(address)
+            stream = connection.stream(LOG_SERVICE + "ConsumeSelected", pb.ConsumeSelectedResponse)
+            sending = asyncio.create_task(self._send(stream))
+            try:
+                while await self._receive(stream):
+                    has_responded = True
+                    if self._followers and not await self._followers.suits(self._request(0.0)):
+                        break
+            finally:
+                stream.cancel()
+                sending.cancel()
+                await asyncio.wait([sending])
+        except QuorumlogError as error:
+            # The next fetch finds out whether it is final.
+            if address is not None:
+                routes.failed(self._topic, PARTITION, address, error)
+        return has_responded
+
+    async def _receive(self, stream: Stream[pb.ConsumeSelectedResponse]) -> bool:
+        """Take the next response. False: the stream has ended."""
+        try:
+            async with asyncio.timeout(SILENCE_LIMIT_S):
+                response = await stream.receive()
+        except TimeoutError:
+            raise OutcomeUnknown(f"the node sent nothing for {SILENCE_LIMIT_S:g} s") from None
+        if response is None:
+            return False
+        batches = [*iterate_batches(response.batches)]
+        if batches and (metrics := self._services.nodes.metrics) is not None:
+            records = sum(batch.header.record_count for batch in batches)
+            metrics.consumed(self._topic, records, len(response.batches))
+        self._accept(batches, response.next_offset)
+        self._answer(response.number)
+        return True
+
+    async def _send(self, stream: Stream[pb.ConsumeSelectedResponse]) -> None:
+        self._changed = dict.fromkeys(self._selectors)
+        sent: int | None = None
+        with suppress(QuorumlogError):  # `receive` raises it too
+            while True:
+                if not self._changed and sent == self.asked:
+                    await self._has_request.wait()
+                    continue
+                request = self._changes()
+                # The node must know all selectors before it skips a batch, or answers.
+                if not self._changed:
+                    if sent is None:
+                        request.offset = self.offset
+                    sent = request.number = self.asked
+                await stream.send(request)
+
+    def _changes(self) -> pb.ConsumeSelectedRequest:
+        request = pb.ConsumeSelectedRequest(
+            topic=self._topic,
+            partition=PARTITION,
+            topic_id=self._topic_id,
+            allow_follower=self._allow_follower,
+        )
+        for selector in [*islice(self._changed, _SELECTORS_PER_REQUEST)]:
+            del self._changed[selector]
+            (request.add if selector in self._selectors else request.remove).add(
+                value=selector.value, is_prefix=selector.is_prefix, header=selector.header
+            )
+        return request
+
+
+class Feeds:
+    """The feeds of a client. They end when ``tasks`` is closed."""
+
+    def __init__(self, services: ReaderServices, fetches: FetchCalls, tasks: Tasks) -> None:
+        self._services = services
+        self._fetches = fetches
+        self._tasks = tasks
+        self._feeds: dict[tuple[TopicId, bool], Feed] = {}
+        self._turns: WeakValueDictionary[TopicId, Turns] = WeakValueDictionary()
+
+    def turns(self, topic_id: TopicId) -> Turns:
+        """For the calls that readers of the topic make themselves, and that no node holds."""
+        return self._turns.setdefault(topic_id, Turns())
+
+    def join(
+        self, topic: str, topic_id: TopicId, allow_follower: bool, selectors: Collection[Selector]
+    ) -> Slot:
+        self._services.nodes.affinity.check_loop(asyncio.get_running_loop())
+        key = topic_id, allow_follower
+        if key not in self._feeds:
+            self._feeds[key] = self._start(topic, topic_id, allow_follower)
+        return self._feeds[key].join(selectors)
+
+    def _start(self, topic: str, topic_id: TopicId, allow_follower: bool) -> Feed:
+        def stop() -> None:
+            del self._feeds[topic_id, allow_follower]
+            task.cancel()
+
+        feed = Feed(self._services, self._fetches, topic, topic_id, allow_follower, stop)
+        task = self._tasks.start(feed.run(), f"feed of {topic}")
+        task.add_done_callback(lambda _: feed.end(Closed("this client is closed")))
+        return feed
+
+
+def _size_of(record: VersionedRecord) -> int:
+    """About its memory."""
+    return 500 + len(record.value or b"") + sum(map(len, record.headers.values()))

@@ -1,0 +1,73 @@
+"""The watches that wait for the next change of their keys."""
+
+import asyncio
+from copy import copy
+
+from quorumlog.log.key_index.selectors import Selector, SelectorIndex
+from quorumlog.tables import limits
+from quorumlog.tables.events import Events
+from quorumlog.tables.ports import TableLog
+
+
+class WatchWaiters:
+    """Wakes only the watches whose keys have changed, so the others cost a write nothing.
+
+    While any watch waits, one task reads the new rows for all of them.
+    """
+
+    def __init__(self, log: TableLog, events: Events) -> None:
+        self._log = log
+        self._events = events
+        self._selectors: SelectorIndex[asyncio.Future[int]] = SelectorIndex()
+        self._waiting: dict[asyncio.Future[int], None] = {}
+        self._following: asyncio.Task[None] | None = None
+        self._revision = 0
+        """The task has seen all changes before this revision."""
+
+    async def wait(self, keys: Selector, revision: int, timeout_s: float) -> int:
+        """Wait until one of ``keys`` changes from ``revision`` on, or for ``timeout_s``. Returns a
+        revision before which none has.
+
+        Raises what reading the log raises.
+        """
+        if revision <= self._log.end:
+            return revision
+        loop = asyncio.get_running_loop()
+        if self._following is None or self._following.done():
+            self._revision = revision
+            self._following = loop.create_task(self._follow())
+        changed: asyncio.Future[int] = loop.create_future()
+        self._waiting[changed] = None
+        self._selectors.add(keys, changed)
+        timer = loop.call_later(timeout_s, self._wake, changed)
+        try:
+            return max(revision, await changed)
+        finally:
+            timer.cancel()
+            self._selectors.discard(keys, changed)
+            del self._waiting[changed]
+            if not self._waiting and self._following is not None:
+                self._following.cancel()
+                self._following = None
+
+    def _wake(self, changed: "asyncio.Future[int]") -> None:
+        if not changed.done():
+            changed.set_result(self._revision)
+
+    async def _follow(self) -> None:
+        try:
+            while True:
+                if self._revision > self._log.end:
+                    await self._log.wait_above(self._revision - 1, limits.MAX_WAIT_MS / 1000)
+                    continue
+                rows, end = self._events.rows_from(self._revision)
+                for row in rows:
+                    for changed in self._selectors.owners_of(row.key):
+                        self._wake(changed)
+                self._revision = end + 1
+                if end < self._log.end:
+                    await asyncio.sleep(0)  # other tasks run between two chunks
+        except Exception as error:
+            for changed in self._waiting:
+                if not changed.done():
+                    changed.set_exception(copy(error))
