@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol, TypeVar
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.port import At, BrokerPort, Earliest, Fetch, Latest, ProduceAck, Start
 from quorumlog.broker.topic_id import TopicId
+from quorumlog.doubt import Doubt
 from quorumlog.errors import (
     LogFenced,
     NotLeader,
@@ -164,7 +165,7 @@ class LeaderRelay:
             answer = await self._calls.call_log(address, "Produce", request, limit_s)
             return ProduceAck(answer.base_offset, answer.timestamp_ms)
 
-        return await self.at_leader(topic, partition, locally, remotely, topic_id, appends=True)
+        return await self.at_leader(topic, partition, locally, remotely, topic_id, doubt=Doubt())
 
     async def at_leader(
         self,
@@ -174,12 +175,12 @@ class LeaderRelay:
         remotely: Callable[[str, float], Awaitable[T]],
         topic_id: TopicId,
         held_s: float = 0.0,
-        appends: bool = False,
+        doubt: Doubt | None = None,
     ) -> T:
         """Return the result of ``locally`` if this node leads, otherwise that of ``remotely``.
 
         This follows ``NotLeader`` errors that name the leader. If none does, or if that node does
-        not respond, all replicas are tried in turn.
+        not respond, all replicas are tried in turn. A write needs a ``doubt``.
         """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + RETRY_BUDGET_S + held_s
@@ -187,7 +188,7 @@ class LeaderRelay:
         address = next(turns)
         silent: str | None = None
         hints = 0
-        is_in_doubt = False
+        is_write, doubt = doubt is not None, doubt or Doubt()
         while True:
             limit_s = min(_ATTEMPT_S + held_s, max(deadline_s - loop.time(), _PAUSE_S))
             try:
@@ -197,26 +198,21 @@ class LeaderRelay:
                 failure: QuorumlogError = OutcomeUnknown(f"no response within {limit_s:g} s")
             except QuorumlogError as error:
                 failure = error
+            if is_write:
+                doubt.note(failure)
             if not _can_retry(failure):
-                if is_in_doubt:
-                    raise _unknown(topic, partition, failure) from failure
-                raise failure
+                raise doubt.verdict(failure)
             hint = failure.leader if isinstance(failure, NotLeader) else None
             has_no_answer = isinstance(failure, OutcomeUnknown) or type(failure) is Unavailable
             if has_no_answer:
-                is_in_doubt, silent = appends, address
+                silent = address
             if hint and hint not in (address, silent) and hints < _MAX_HINTS:
                 address, hints = hint, hints + 1
                 continue
             if loop.time() + _PAUSE_S >= deadline_s:
-                if is_in_doubt:
-                    raise _unknown(topic, partition, failure) from failure
                 if not has_no_answer and not isinstance(failure, NotLeader):
-                    raise failure
-                raise Unavailable(
-                    f"no leader of {topic}/{partition} answered within {RETRY_BUDGET_S:g} s: "
-                    f"{failure}"
-                ) from failure
+                    raise doubt.verdict(failure)
+                raise doubt.verdict(_unanswered(topic, partition, failure)) from failure
             await asyncio.sleep(_PAUSE_S)
             address, hints = next(turns), 0
 
@@ -257,10 +253,9 @@ def _can_retry(error: QuorumlogError) -> bool:
     return error.retryable or isinstance(error, OutcomeUnknown | LogFenced)
 
 
-def _unknown(topic: str, partition: int, error: QuorumlogError) -> OutcomeUnknown:
-    return OutcomeUnknown(
-        f"the leader of {topic}/{partition} was lost before it answered, and the write may have "
-        f"taken effect: {error}"
+def _unanswered(topic: str, partition: int, error: QuorumlogError) -> Unavailable:
+    return Unavailable(
+        f"no leader of {topic}/{partition} answered within {RETRY_BUDGET_S:g} s: {error}"
     )
 
 

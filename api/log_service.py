@@ -10,6 +10,7 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import aclosing
+from functools import partial
 from typing import Any, Final, Protocol
 
 import grpc
@@ -36,9 +37,11 @@ from quorumlog.api.produce_stream import ProduceStream
 from quorumlog.api.selection_stream import Selections, SelectionStream
 from quorumlog.api.status import CallContext, abort, aborting
 from quorumlog.api.tail_stream import TailStream
+from quorumlog.api.write_attempts import in_its_epoch
 from quorumlog.broker.port import At, BrokerPort
 from quorumlog.broker.port import Fetch as Fetched
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
+from quorumlog.doubt import had_no_effect
 from quorumlog.errors import (
     ConditionFailed,
     InvalidArgument,
@@ -46,9 +49,11 @@ from quorumlog.errors import (
     QuorumlogError,
     RecordIdReused,
     StaleFencingToken,
+    Unavailable,
     UnknownTopic,
     WrongExpectedOffset,
 )
+from quorumlog.leader_epochs import Admission, MayBeForgotten
 from quorumlog.metrics import RequestMetrics
 from quorumlog.tasks import shielded
 from quorumlog.turn_cache import TurnCache
@@ -287,7 +292,13 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
     async def AppendKeyed(
         self, request: quorumlog_pb2.AppendKeyedRequest, context: CallContext
     ) -> quorumlog_pb2.AppendKeyedResponse:
-        return await self._append_keyed(request, request)
+        kind, append = (
+            quorumlog_pb2.AppendKeyedResponse,
+            partial(self._append_keyed, request, request),
+        )
+        return await in_its_epoch(
+            self._broker, request.topic, request.partition, request, kind, append
+        )
 
     @aborting
     async def AppendKeyedGroup(
@@ -297,21 +308,35 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             raise InvalidArgument(
                 f"a group may have {MAX_GROUPED_APPENDS} appends, not {len(request.appends)}"
             )
-        outcomes = await asyncio.gather(
-            *(self._append_keyed(request, each) for each in request.appends), return_exceptions=True
+        kind, append = quorumlog_pb2.AppendKeyedGroupResponse, partial(self._append_group, request)
+        return await in_its_epoch(
+            self._broker, request.topic, request.partition, request, kind, append
         )
-        responses = {}
+
+    async def _append_group(
+        self, request: quorumlog_pb2.AppendKeyedGroupRequest, admission: Admission | None
+    ) -> quorumlog_pb2.AppendKeyedGroupResponse:
+        outcomes = await asyncio.gather(
+            *(self._append_keyed(request, each, admission) for each in request.appends),
+            return_exceptions=True,
+        )
+        responses, failure = {}, None
         for number, outcome in enumerate(outcomes):
             if not isinstance(outcome, BaseException):
                 responses[number] = outcome
-            elif not isinstance(outcome, _REFUSALS):
+            elif not (isinstance(outcome, Unavailable) or had_no_effect(outcome)):
                 raise outcome
+            elif not isinstance(outcome, _REFUSALS):
+                failure = outcome
+        if failure is not None and not responses:
+            raise failure  # beside an append that has succeeded, it would not be true
         return quorumlog_pb2.AppendKeyedGroupResponse(responses=responses)
 
     async def _append_keyed(
         self,
         target: quorumlog_pb2.AppendKeyedRequest | quorumlog_pb2.AppendKeyedGroupRequest,
         request: quorumlog_pb2.AppendKeyedRequest,
+        admission: Admission | None,
     ) -> quorumlog_pb2.AppendKeyedResponse:
         """Append to the partition that ``target`` names."""
         batch = request.batch
@@ -327,10 +352,14 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
                 batch.fencing_token,
                 TopicId(target.topic_id),
                 checkpoint_move_of(request),
+                admission,
             )
         except ConditionFailed as error:
             # Not as a status: its details have a limit of 8 KiB.
             return failed_response(error)
+        except MayBeForgotten:
+            # Not as a status: the caller would repeat the call.
+            return quorumlog_pb2.AppendKeyedResponse(may_be_forgotten=True)
         return quorumlog_pb2.AppendKeyedResponse(
             base_offset=ack.base_offset,
             timestamp_ms=ack.timestamp_ms,

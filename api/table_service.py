@@ -1,7 +1,9 @@
 """``quorumlog.tables.v1.Tables``: tables, leases and locks, at any node."""
 
+import operator
 import uuid
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
 from itertools import islice, pairwise
 from time import perf_counter
 from typing import Any, Final, Protocol, TypeVar
@@ -13,15 +15,19 @@ from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.limits import Limits
 from quorumlog.api.log_service import Handlers
 from quorumlog.api.status import CallContext, abort, aborting
+from quorumlog.api.write_attempts import in_its_epoch
 from quorumlog.broker.port import BrokerPort
 from quorumlog.broker.tables import NodeTables
 from quorumlog.broker.topic_id import TopicId
 from quorumlog.call_groups import CallGroups
+from quorumlog.doubt import Doubt, KnownEpochs, unconfirmed_refusal
 from quorumlog.errors import InvalidArgument, QuorumlogError, RecordTooLarge, UnknownTopic
+from quorumlog.leader_epochs import Admission
 from quorumlog.metrics import RequestMetrics
 from quorumlog.rpc_status import clip, metadata_of
 from quorumlog.tables import limits
 from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables.results import is_refusal
 from quorumlog.tables.server import Outcome, TableServer
 
 TABLES: Final = pb.DESCRIPTOR.services_by_name["Tables"]
@@ -64,6 +70,7 @@ class TableService:
         self._limits = limits
         self._writes = CallGroups(_write_all, _SHARED_REQUESTS)
         self._queue = tables.queue_of
+        self._epochs = KnownEpochs()
 
     @aborting
     async def Get(self, request: pb.GetRequest, context: CallContext) -> pb.GetResponse:
@@ -130,18 +137,34 @@ class TableService:
         for command in request.commands[:]:
             for part in command.transaction.parts[:]:
                 self._check_sizes(part)
-            if not (request.direct or command.request_id):
+            if not (request.direct or command.request_id or command.renew or command.await_parts):
                 # This node may have to send the command again.
                 command.request_id = uuid.uuid4().bytes
-        return await self._serve("Write", request, self._write, writes=True)
+        if request.direct:
+            return await self._serve("Write", request, self._write)
+        doubt = Doubt()
+        attempt = partial(self._epochs.attempt, request, 0, doubt)
+        response: pb.WriteResponse = await self._serve(
+            "Write", request, self._write, doubt=doubt, attempt=attempt
+        )
+        response.ClearField("epoch")
+        if doubt.exists and not doubt.is_fenced:
+            for command, result in zip(request.commands, response.results, strict=True):
+                if is_refusal(command, result):
+                    result.CopyFrom(_failed(unconfirmed_refusal()))
+        return response
 
     async def _write(self, server: TableServer, request: pb.WriteRequest) -> pb.WriteResponse:
-        commands = request.commands[:]
-        if len(commands) <= _SHARED_COMMANDS and all(map(_can_share, commands)):
-            outcomes = await self._writes.send(server, commands, request.ByteSize())
-        else:
-            outcomes = await server.write(commands)
-        return pb.WriteResponse(results=map(self._result, outcomes))
+        async def write(admission: Admission | None) -> pb.WriteResponse:
+            commands = request.commands[:]
+            if len(commands) <= _SHARED_COMMANDS and all(map(_can_share, commands)):
+                size_bytes = request.ByteSize()
+                outcomes = await self._writes.send((server, admission), commands, size_bytes)
+            else:
+                outcomes = await server.write(commands, admission)
+            return pb.WriteResponse(results=map(self._result, outcomes))
+
+        return await in_its_epoch(self._broker, request.table, 0, request, pb.WriteResponse, write)
 
     def _result(self, outcome: Outcome) -> pb.Result:
         if not isinstance(outcome, QuorumlogError):
@@ -170,7 +193,7 @@ class TableService:
     @aborting
     async def Settle(self, request: pb.SettleRequest, context: CallContext) -> pb.SettleResponse:
         return await self._serve(
-            "Settle", request, lambda table, each: self._queue(table).settle(each), writes=True
+            "Settle", request, lambda table, each: self._queue(table).settle(each), doubt=Doubt()
         )
 
     @aborting
@@ -207,8 +230,11 @@ class TableService:
         request: Any,
         call: Callable[[TableServer, Any], Awaitable[R]],
         wait_ms: int = 0,
-        writes: bool = False,
+        doubt: Doubt | None = None,
+        attempt: Callable[[Callable[[], Awaitable[R]]], Awaitable[R]] = operator.call,
     ) -> R:
+        """``doubt`` is that of a write. If the request is forwarded, ``attempt`` makes each attempt
+        with the function that it gets."""
         try:
             topic_id = TopicId(request.topic_id) or self._broker.metadata.topic_id(request.table)
         except UnknownTopic as error:
@@ -229,11 +255,11 @@ class TableService:
         return await self._relay.at_leader(
             request.table,
             0,
-            locally,
-            lambda address, limit_s: self._call(address, method, request, limit_s),
+            lambda: attempt(locally),
+            lambda address, limit_s: attempt(lambda: self._call(address, method, request, limit_s)),
             topic_id,
             held_s=min(wait_ms, limits.MAX_WAIT_MS) / 1000,
-            appends=writes,
+            doubt=doubt,
         )
 
 
@@ -244,10 +270,12 @@ def _can_share(command: pb.Command) -> bool:
 
 
 async def _write_all(
-    server: TableServer, requests: Sequence[Sequence[pb.Command]]
+    target: tuple[TableServer, Admission | None], requests: Sequence[Sequence[pb.Command]]
 ) -> list[Sequence[Outcome]]:
     """Write the commands of several clients in one batch."""
-    outcomes = iter(await server.write([command for each in requests for command in each]))
+    server, admission = target
+    commands = [command for each in requests for command in each]
+    outcomes = iter(await server.write(commands, admission))
     return [list(islice(outcomes, len(each))) for each in requests]
 
 

@@ -86,8 +86,30 @@ class KeyCondition(_message.Message):
     present: bool
     def __init__(self, key: _Optional[bytes] = ..., version: _Optional[int] = ..., present: bool = ...) -> None: ...
 
+class Attempt(_message.Message):
+    __slots__ = ("epoch", "ends_epoch", "since")
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    ENDS_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    SINCE_FIELD_NUMBER: _ClassVar[int]
+    epoch: int
+    ends_epoch: bool
+    since: int
+    def __init__(self, epoch: _Optional[int] = ..., ends_epoch: bool = ..., since: _Optional[int] = ...) -> None: ...
+
+class LeaderEpoch(_message.Message):
+    __slots__ = ("number", "end", "is_enforced", "is_stale")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    IS_ENFORCED_FIELD_NUMBER: _ClassVar[int]
+    IS_STALE_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    end: int
+    is_enforced: bool
+    is_stale: bool
+    def __init__(self, number: _Optional[int] = ..., end: _Optional[int] = ..., is_enforced: bool = ..., is_stale: bool = ...) -> None: ...
+
 class AppendKeyedRequest(_message.Message):
-    __slots__ = ("topic", "partition", "batch", "conditions", "expected_end", "topic_id", "checkpoint")
+    __slots__ = ("topic", "partition", "batch", "conditions", "expected_end", "topic_id", "checkpoint", "attempt")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     BATCH_FIELD_NUMBER: _ClassVar[int]
@@ -95,6 +117,7 @@ class AppendKeyedRequest(_message.Message):
     EXPECTED_END_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     batch: Batch
@@ -102,7 +125,8 @@ class AppendKeyedRequest(_message.Message):
     expected_end: int
     topic_id: int
     checkpoint: CheckpointMove
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[KeyCondition, _Mapping]]] = ..., expected_end: _Optional[int] = ..., topic_id: _Optional[int] = ..., checkpoint: _Optional[_Union[CheckpointMove, _Mapping]] = ...) -> None: ...
+    attempt: Attempt
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[KeyCondition, _Mapping]]] = ..., expected_end: _Optional[int] = ..., topic_id: _Optional[int] = ..., checkpoint: _Optional[_Union[CheckpointMove, _Mapping]] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ...) -> None: ...
 
 class CheckpointMove(_message.Message):
     __slots__ = ("name", "start", "end")
@@ -123,7 +147,7 @@ class FailedCondition(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., actual: _Optional[int] = ...) -> None: ...
 
 class AppendKeyedResponse(_message.Message):
-    __slots__ = ("base_offset", "timestamp_ms", "versions", "is_duplicate", "failed", "actual_checkpoint", "actual_end")
+    __slots__ = ("base_offset", "timestamp_ms", "versions", "is_duplicate", "failed", "actual_checkpoint", "actual_end", "epoch", "may_be_forgotten")
     BASE_OFFSET_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
@@ -131,6 +155,8 @@ class AppendKeyedResponse(_message.Message):
     FAILED_FIELD_NUMBER: _ClassVar[int]
     ACTUAL_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     ACTUAL_END_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    MAY_BE_FORGOTTEN_FIELD_NUMBER: _ClassVar[int]
     base_offset: int
     timestamp_ms: int
     versions: _containers.RepeatedScalarFieldContainer[int]
@@ -138,22 +164,26 @@ class AppendKeyedResponse(_message.Message):
     failed: _containers.RepeatedCompositeFieldContainer[FailedCondition]
     actual_checkpoint: int
     actual_end: int
-    def __init__(self, base_offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., is_duplicate: bool = ..., failed: _Optional[_Iterable[_Union[FailedCondition, _Mapping]]] = ..., actual_checkpoint: _Optional[int] = ..., actual_end: _Optional[int] = ...) -> None: ...
+    epoch: LeaderEpoch
+    may_be_forgotten: bool
+    def __init__(self, base_offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., is_duplicate: bool = ..., failed: _Optional[_Iterable[_Union[FailedCondition, _Mapping]]] = ..., actual_checkpoint: _Optional[int] = ..., actual_end: _Optional[int] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ..., may_be_forgotten: bool = ...) -> None: ...
 
 class AppendKeyedGroupRequest(_message.Message):
-    __slots__ = ("topic", "partition", "appends", "topic_id")
+    __slots__ = ("topic", "partition", "appends", "topic_id", "attempt")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     APPENDS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     appends: _containers.RepeatedCompositeFieldContainer[AppendKeyedRequest]
     topic_id: int
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., appends: _Optional[_Iterable[_Union[AppendKeyedRequest, _Mapping]]] = ..., topic_id: _Optional[int] = ...) -> None: ...
+    attempt: Attempt
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., appends: _Optional[_Iterable[_Union[AppendKeyedRequest, _Mapping]]] = ..., topic_id: _Optional[int] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ...) -> None: ...
 
 class AppendKeyedGroupResponse(_message.Message):
-    __slots__ = ("responses",)
+    __slots__ = ("responses", "epoch")
     class ResponsesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -162,8 +192,10 @@ class AppendKeyedGroupResponse(_message.Message):
         value: AppendKeyedResponse
         def __init__(self, key: _Optional[int] = ..., value: _Optional[_Union[AppendKeyedResponse, _Mapping]] = ...) -> None: ...
     RESPONSES_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
     responses: _containers.MessageMap[int, AppendKeyedResponse]
-    def __init__(self, responses: _Optional[_Mapping[int, AppendKeyedResponse]] = ...) -> None: ...
+    epoch: LeaderEpoch
+    def __init__(self, responses: _Optional[_Mapping[int, AppendKeyedResponse]] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ...) -> None: ...
 
 class ReadKeyRequest(_message.Message):
     __slots__ = ("topic", "partition", "key", "version", "reverse", "max_records", "topic_id", "min_offset")

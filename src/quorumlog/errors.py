@@ -368,6 +368,8 @@ class Unavailable(QuorumlogError):
     is_tls_failure: bool = False
     """Whether the node runs, but the connection has failed because of a certificate, or because
     only one side uses TLS."""
+    is_definite: bool = False
+    """Whether the request was not sent, or a node has refused it before it changed anything."""
 
 
 class NotLeader(Unavailable):

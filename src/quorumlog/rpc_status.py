@@ -101,6 +101,16 @@ STATUS_CODES: Final[Mapping[type[QuorumlogError], grpc.StatusCode]] = {
 }
 """Status codes by class. The most specific class of an error counts."""
 
+_SHUTTING_DOWN: Final = "this node is shutting down"
+"""The only message of a node's ``Unavailable`` that may follow a change, in all releases."""
+
+_NOT_CONNECTED: Final = (
+    "failed to connect to all addresses",
+    "DNS resolution failed",
+    "errors resolving",
+)
+"""How gRPC's message begins if it had no connection to send the request on."""
+
 TrailingMetadata = tuple[tuple[str, str | bytes], ...]
 
 
@@ -114,7 +124,7 @@ def on_wire(error: QuorumlogError) -> QuorumlogError:
     When a node shuts down, its code raises ``Closed``. Clients get ``Unavailable``, because they
     can retry at other nodes.
     """
-    return Unavailable("this node is shutting down") if isinstance(error, Closed) else error
+    return Unavailable(_SHUTTING_DOWN) if isinstance(error, Closed) else error
 
 
 def clip(text: str) -> str:
@@ -195,7 +205,15 @@ def error_from_rpc(
     kind = _WITHOUT_DETAILS.get(code, OutcomeUnknown)
     if code is grpc.StatusCode.UNAVAILABLE:
         kind = cut_off
-    return kind(f"{message} (gRPC status {code.name})")
+    failure = kind(f"{message} (gRPC status {code.name})")
+    if isinstance(failure, Unavailable):
+        failure.is_definite = is_not_connected(message)
+    return failure
+
+
+def is_not_connected(details: str) -> bool:
+    """Whether a call with this message of gRPC was never sent."""
+    return details.startswith(_NOT_CONNECTED)
 
 
 _WITHOUT_DETAILS: Final[Mapping[grpc.StatusCode, type[QuorumlogError]]] = {
@@ -220,6 +238,8 @@ def error_from(
     """
     error = _rebuilt(reason, message, metadata, retryable)
     error.is_answer = True
+    if isinstance(error, Unavailable):
+        error.is_definite = reason in _BY_REASON and message != _SHUTTING_DOWN
     return error
 
 

@@ -60,10 +60,10 @@ def _token_does_not_grow(token: Any) -> Any:
 
 
 def _renewed_in_memory(write: Any) -> Any:
-    async def mutant(self: Any, requested: Sequence[pb.Command]) -> Any:
+    async def mutant(self: Any, requested: Sequence[pb.Command], admission: Any) -> Any:
         """A node that has led the table confirms renewals that it cannot commit."""
         try:
-            outcomes = await write(self, requested)
+            outcomes = await write(self, requested, admission)
         except QuorumlogError:
             if hasattr(self, "has_led") and all(command.renew for command in requested):
                 return [pb.Result(revision=1) for _ in requested]

@@ -51,6 +51,7 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedOffset,
 )
+from quorumlog.leader_epochs import Admission, LeaderEpochs
 from quorumlog.log.batch import Batch, Draft, Kind, join_batches
 from quorumlog.log.records import decode_records
 from quorumlog.ports import Member, MemberState
@@ -292,6 +293,12 @@ class FakeBroker:
             raise WrongExpectedOffset(expected_end, log.end_offset)
         return await shielded(self.produce(topic, partition, draft, fencing_token, topic_id))
 
+    def leader_epochs(
+        self, topic: str, partition: int, topic_id: TopicId
+    ) -> tuple[LeaderEpochs, int, int]:
+        """There is one epoch, which cannot be ended."""
+        return LeaderEpochs(), 1, self._led(topic, partition, topic_id).end_offset
+
     async def append_keyed(
         self,
         topic: str,
@@ -302,6 +309,7 @@ class FakeBroker:
         fencing_token: int = 0,
         topic_id: TopicId = ANY_TOPIC,
         checkpoint: CheckpointMove | None = None,
+        admission: Admission | None = None,
     ) -> KeyedAck:
         """Append without checking the conditions and the ids of the records."""
         log = self._led(topic, partition, topic_id)

@@ -47,6 +47,7 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedOffset,
 )
+from quorumlog.leader_epochs import Admission, LeaderEpochs
 from quorumlog.log.batch import Draft
 from quorumlog.ports import Membership, MemberState
 from quorumlog.replication.host import GroupHost
@@ -243,6 +244,14 @@ class Broker:
                 "`client.table` or `quorumlog kv`"
             )
 
+    def leader_epochs(
+        self, topic: str, partition: int, topic_id: TopicId
+    ) -> tuple[LeaderEpochs, int, int]:
+        """The epochs, the term and the high watermark of a partition. Raises NotLeader."""
+        info = self.metadata.partition(topic, partition, topic_id)
+        replica, machine = self._leading(info), self._controller.partitions[info.group]
+        return machine.epochs, replica.core.term, replica.high_watermark.value
+
     async def append_keyed(
         self,
         topic: str,
@@ -253,10 +262,19 @@ class Broker:
         fencing_token: int = 0,
         topic_id: TopicId = ANY_TOPIC,
         checkpoint: CheckpointMove | None = None,
+        admission: Admission | None = None,
     ) -> KeyedAck:
         """Append to a topic with a key index if all conditions are met; see :class:`BrokerPort`."""
         return await self._keyed_records.append(
-            topic, partition, draft, conditions, expected_end, fencing_token, topic_id, checkpoint
+            topic,
+            partition,
+            draft,
+            conditions,
+            expected_end,
+            fencing_token,
+            topic_id,
+            checkpoint,
+            admission,
         )
 
     async def read_key(
@@ -389,10 +407,6 @@ class Broker:
             try:
                 async with asyncio.timeout(_COMMIT_TIMEOUT_S):
                     await led.append(draft, uses_reserve=True)
-            except OutcomeUnknown as error:
-                # Deleting the same records again is harmless, so the client can ask the next
-                # leader.
-                raise NotLeader("the leader changed before the deletion was committed") from error
             except TimeoutError:
                 raise OutcomeUnknown(
                     f"the deletion was not committed within {_COMMIT_TIMEOUT_S:g} s: check that "

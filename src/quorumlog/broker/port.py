@@ -16,6 +16,7 @@ from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.status.led_groups import LedGroups
 from quorumlog.broker.status.replica_states import ReplicaStates
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
+from quorumlog.leader_epochs import Admission, LeaderEpochs
 from quorumlog.log.batch import Draft
 from quorumlog.log.fast_dataclass import fast_dataclass
 from quorumlog.ports import Member
@@ -220,6 +221,12 @@ class BrokerPort(Protocol):
         """
         ...
 
+    def leader_epochs(
+        self, topic: str, partition: int, topic_id: TopicId
+    ) -> tuple[LeaderEpochs, int, int]:
+        """The epochs, the term and the high watermark of a partition. Raises NotLeader."""
+        ...
+
     async def append_keyed(
         self,
         topic: str,
@@ -230,6 +237,7 @@ class BrokerPort(Protocol):
         fencing_token: int = 0,
         topic_id: TopicId = ANY_TOPIC,
         checkpoint: CheckpointMove | None = None,
+        admission: Admission | None = None,
     ) -> KeyedAck:
         """Append a batch to a topic with a key index if all conditions are met.
 
@@ -240,6 +248,7 @@ class BrokerPort(Protocol):
         Raises:
             ConditionFailed: keys or the checkpoint are not as expected.
             RecordIdReused: the partition has another record with one of the ids.
+            MayBeForgotten: records of an earlier attempt may have been removed.
             InvalidArgument: the topic has no key index.
             All errors of :meth:`append_at`.
         """

@@ -24,11 +24,13 @@ from quorumlog.client.models import (
     stop_info,
     topic_info,
 )
-from quorumlog.client.nodes import FIRST_ATTEMPT_TIMEOUT_S, Doubt, Nodes
+from quorumlog.client.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
 from quorumlog.client.routes import Routes
 from quorumlog.client.transport import ADMIN_SERVICE
+from quorumlog.doubt import Doubt
 from quorumlog.errors import (
     InvalidArgument,
+    OutcomeUnknown,
     ProtocolError,
     QuorumlogError,
     TopicExists,
@@ -48,6 +50,10 @@ know it."""
 TRANSFER_S: Final = 5.0
 """A leader that transfers its leadership responds when the new leader is elected, or after this
 time."""
+
+
+class _ExistsInDoubt(TopicExists, OutcomeUnknown):
+    """Both are true: the topic exists, and a late attempt would create it if it were deleted."""
 
 
 @checks_arguments
@@ -105,31 +111,33 @@ class AdminClient:
             segment_bytes=segment_bytes,
             cleanup=cleanup,
         )
-        doubt = Doubt()
-        try:
-            topic = await self._nodes.call(
-                ADMIN_SERVICE + "CreateTopic",
-                pb.CreateTopicRequest(
-                    name=name,
-                    partitions=count_of(partitions, "partitions"),
-                    replicas=count_of(replicas, "replicas"),
-                    config=settings,
-                ),
-                pb.Topic,
-                self._request_timeout_s,
-                doubt,
-            )
-        except TopicExists:
-            existing = await self.describe_topic(name)
-            # If the response to an earlier attempt was lost, that attempt may have created it.
-            is_as_requested = (
-                TopicConfig.of_new_topic(settings) == existing.config
-                and len(existing.partitions) == partitions
-                and replicas in (0, existing.replicas)
-            )
-            if exist_ok or (doubt.exists and is_as_requested):
-                return existing
-            raise
+        with Doubt() as doubt:
+            try:
+                topic = await self._nodes.call(
+                    ADMIN_SERVICE + "CreateTopic",
+                    pb.CreateTopicRequest(
+                        name=name,
+                        partitions=count_of(partitions, "partitions"),
+                        replicas=count_of(replicas, "replicas"),
+                        config=settings,
+                    ),
+                    pb.Topic,
+                    self._request_timeout_s,
+                    doubt,
+                )
+            except TopicExists:
+                existing = await self.describe_topic(name)
+                # If the response to an earlier attempt was lost, that attempt may have created it.
+                is_as_requested = (
+                    TopicConfig.of_new_topic(settings) == existing.config
+                    and len(existing.partitions) == partitions
+                    and replicas in (0, existing.replicas)
+                )
+                if exist_ok or (doubt.exists and is_as_requested):
+                    return existing
+                if doubt.exists:
+                    raise _ExistsInDoubt(name) from None
+                raise
         self._routes.forget(name)
         self._routes.was_used(name, TopicId(topic.id))
         return topic_info(topic)
@@ -218,13 +226,14 @@ class AdminClient:
         deadline_s = loop.time() + self._request_timeout_s
         while True:
             layout = await self._leader_calls.identify(name, self._request_timeout_s)
-            doubt = Doubt()
-            try:
-                return await work(layout.id, doubt)
-            except TopicRecreated as error:
-                self._routes.recreated(error)
-                if doubt.exists or loop.time() >= deadline_s:
-                    raise
+            with Doubt() as doubt:
+                try:
+                    return await work(layout.id, doubt)
+                except TopicRecreated as error:
+                    self._routes.recreated(error)
+                    if doubt.exists or loop.time() >= deadline_s:
+                        doubt.resolve()  # the attempts can only have changed the deleted topic
+                        raise
 
     async def delete_before(
         self, topic: str, partition: int, offset: int, *, topic_id: str | None = None
@@ -240,7 +249,7 @@ class AdminClient:
             TopicRecreated: ``offset`` belongs to a topic that was deleted and created again.
             OutcomeUnknown: no answer within the time limit. The records may still be deleted.
         """
-        response = await self._leader_calls.call(
+        response = await self._leader_calls.write(
             topic,
             partition,
             ADMIN_SERVICE + "DeleteBefore",
@@ -358,7 +367,7 @@ class AdminClient:
             UnknownTopic, PartitionOutOfRange, NotFound, InvalidArgument.
             UnsafeChange: the partition would lose its majority.
         """
-        answer = await self._nodes.call(
+        answer = await self._nodes.write(
             ADMIN_SERVICE + "AssignReplicas",
             pb.AssignReplicasRequest(
                 topic=topic, partition=count_of(partition, "partition"), replicas=replicas
@@ -370,7 +379,7 @@ class AdminClient:
 
     async def add_voter(self, node: str) -> tuple[str, ...]:
         """Let ``node`` (name or id) vote on the cluster's metadata. Returns all voters."""
-        answer = await self._nodes.call(
+        answer = await self._nodes.write(
             ADMIN_SERVICE + "AddVoter",
             pb.AddVoterRequest(node=node),
             pb.AddVoterResponse,
@@ -389,7 +398,7 @@ class AdminClient:
             NotFound.
             UnsafeChange: records or a majority would be lost, or there is no node to move to.
         """
-        answer = await self._nodes.call(
+        answer = await self._nodes.write(
             ADMIN_SERVICE + "RemoveNode",
             pb.RemoveNodeRequest(node=node, replacement=replacement or ""),
             pb.RemoveNodeResponse,
@@ -408,7 +417,7 @@ class AdminClient:
             NotFound.
             UnsafeChange: see :meth:`remove_node`.
         """
-        answer = await self._nodes.call(
+        answer = await self._nodes.write(
             ADMIN_SERVICE + "DrainNode",
             pb.DrainNodeRequest(node=node, undo=undo, replicas=replicas),
             pb.DrainNodeResponse,
@@ -436,7 +445,7 @@ class AdminClient:
             request.replace_failed_after_s = seconds
         if metadata_voters is not None:
             request.metadata_voters = count_of(metadata_voters, "metadata_voters")
-        answer = await self._nodes.call(
+        answer = await self._nodes.write(
             ADMIN_SERVICE + "AlterCluster", request, pb.ClusterSettings, self._request_timeout_s
         )
         return cluster_settings(answer)

@@ -55,7 +55,7 @@ class ClientStateCalls:
         """Implement ``AsyncClient.fence``."""
         number = count_of(partition, "partition")
         request = pb.FenceRequest(topic=topic, partition=number, token=checked_token(token))
-        response = await self._leader_calls.call(
+        response = await self._leader_calls.write(
             topic,
             partition,
             LOG_SERVICE + "Fence",
@@ -132,7 +132,7 @@ class ClientStateCalls:
         # SetCheckpoint of release 0.1 would ignore the token and store a stale commit.
         method = "SetFencedCheckpoint" if fencing_token else "SetCheckpoint"
         try:
-            return await self._leader_calls.call(
+            return await self._leader_calls.write(
                 topic,
                 partition,
                 LOG_SERVICE + method,
@@ -155,7 +155,7 @@ class ClientStateCalls:
         async def work(layout: TopicLayout) -> None:
             await asyncio.gather(
                 *(
-                    self._leader_calls.call(
+                    self._leader_calls.write(
                         topic,
                         partition,
                         LOG_SERVICE + "ForgetCheckpoint",

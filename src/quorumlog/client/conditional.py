@@ -18,6 +18,7 @@ from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.models import RecordMetadata
 from quorumlog.client.routes import Routes
 from quorumlog.client.transport import LOG_SERVICE
+from quorumlog.doubt import Doubt
 from quorumlog.errors import (
     InvalidArgument,
     OutcomeUnknown,
@@ -141,15 +142,7 @@ class ConditionalAppends:
             topic=topic, partition=partition, batch=batch, expected_end=offset
         )
         try:
-            response = await self._leader_calls.call(
-                topic,
-                partition,
-                LOG_SERVICE + "ProduceAt",
-                request,
-                pb.ProduceResponse,
-                self._request_timeout_s,
-                topic_id=state.topic_id,
-            )
+            response = await self._send(request, state.topic_id)
         except WrongExpectedOffset as error:
             # Not appended, and never will be: the next append can use this sequence number.
             state.known_end = max(state.known_end, error.end)
@@ -161,7 +154,6 @@ class ConditionalAppends:
                 "may be among them"
             ) from error
         except Unavailable as error:
-            # This is the error of the last attempt. An earlier one may have succeeded.
             state.identity = None
             raise OutcomeUnknown(
                 f"the records may or may not have been appended: {error}"
@@ -173,6 +165,23 @@ class ConditionalAppends:
         state.sequence += batch.record_count
         state.known_end = max(state.known_end, offset + batch.record_count)
         return RecordMetadata(topic, partition, response.base_offset, response.timestamp_ms)
+
+    async def _send(self, request: pb.ProduceAtRequest, topic_id: TopicId) -> pb.ProduceResponse:
+        with Doubt() as doubt:
+            try:
+                return await self._leader_calls.call(
+                    request.topic,
+                    request.partition,
+                    LOG_SERVICE + "ProduceAt",
+                    request,
+                    pb.ProduceResponse,
+                    self._request_timeout_s,
+                    topic_id=topic_id,
+                    doubt=doubt,
+                )
+            except WrongExpectedOffset:
+                doubt.resolve()  # the offset has other records, and keeps them
+                raise
 
 
 def _batch(

@@ -13,6 +13,7 @@ from quorumlog.client.encoding import encode_within_limit
 from quorumlog.client.tables import ClusterTable, TableCalls
 from quorumlog.coordination import arguments
 from quorumlog.coordination.coordinator import AsyncTable
+from quorumlog.doubt import Doubt
 from quorumlog.errors import ComparisonFailed, InvalidArgument, NotFound, RecordTooLarge
 from quorumlog.log.records import encode_record, record_data
 from quorumlog.names import IDS_TABLE, MAX_NAME_CHARACTERS, check_topic_name
@@ -78,7 +79,8 @@ async def _append_all(
     appended: set[str] = set()
     is_delivered = True
     for batch in batches:
-        result = await _append_batch(calls, topic, batch, window_s)
+        with Doubt(exists=bool(appended)):  # a definite error would deny the earlier batches
+            result = await _append_batch(calls, topic, batch, window_s)
         appended.update(result.appended)
         is_delivered &= result.is_delivered
     return AppendedOnce(

@@ -21,7 +21,7 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.logger import error_text, get_logger
-from quorumlog.rpc_status import error_from_rpc
+from quorumlog.rpc_status import error_from_rpc, is_not_connected
 from quorumlog.tcp_streams.handshake import METADATA_KEY
 from quorumlog.tcp_streams.switching import SwitchingStream
 from quorumlog.tls.certificates import Certificates
@@ -198,7 +198,9 @@ class GrpcStream(Generic[MessageT]):
             # gRPC reports the use of a call after its end without the cause.
             code, details = await self._call.code(), await self._call.details()
             await self._diagnosis.check(details)
-            raise Unavailable(f"the stream has ended: {details or code.name}") from error
+            ended = Unavailable(f"the stream has ended: {details or code.name}")
+            ended.is_definite = is_not_connected(details or "")
+            raise ended from error
         raise Unavailable("the stream is cancelled") from error
 
 

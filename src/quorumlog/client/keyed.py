@@ -1,5 +1,6 @@
 """Implements the calls of ``AsyncClient`` for topics with a key index."""
 
+import asyncio
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
@@ -9,23 +10,29 @@ from typing import Final, NamedTuple, TypeVar
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, parse_topic_id
-from quorumlog.call_groups import CallGroups
 from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.client_state import token_field
 from quorumlog.client.encoding import encode_within_limit
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.producer import LAYOUT_AGE_S
 from quorumlog.client.routes import Routes, TopicLayout
+from quorumlog.client.shared_writes import SharedWrites
 from quorumlog.client.transport import LOG_SERVICE, MessageT
+from quorumlog.doubt import Doubt, unconfirmed_refusal
 from quorumlog.errors import (
     ConditionFailed,
+    DiskFull,
     FailedCondition,
     FailedOffset,
     InvalidArgument,
     OutcomeUnknown,
+    RecordIdReused,
+    StaleFencingToken,
     TopicRecreated,
     Unavailable,
+    WrongExpectedOffset,
 )
+from quorumlog.leader_epochs import MayBeForgotten
 from quorumlog.log._pb.record_pb2 import Record
 from quorumlog.log.batch import Draft
 from quorumlog.log.key_index.reading import versioned_record
@@ -47,6 +54,8 @@ from quorumlog.types import (
 )
 
 T = TypeVar("T")
+
+_MAX_DOUBTS: Final = 10_000
 
 # Nodes of release 0.2 limit a page only by its number of items, and fail if it exceeds a message.
 _FIRST_PAGE: Final = 100
@@ -73,7 +82,10 @@ class KeyedCalls:
         self._leader_calls = leader_calls
         self._routes = routes
         self._request_timeout_s = request_timeout_s
-        self._groups = CallGroups(self._append_all, MAX_GROUPED_APPENDS)
+        self._appends = SharedWrites(self._append_all, MAX_GROUPED_APPENDS)
+        self._doubts: dict[tuple[str, int, TopicId, bytes], Doubt] = {}
+        """Of the appends that ended without a result, by partition and record id. The program may
+        repeat them."""
 
     async def append(
         self,
@@ -92,7 +104,7 @@ class KeyedCalls:
         data = [record_data(record) for record in records]
         if not data:
             raise InvalidArgument("records must have at least one record")
-        _add_id(data)
+        record_id = _add_id(data)
         body = await encode_within_limit(self._routes, topic, partial(encode_body, data))
         request = pb.AppendKeyedRequest(
             topic=topic,
@@ -107,34 +119,65 @@ class KeyedCalls:
             checkpoint=None if checkpoint is None else _move_message(checkpoint),
         )
         keys = {each.key for each in data if each.key is not None}
-        send = partial(self._send, request, bool(keys))
+        send = partial(self._send, request, record_id)
         if partition is None:
             response = await self._at_keys(topic, {*conditions, *keys}, topic_id, send)
         else:
             response = await send(count_of(partition, "partition"), parse_topic_id(topic_id))
-        if response.failed or response.HasField("actual_checkpoint"):
+        if _is_refusal(response):
             raise _refusal(request, response, conditions)
         return Appended(
             Offset(response.base_offset), tuple(response.versions), response.is_duplicate
         )
 
     async def _send(
-        self, request: pb.AppendKeyedRequest, has_id: bool, partition: int, topic_id: TopicId
+        self, request: pb.AppendKeyedRequest, record_id: bytes, partition: int, topic_id: TopicId
     ) -> pb.AppendKeyedResponse:
         request.partition = partition
-        target = request.topic, partition, topic_id
+        place = request.topic, partition, topic_id, record_id
+        doubt = self._doubts.pop(place, None) or Doubt()
         try:
-            if has_id:
-                return await self._groups.send(target, request, request.ByteSize())
-            return await self._groups.send_alone(target, request)
+            with doubt:
+                return await self._decided(place[:3], request, doubt, has_id=bool(record_id))
         except Unavailable as error:
-            # This is the error of the last attempt. An earlier one may have succeeded.
             raise OutcomeUnknown(
                 f"the records may or may not have been appended: {error}"
             ) from error
+        except (OutcomeUnknown, asyncio.CancelledError):
+            if record_id:
+                if len(self._doubts) >= _MAX_DOUBTS:
+                    del self._doubts[next(iter(self._doubts))]
+                self._doubts[place] = doubt
+            raise
+
+    async def _decided(
+        self,
+        target: tuple[str, int, TopicId],
+        request: pb.AppendKeyedRequest,
+        doubt: Doubt,
+        *,
+        has_id: bool,
+    ) -> pb.AppendKeyedResponse:
+        """Return a response that is true of all attempts. Without an id, the leader cannot find
+        the records of an earlier one."""
+        size_bytes = request.ByteSize() if has_id else None
+        try:
+            response = await self._appends.send(target, request, doubt, size_bytes)
+        except (RecordIdReused, StaleFencingToken, WrongExpectedOffset):
+            if has_id:
+                doubt.refused()
+            raise
+        if response.may_be_forgotten:
+            raise MayBeForgotten
+        if doubt.exists and _is_refusal(response) and not (has_id and doubt.is_fenced):
+            raise unconfirmed_refusal()
+        return response
 
     async def _append_all(
-        self, target: tuple[str, int, TopicId], requests: Sequence[pb.AppendKeyedRequest]
+        self,
+        target: tuple[str, int, TopicId],
+        requests: Sequence[pb.AppendKeyedRequest],
+        doubt: Doubt,
     ) -> Sequence[pb.AppendKeyedResponse | None]:
         topic, partition, topic_id = target
         call = partial(
@@ -143,11 +186,19 @@ class KeyedCalls:
             partition,
             timeout_s=self._request_timeout_s,
             topic_id=topic_id,
+            doubt=doubt,
         )
         if len(requests) == 1:
             return [await call(LOG_SERVICE + "AppendKeyed", requests[0], pb.AppendKeyedResponse)]
         group = pb.AppendKeyedGroupRequest(topic=topic, partition=partition, appends=requests)
-        response = await call(LOG_SERVICE + "AppendKeyedGroup", group, pb.AppendKeyedGroupResponse)
+        try:
+            response = await call(
+                LOG_SERVICE + "AppendKeyedGroup", group, pb.AppendKeyedGroupResponse
+            )
+        except DiskFull:
+            # Release 0.2 also raises this if it has appended the first ones of the group.
+            doubt.exists = doubt.exists or not doubt.is_fenced
+            raise
         return [response.responses.get(number) for number in range(len(requests))]
 
     async def read(
@@ -218,8 +269,20 @@ class KeyedCalls:
             before_version=before_version,
             fencing_token=token_field(fencing_token),
         )
-        call = partial(self._call, "TruncateKey", request, pb.TruncateKeyResponse)
-        await self._at_keys(topic, {key}, topic_id, call)
+
+        async def write(partition: int, expected_id: TopicId) -> None:
+            request.partition = partition
+            await self._leader_calls.write(
+                topic,
+                partition,
+                LOG_SERVICE + "TruncateKey",
+                request,
+                pb.TruncateKeyResponse,
+                self._request_timeout_s,
+                expected_id,
+            )
+
+        await self._at_keys(topic, {key}, topic_id, write)
 
     async def keys(
         self, topic: str, prefix: bytes, topic_id: str | None
@@ -261,7 +324,7 @@ class KeyedCalls:
     async def _call(
         self,
         method: str,
-        request: pb.ReadKeyRequest | pb.TruncateKeyRequest | pb.ListKeysRequest,
+        request: pb.ReadKeyRequest | pb.ListKeysRequest,
         response_type: type[MessageT],
         partition: int,
         topic_id: TopicId,
@@ -350,6 +413,10 @@ def _move_message(move: object) -> pb.CheckpointMove:
     return pb.CheckpointMove(name=move.name, start=move.start, end=move.end)
 
 
+def _is_refusal(response: pb.AppendKeyedResponse) -> bool:
+    return bool(response.failed) or response.HasField("actual_checkpoint")
+
+
 def _refusal(
     request: pb.AppendKeyedRequest, response: pb.AppendKeyedResponse, conditions: ExpectedVersions
 ) -> ConditionFailed:
@@ -376,14 +443,19 @@ def _versioned(message: pb.KeyedRecord) -> VersionedRecord:
     return versioned_record(record, message.offset, message.timestamp_ms, message.version)
 
 
-def _add_id(records: list[RecordData]) -> None:
+def _add_id(records: list[RecordData]) -> bytes:
     """Give one record an id, so that the leader recognizes the request if it is sent again.
+    Returns the first id, which is empty if no record has a key.
 
-    It finds only the ids of records with a key. A second id would differ if the program repeats
-    the call.
+    The leader finds only the ids of records with a key. A second id would differ if the program
+    repeats the call.
     """
     keyed = [number for number, record in enumerate(records) if record.key is not None]
-    if keyed and not any(RECORD_ID in (records[number].headers or ()) for number in keyed):
-        first = records[keyed[0]]
-        headers = {RECORD_ID: uuid.uuid4().bytes, **(first.headers or {})}
-        records[keyed[0]] = replace(first, headers=headers)
+    for number in keyed:
+        if RECORD_ID in (headers := records[number].headers or {}):
+            return bytes(headers[RECORD_ID])
+    if not keyed:
+        return b""
+    first, record_id = records[keyed[0]], uuid.uuid4().bytes
+    records[keyed[0]] = replace(first, headers={RECORD_ID: record_id, **(first.headers or {})})
+    return record_id

@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
@@ -14,6 +15,7 @@ from quorumlog.client.nodes import Nodes, attempt_limit_s
 from quorumlog.client.retry import Backoff, can_retry, unserved
 from quorumlog.client.routes import Routes, TopicLayout
 from quorumlog.client.transport import MessageT
+from quorumlog.doubt import Doubt, KnownEpochs
 from quorumlog.errors import NotFound, NotLeader, QuorumlogError, TopicRecreated, UnknownTopic
 
 T = TypeVar("T")
@@ -29,6 +31,7 @@ class LeaderCalls:
         self._nodes = nodes
         self._routes = routes
         self._rng = rng
+        self._epochs = KnownEpochs()
 
     async def call(
         self,
@@ -41,6 +44,7 @@ class LeaderCalls:
         held_s: float = 0.0,
         topic_id: TopicId = ANY_TOPIC,
         repetition: Message | None = None,
+        doubt: Doubt | None = None,
     ) -> MessageT:
         """Return the leader's response.
 
@@ -51,6 +55,8 @@ class LeaderCalls:
             topic_id: the topic that the caller needs. ``ANY_TOPIC``: the one that has the name.
             repetition: the request of all attempts after the first, which the leader does not
                 hold. The remaining time may be too short to hold it again.
+            doubt: that of a write. It gets the error of each attempt. Make the call in its
+                ``with`` block.
 
         Raises:
             UnknownTopic, PartitionOutOfRange: confirmed by the cluster's metadata.
@@ -71,6 +77,30 @@ class LeaderCalls:
                 held_s,
                 topic_id,
                 repetition,
+                doubt,
+            )
+
+    async def write(
+        self,
+        topic: str,
+        partition: int,
+        method: str,
+        request: Message,
+        response_type: type[MessageT],
+        timeout_s: float,
+        topic_id: TopicId = ANY_TOPIC,
+    ) -> MessageT:
+        """As :meth:`call`, but raises OutcomeUnknown if a failed attempt may take effect."""
+        with Doubt() as doubt:
+            return await self.call(
+                topic,
+                partition,
+                method,
+                request,
+                response_type,
+                timeout_s,
+                topic_id=topic_id,
+                doubt=doubt,
             )
 
     async def _call(
@@ -85,6 +115,7 @@ class LeaderCalls:
         held_s: float,
         topic_id: TopicId,
         repetition: Message | None,
+        doubt: Doubt | None,
     ) -> MessageT:
         addressed: Any = request
         start_s = clock.time()
@@ -93,6 +124,9 @@ class LeaderCalls:
         avoid: str | None = None
         failures = 0
         while True:
+            if doubt is not None and doubt.exists:
+                # A new topic of this name knows nothing of the earlier attempts.
+                topic_id = TopicId(doubt.topic_id)
             try:
                 address = await self._routes.leader(topic, partition, avoid, topic_id)
             except QuorumlogError as error:
@@ -104,8 +138,8 @@ class LeaderCalls:
                 addressed.topic_id = expected_id
                 try:
                     limit_s = attempt_limit_s(failures, deadline_s - clock.time(), held_s)
-                    response = await self._nodes.call_once(
-                        address, method, addressed, response_type, limit_s
+                    response = await self._attempt(
+                        address, partition, method, addressed, response_type, limit_s, doubt
                     )
                     self._routes.was_used(topic, expected_id)
                     return response
@@ -123,6 +157,28 @@ class LeaderCalls:
             if clock.time() + delay_s >= start_s + self._nodes.retry_budget_s(timeout_s):
                 raise self._nodes.exhausted(unserved(topic, partition, failure)) from failure
             await asyncio.sleep(delay_s)
+
+    async def _attempt(
+        self,
+        address: str,
+        partition: int,
+        method: str,
+        request: Any,
+        response_type: type[MessageT],
+        limit_s: float,
+        doubt: Doubt | None,
+    ) -> MessageT:
+        send = partial(self._nodes.call_once, address, method, request, response_type, limit_s)
+        if doubt is None:
+            return await send()
+        doubt.topic_id = request.topic_id
+        try:
+            if hasattr(request, "attempt"):
+                return await self._epochs.attempt(request, partition, doubt, send)
+            return await send()
+        except QuorumlogError as error:
+            doubt.note(error)
+            raise
 
     async def topic_id(self, topic: str, timeout_s: float) -> TopicId:
         """Return the id of the topic, from the cache if possible. Raises as :meth:`identify`."""

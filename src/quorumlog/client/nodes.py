@@ -3,7 +3,6 @@
 import asyncio
 import random
 from collections.abc import Sequence
-from dataclasses import dataclass
 from time import perf_counter
 from typing import Final
 
@@ -16,6 +15,7 @@ from quorumlog.client.loop_clock import LoopClock
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.retry import Backoff, can_retry
 from quorumlog.client.transport import Connection, Connector, MessageT
+from quorumlog.doubt import Doubt
 from quorumlog.errors import Closed, InvalidArgument, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.tls.diagnosis import tls_failure
 
@@ -52,13 +52,6 @@ def attempt_limit_s(failures: int, remaining_s: float, held_s: float = 0.0) -> f
     # Not exponential: that would overflow after some hundred failures.
     longest_s = min(FIRST_ATTEMPT_TIMEOUT_S * (1 + failures), LONGEST_ATTEMPT_TIMEOUT_S)
     return max(min(remaining_s, held_s + longest_s), 0.001)
-
-
-@dataclass(slots=True)
-class Doubt:
-    """Whether an earlier attempt of a call may have succeeded without a response."""
-
-    exists: bool = False
 
 
 class Nodes:
@@ -178,11 +171,18 @@ class Nodes:
         this client: then the address is probably wrong.
 
         Args:
-            doubt: is set if a failed attempt may have succeeded.
+            doubt: that of a write. It gets the error of each attempt.
         """
         self.affinity.check_loop(asyncio.get_running_loop())
         with self.clock as clock:
             return await self._call(clock, method, request, response_type, timeout_s, doubt)
+
+    async def write(
+        self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
+    ) -> MessageT:
+        """As :meth:`call`, but raises OutcomeUnknown if a failed attempt may take effect."""
+        with Doubt() as doubt:
+            return await self.call(method, request, response_type, timeout_s, doubt)
 
     async def _call(
         self,
@@ -203,11 +203,11 @@ class Nodes:
                 try:
                     return await self.call_once(address, method, request, response_type, limit_s)
                 except QuorumlogError as error:
+                    if doubt is not None:
+                        doubt.note(error)
                     if not can_retry(error):
                         raise
                     last_error = error
-                    if doubt is not None:
-                        doubt.exists = True
                 if clock.time() >= deadline_s:
                     break
             delay_s = backoff.next_s()

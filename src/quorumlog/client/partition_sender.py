@@ -19,9 +19,10 @@ from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.link import Answer, ProduceLink, ProduceLinks
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import RecordMetadata, RunMetadata
-from quorumlog.client.retry import Backoff, can_retry, had_no_effect
+from quorumlog.client.retry import Backoff, can_retry
 from quorumlog.client.routes import Routes, TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
+from quorumlog.doubt import had_no_effect
 from quorumlog.errors import (
     Closed,
     DuplicateSequence,

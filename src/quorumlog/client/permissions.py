@@ -9,7 +9,8 @@ from google.protobuf.message import Message
 from quorumlog.api._pb import permissions_pb2 as pb
 from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.arguments import checks_arguments
-from quorumlog.client.nodes import Doubt, Nodes
+from quorumlog.client.nodes import Nodes
+from quorumlog.doubt import Doubt
 from quorumlog.errors import InvalidArgument, NotFound
 from quorumlog.logger import get_logger
 from quorumlog.permissions.answers import Decision, Identity, PermissionsInfo
@@ -136,13 +137,13 @@ class Permissions:
         await self._change("SetEnabled", pb.SetEnabledRequest(enabled=False))
 
     async def _change(self, method: str, request: Message) -> None:
-        doubt = Doubt()
-        try:
-            changed = await self._call(method, request, pb.Changed, doubt)
-        except NotFound:
-            if not doubt.exists:
-                raise
-            return  # an earlier attempt has removed it
+        with Doubt() as doubt:
+            try:
+                changed = await self._call(method, request, pb.Changed, doubt)
+            except NotFound:
+                if not doubt.exists:
+                    raise
+                return  # an earlier attempt has removed it
         self.unconfirmed_nodes = tuple(changed.unconfirmed_nodes)
         if self.unconfirmed_nodes:
             _log.warning("permissions_not_confirmed", nodes=self.unconfirmed_nodes)

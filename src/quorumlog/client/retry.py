@@ -4,8 +4,6 @@ import random
 from typing import Final
 
 from quorumlog.errors import (
-    Closed,
-    InvariantViolation,
     NotLeader,
     OffsetOutOfRange,
     OutcomeUnknown,
@@ -57,19 +55,6 @@ def can_retry(error: QuorumlogError) -> bool:
     errors in the request itself.
     """
     return error.retryable or isinstance(error, OutcomeUnknown | StorageError)
-
-
-def had_no_effect(error: QuorumlogError) -> bool:
-    """Whether ``error``, which a node returned, means that this request changed nothing.
-
-    After a failed connection, a node that stopped, a lost leadership or a disk error, the request
-    may have succeeded.
-    """
-    if isinstance(error, NotLeader | Overloaded | OutOfOrderSequence):
-        return True
-    return not isinstance(
-        error, Unavailable | OutcomeUnknown | StorageError | Closed | InvariantViolation
-    )
 
 
 def is_from_leader(error: QuorumlogError) -> bool:

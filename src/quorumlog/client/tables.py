@@ -13,7 +13,9 @@ from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
 from quorumlog.client.producer import LAYOUT_AGE_S
 from quorumlog.client.routes import Routes
+from quorumlog.client.shared_writes import SharedWrites
 from quorumlog.client.transport import TABLES_SERVICE, MessageT
+from quorumlog.doubt import Doubt, unconfirmed_refusal
 from quorumlog.errors import (
     InvalidArgument,
     OutcomeUnknown,
@@ -25,6 +27,7 @@ from quorumlog.ports import Clock
 from quorumlog.rpc_status import error_from
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.limits import MAX_OPERATIONS, MAX_VALUE_BYTES, check_command
+from quorumlog.tables.results import is_refusal
 from quorumlog.tasks import Tasks
 
 T = TypeVar("T")
@@ -55,7 +58,7 @@ class TableCalls:
 
     def __post_init__(self) -> None:
         self.gets = CallGroups(self._get_all, MAX_OPERATIONS)
-        self.writes = CallGroups(self._write_all, MAX_OPERATIONS)
+        self.writes = SharedWrites(self._write_all, MAX_OPERATIONS)
         self._local: dict[str, str] = {}
         """By table: the replica that has answered the last local read."""
         self._avoided: dict[str, float] = {}
@@ -66,6 +69,7 @@ class TableCalls:
         method: str,
         request: Any,
         kind: type[MessageT],
+        doubt: Doubt | None = None,
         local: bool = False,
         wait_ms: int = 0,
     ) -> MessageT:
@@ -92,6 +96,7 @@ class TableCalls:
             held_s,
             topic_id,
             repetition,
+            doubt,
         )
 
     async def _from_any_replica(
@@ -125,7 +130,7 @@ class TableCalls:
         local = target[2]
         request = pb.GetRequest(keys=keys, local=local)
         try:
-            response = await self.call(target[:2], "Get", request, pb.GetResponse, local)
+            response = await self.call(target[:2], "Get", request, pb.GetResponse, local=local)
         except InvalidArgument:
             if len(keys) == 1:
                 raise
@@ -135,10 +140,10 @@ class TableCalls:
         return [(topic_id, found.get(key)) for key in keys]
 
     async def _write_all(
-        self, target: _Target, commands: Sequence[pb.Command]
+        self, target: _Target, commands: Sequence[pb.Command], doubt: Doubt
     ) -> Sequence[tuple[TopicId, pb.Result]]:
         request = pb.WriteRequest(commands=commands)
-        response = await self.call(target, "Write", request, pb.WriteResponse)
+        response = await self.call(target, "Write", request, pb.WriteResponse, doubt)
         topic_id = TopicId(response.topic_id)
         return [(topic_id, result) for result in response.results[:]]
 
@@ -194,29 +199,39 @@ class ClusterTable:
             return await self._read("ReadLock", request, kind)
         return await self._creating(lambda: self.call("ReadLock", request, kind))
 
-    async def write(self, command: pb.Command) -> pb.Result:
-        if not self._topic_id:
-            await self.open()  # if no node answers here, the outcome is known
-        try:
-            topic_id, result = await self._creating(lambda: self._send(command))
-        except Unavailable as error:
-            # This is the error of the last attempt. An earlier one may have succeeded.
-            raise OutcomeUnknown(f"the table may or may not have been changed: {error}") from error
-        self._topic_id = self._topic_id or topic_id
-        if result.HasField("error"):
-            found = result.error
-            raise error_from(found.reason, found.message, found.metadata, found.retryable)
-        return result
+    async def write(self, command: pb.Command, doubt: Doubt | None = None) -> pb.Result:
+        with doubt or Doubt() as doubt:
+            if not self._topic_id:
+                await self.open()  # if no node answers here, the outcome is known
+            try:
+                topic_id, result = await self._creating(lambda: self._send(command, doubt))
+            except Unavailable as error:
+                raise OutcomeUnknown(
+                    f"the table may or may not have been changed: {error}"
+                ) from error
+            self._topic_id = self._topic_id or topic_id
+            if not command.request_id:
+                doubt.resolve()  # a late renewal or revocation does not contradict this result
+            elif doubt.exists and is_refusal(command, result):
+                if not doubt.is_fenced:
+                    raise unconfirmed_refusal()
+                doubt.resolve()
+            if result.HasField("error"):
+                found = result.error
+                raise error_from(found.reason, found.message, found.metadata, found.retryable)
+            return result
 
-    def _send(self, command: pb.Command) -> Awaitable[tuple[TopicId, pb.Result]]:
-        writes, target = self._calls.writes, (self.name, self._topic_id)
+    async def _send(self, command: pb.Command, doubt: Doubt) -> tuple[TopicId, pb.Result]:
         if (size_bytes := command.ByteSize()) > MAX_VALUE_BYTES:
             # The leader checks each command, but this one may be too large to reach it.
             check_command(command)
-        if command.await_parts or command.transaction.parts:
-            # It waits for other partitions, which would hold up its group.
-            return writes.send_alone(target, command)
-        return writes.send(target, command, size_bytes)
+        # A command that waits for other partitions would hold up its group.
+        is_alone = command.await_parts or command.transaction.parts
+        target = self.name, self._topic_id
+        with doubt:  # in doubt, a deleted table is not created again
+            return await self._calls.writes.send(
+                target, command, doubt, None if is_alone else size_bytes
+            )
 
     async def topic(self, name: str, *, is_cached: bool) -> tuple[int, int]:
         calls = self._calls
@@ -235,7 +250,7 @@ class ClusterTable:
         """Make any call of ``table.proto``, also those that only the tables of a cluster have."""
         local, wait_ms = getattr(request, "local", False), getattr(request, "wait_ms", 0)
         target = self.name, self._topic_id
-        response = await self._calls.call(target, method, request, kind, local, wait_ms)
+        response = await self._calls.call(target, method, request, kind, None, local, wait_ms)
         self._topic_id = self._topic_id or TopicId(cast(Any, response).topic_id)
         return response
 

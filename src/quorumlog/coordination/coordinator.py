@@ -1,5 +1,6 @@
 """Tables for asyncio, and the methods with which a program gets tables, locks and elections."""
 
+import uuid
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Iterable
 from typing import Final, Generic
@@ -252,7 +253,9 @@ class AsyncTable(AsyncLocks, Generic[V]):
 
         Its holder notices that at the next renewal. Until then, only the fencing token stops it.
         """
-        command = pb.Command(revoke=arguments.lease_id(lease, self.name))
+        command = pb.Command(
+            request_id=uuid.uuid4().bytes, revoke=arguments.lease_id(lease, self.name)
+        )
         return bool((await self.port.write(command)).revision)
 
 

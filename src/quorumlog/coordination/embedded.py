@@ -20,6 +20,7 @@ from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.embedded_log import EmbeddedTableLog
 from quorumlog.coordination.ports import TablePort
 from quorumlog.coordination.sync import Coordinator
+from quorumlog.doubt import Doubt
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.opening import lock_directory, typed_errors
 from quorumlog.embedded.opening import open as open_log
@@ -273,7 +274,7 @@ class _Port:
         empty = None if request.wait_ms else pb.ReadLockResponse
         return await self._call(lambda server: server.read_lock(request), empty)
 
-    async def write(self, command: pb.Command) -> pb.Result:
+    async def write(self, command: pb.Command, doubt: Doubt | None = None) -> pb.Result:
         (outcome,) = await self._call(lambda server: server.write([command]))
         if isinstance(outcome, QuorumlogError):
             raise outcome

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, Protocol, TypeVar
 
+from quorumlog.doubt import Doubt
 from quorumlog.tables._pb import table_pb2 as pb
 
 T = TypeVar("T")
@@ -46,8 +47,9 @@ class TablePort(Protocol):
 
     async def read_lock(self, request: pb.ReadLockRequest) -> pb.ReadLockResponse: ...
 
-    async def write(self, command: pb.Command) -> pb.Result:
-        """Raises the error of the result, and OutcomeUnknown."""
+    async def write(self, command: pb.Command, doubt: Doubt | None = None) -> pb.Result:
+        """Raises the error of the result, and OutcomeUnknown. A caller that may write the command
+        again passes the same ``doubt`` each time."""
         ...
 
     async def topic(self, name: str, *, is_cached: bool) -> tuple[int, int]:

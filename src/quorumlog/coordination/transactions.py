@@ -9,6 +9,7 @@ from quorumlog.coordination import arguments
 from quorumlog.coordination.arguments import HasId, Values
 from quorumlog.coordination.models import Committed, V
 from quorumlog.coordination.ports import TablePort
+from quorumlog.doubt import Doubt
 from quorumlog.errors import (
     ComparisonFailed,
     FailedComparison,
@@ -52,6 +53,9 @@ class TransactionBuilder(Generic[V]):
         """By topic: partition, key, and the encoded record."""
         self._outgoing = hooks.tracer.outgoing()
         self._is_sent = False
+        self._doubt = Doubt()
+        """Of all calls of ``commit``."""
+        self._committed: pb.Result | None = None
 
     def untraced(self) -> Self:
         # For other parts of quorumlog that have spans of their own for the records. The
@@ -174,26 +178,31 @@ class TransactionBuilder(Generic[V]):
     async def _decide(self) -> pb.Result:
         """Commit, without waiting for parts that are delayed. The outbox calls this too."""
         self._is_sent = True
-        try:
-            result = await self._send(is_cached=True)
-        except NotFound:
-            if not self._own.parts:
-                raise
-            # The client may know a target that was deleted since, or created again.
-            result = await self._send(is_cached=False)
+        result = self._committed or await self._write()
         if result.failed:
             # The leader would repeat this result for the same id.
             self._command.request_id = uuid.uuid4().bytes
             comparisons = self._own.comparisons
             raise ComparisonFailed([_failed(comparisons[f.number], f) for f in result.failed])
+        self._committed = result
         return result
+
+    async def _write(self) -> pb.Result:
+        with self._doubt:
+            try:
+                return await self._send(is_cached=True)
+            except NotFound:
+                if not self._own.parts:
+                    raise
+                # The client may know a target that was deleted since, or created again.
+                return await self._send(is_cached=False)
 
     async def _send(self, *, is_cached: bool) -> pb.Result:
         if self._tables or self._records:
             parts = await self._parts(is_cached)
             del self._own.parts[:]
             self._own.parts.extend(parts)
-        return await self._port.write(self._command)
+        return await self._port.write(self._command, self._doubt)
 
     async def _parts(self, is_cached: bool) -> list[pb.Part]:
         parts = {

@@ -62,8 +62,8 @@ class Commands:
         kind = command.WhichOneof("kind")
         revision = changes.state.requests.get(command.request_id)
         if revision is None:
-            # A repetition of these two does no harm, and their ids would displace the others.
-            changes.begin(b"" if kind in ("renew", "revoke") else command.request_id)
+            # A repeated renewal does no harm, and the ids of renewals would displace the others.
+            changes.begin(b"" if kind == "renew" else command.request_id)
             if kind == "transaction":
                 if failed := self._transact(changes, command.transaction):
                     return pb.Result(failed=failed)

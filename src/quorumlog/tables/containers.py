@@ -15,6 +15,8 @@ class Recent(Generic[T]):
     """A map that keeps at least the newest ``count`` entries, and at most twice as many."""
 
     def __init__(self, count: int) -> None:
+        self.last_dropped: T | None = None
+        """The value of the newest entry that was dropped."""
         self._count = count
         self._new: dict[bytes, T] = {}
         self._old: dict[bytes, T] = {}
@@ -25,6 +27,7 @@ class Recent(Generic[T]):
 
     def add(self, key: bytes, value: T) -> None:
         if len(self._new) >= self._count:
+            self.last_dropped = next(reversed(self._old.values()), self.last_dropped)
             self._old, self._new = self._new, {}
         self._new[key] = value
 

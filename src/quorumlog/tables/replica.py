@@ -69,6 +69,11 @@ class TableReplica:
         return self._uncommitted[0][0].start if self._uncommitted else self.state.end
 
     @property
+    def remembered_from(self) -> int:
+        """``state`` has the request ids of all commands from this offset on."""
+        return max(self._last_missing + 1, self.state.requests.last_dropped or 0)
+
+    @property
     def is_whole(self) -> bool:
         """False while the state lacks rows that compaction has removed, and their successors."""
         if self.term or self._last_missing < 0:

@@ -12,6 +12,7 @@ from quorumlog.errors import (
     InvariantViolation,
     LeaseEnded,
     NotFound,
+    NotLeader,
     OutcomeUnknown,
     Overloaded,
     QuorumlogError,
@@ -19,6 +20,7 @@ from quorumlog.errors import (
     TableFull,
     Unavailable,
 )
+from quorumlog.leader_epochs import Admission, MayBeForgotten
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.logger import get_logger
 from quorumlog.ports import Clock
@@ -98,8 +100,8 @@ class TableServer:
         self._watches = WatchWaiters(log, self._events)
         self._waiters = LockWaiters()
         self._refusals: Recent[pb.Result] = Recent(_REMEMBERED_REFUSALS)
-        """The results of commands that changed nothing, by request id. An attempt that arrives
-        after its repetition must not succeed."""
+        """The results of commands that changed nothing, by request id. For callers that name no
+        epoch: an attempt that arrives after its repetition must not succeed."""
 
     # -- reads ---------------------------------------------------------------------------------
 
@@ -259,7 +261,9 @@ class TableServer:
 
     # -- writes --------------------------------------------------------------------------------
 
-    async def write(self, requested: Sequence[pb.Command]) -> Sequence[Outcome]:
+    async def write(
+        self, requested: Sequence[pb.Command], admission: Admission | None = None
+    ) -> Sequence[Outcome]:
         """Carry out the commands in their order, and return the result or the refusal of each.
 
         Raises:
@@ -268,15 +272,22 @@ class TableServer:
         limits.check_count(len(requested), "commands in one call")
         replica = self.replica
         await replica.lead()
+        if admission is not None:
+            admission.check(replica.term)
         start, courier = replica.state.end, replica.courier
         try:
-            outcomes = self._execute_all(requested)
+            outcomes = self._execute_all(requested, admission)
         except QuorumlogError as error:
             if replica.state.end > start:
                 raise OutcomeUnknown(f"only some commands were appended: {error}") from error
             raise
         has_appended = replica.state.end > start
-        await replica.committed()
+        try:
+            await replica.committed()
+        except NotLeader as error:
+            if has_appended and len(requested) > 1:
+                raise OutcomeUnknown(f"the last commands were not committed: {error}") from error
+            raise
         if not has_appended:
             # A deposed leader that does not know of its successor refuses by an old state.
             term = replica.term
@@ -307,7 +318,9 @@ class TableServer:
             )
         self._refusals.add(request_id, refusal)
 
-    def _execute_all(self, requested: Sequence[pb.Command]) -> Sequence[Outcome]:
+    def _execute_all(
+        self, requested: Sequence[pb.Command], admission: Admission | None
+    ) -> Sequence[Outcome]:
         replica = self.replica
         changes = replica.new_changes()
         outcomes = []
@@ -315,21 +328,25 @@ class TableServer:
             if changes.size_bytes >= _BATCH_BYTES:
                 replica.append(changes)
                 changes = replica.new_changes()
-            outcomes.append(self._execute(changes, command))
+            outcomes.append(self._execute(changes, command, admission))
         replica.append(changes)
         return outcomes
 
-    def _execute(self, changes: Changes, command: pb.Command) -> Outcome:
+    def _execute(
+        self, changes: Changes, command: pb.Command, admission: Admission | None
+    ) -> Outcome:
         try:
             limits.check_command(command)
             if changes.state.requests.get(command.request_id) is None:
+                if admission is not None and command.request_id:
+                    admission.check_remembered(self.replica.remembered_from)
                 if (refusal := self._refusals.get(command.request_id)) is not None:
                     return refusal
                 for part in command.transaction.parts[:]:
                     self._resolve(part)
             return self._commands.execute(changes, command)
         except Exception as error:
-            if isinstance(error, _REFUSALS):
+            if isinstance(error, (*_REFUSALS, MayBeForgotten)):
                 return error
             # The whole call fails. The state must not keep rows that the log does not get.
             changes.undo()

@@ -19,6 +19,7 @@ from quorumlog.errors import (
     RecordIdReused,
     WrongExpectedOffset,
 )
+from quorumlog.leader_epochs import Admission
 from quorumlog.log.batch import Draft
 from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId
 from quorumlog.log.key_index.conditions import prepare_if_met
@@ -65,11 +66,14 @@ class KeyedRecordHandler:
         fencing_token: int,
         topic_id: TopicId,
         checkpoint: CheckpointMove | None,
+        admission: Admission | None,
     ) -> KeyedAck:
         """Implement :meth:`BrokerPort.append_keyed`."""
         while True:
             led = self.lead(topic, partition, topic_id)
             index = self._index_of(led, topic)
+            if admission is not None:
+                admission.check(led.replica.core.term)
             last_index = int(led.replica.log.last_index)
             try:
                 prepared = prepare_if_met(
@@ -84,10 +88,12 @@ class KeyedRecordHandler:
                 await index.catch_up()
                 continue
             except (ConditionFailed, WrongExpectedOffset):
+                _check_remembered(led, admission)
                 # The refusal is only final when everything that it is based on is committed.
                 await self._commit_through(led, last_index)
                 await led.read_barrier()
                 raise
+            _check_remembered(led, admission)
             outcome = self.append_records(led, prepared.draft, fencing_token, checkpoint)
             ack = await shielded(outcome)
             return KeyedAck(ack.base_offset, ack.timestamp_ms, prepared.versions)
@@ -150,9 +156,6 @@ class KeyedRecordHandler:
         try:
             async with asyncio.timeout(_COMMIT_TIMEOUT_S):
                 await led.append(command.draft())
-        except OutcomeUnknown as error:
-            # The next leader can do the same again.
-            raise NotLeader("the leader changed before the truncation was committed") from error
         except TimeoutError:
             raise OutcomeUnknown(
                 f"the truncation was not committed within {_COMMIT_TIMEOUT_S:g} s: check that a "
@@ -200,3 +203,12 @@ class KeyedRecordHandler:
                 except OutcomeUnknown as error:
                     raise NotLeader("the leader changed before the append") from error
                 return
+
+
+def _check_remembered(led: LedPartition, admission: Admission | None) -> None:
+    """The index has the id of a record until retention or compaction removes the record."""
+    if admission is not None:
+        removed = led.machine.compaction
+        admission.check_remembered(
+            max(led.replica.log.start_offset, removed.compacted_to, removed.scavenged_to)
+        )

@@ -19,6 +19,7 @@ from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.partition.traffic import Traffic
 from quorumlog.broker.port import ProduceAck
 from quorumlog.errors import InvariantViolation, ProtocolError
+from quorumlog.leader_epochs import LeaderEpochs
 from quorumlog.log.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
@@ -47,6 +48,7 @@ class PartitionMachine:
         self.compaction = NOT_COMPACTED
         self.last_consumers: dict[str, int] = {}
         """At the leader: by checkpoint, the id of the consumer that committed last in this term."""
+        self.epochs = LeaderEpochs()
         self.traffic = Traffic()
         self._start = WHOLE_LOG
         self._staged: ClientStateCommand | None = None

@@ -377,25 +377,51 @@ class Result(_message.Message):
     delayed: _containers.RepeatedCompositeFieldContainer[Part]
     def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., revision: _Optional[int] = ..., failed: _Optional[_Iterable[_Union[FailedComparison, _Mapping]]] = ..., lease: _Optional[int] = ..., is_holder: bool = ..., has_pending_parts: bool = ..., delayed: _Optional[_Iterable[_Union[Part, _Mapping]]] = ...) -> None: ...
 
+class Attempt(_message.Message):
+    __slots__ = ("epoch", "ends_epoch", "since")
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    ENDS_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    SINCE_FIELD_NUMBER: _ClassVar[int]
+    epoch: int
+    ends_epoch: bool
+    since: int
+    def __init__(self, epoch: _Optional[int] = ..., ends_epoch: bool = ..., since: _Optional[int] = ...) -> None: ...
+
+class LeaderEpoch(_message.Message):
+    __slots__ = ("number", "end", "is_enforced", "is_stale")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    IS_ENFORCED_FIELD_NUMBER: _ClassVar[int]
+    IS_STALE_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    end: int
+    is_enforced: bool
+    is_stale: bool
+    def __init__(self, number: _Optional[int] = ..., end: _Optional[int] = ..., is_enforced: bool = ..., is_stale: bool = ...) -> None: ...
+
 class WriteRequest(_message.Message):
-    __slots__ = ("table", "topic_id", "direct", "commands")
+    __slots__ = ("table", "topic_id", "direct", "commands", "attempt")
     TABLE_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     DIRECT_FIELD_NUMBER: _ClassVar[int]
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     table: str
     topic_id: int
     direct: bool
     commands: _containers.RepeatedCompositeFieldContainer[Command]
-    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ...) -> None: ...
+    attempt: Attempt
+    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ..., commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ...) -> None: ...
 
 class WriteResponse(_message.Message):
-    __slots__ = ("topic_id", "results")
+    __slots__ = ("topic_id", "results", "epoch")
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
     topic_id: int
     results: _containers.RepeatedCompositeFieldContainer[Result]
-    def __init__(self, topic_id: _Optional[int] = ..., results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ...) -> None: ...
+    epoch: LeaderEpoch
+    def __init__(self, topic_id: _Optional[int] = ..., results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ...) -> None: ...
 
 class ReceiveRequest(_message.Message):
     __slots__ = ("table", "topic_id", "direct", "topic", "lease", "sequence", "max_records", "wait_ms")

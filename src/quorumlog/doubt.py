@@ -1,0 +1,184 @@
+"""Decides what a write may report after an attempt with an unknown outcome.
+
+The rule: a call reports a definite failure only if none of its attempts has taken effect, and none
+can. Otherwise it raises ``OutcomeUnknown``. Clients and forwarding nodes both follow it
+(docs/decisions/0036).
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from types import TracebackType
+from typing import Any, Final, NamedTuple, Self, TypeVar
+
+from quorumlog.errors import (
+    Closed,
+    DiskFull,
+    InvariantViolation,
+    NotLeader,
+    OutcomeUnknown,
+    Overloaded,
+    QuorumlogError,
+    StorageError,
+    Unavailable,
+)
+
+R = TypeVar("R")
+
+EPOCH_AGE_S: Final = 60.0
+"""An older epoch is not used, because its offset may be before what a new leader remembers."""
+
+_MAX_PARTITIONS: Final = 10_000
+_EPOCH_TRIES: Final = 3
+
+
+def had_no_effect(error: BaseException) -> bool:
+    """Whether the attempt that ended with ``error`` has changed nothing, and never will.
+
+    After a broken connection, a node that stopped, a lost leadership, a disk error or a
+    cancellation, it may have succeeded.
+    """
+    if isinstance(error, NotLeader | Overloaded | DiskFull):
+        return True
+    if isinstance(error, Unavailable):
+        return error.is_definite or error.is_tls_failure
+    return isinstance(error, QuorumlogError) and not isinstance(
+        error, OutcomeUnknown | StorageError | Closed | InvariantViolation
+    )
+
+
+def unconfirmed_refusal() -> OutcomeUnknown:
+    """The error for a refusal that is not known to be true of the earlier attempts."""
+    return OutcomeUnknown(
+        "the last attempt of the write changed nothing, but an earlier one got no result and may "
+        "take effect: the leader can exclude that only if the write has an id, and all nodes run "
+        "release 0.3 or later"
+    )
+
+
+@dataclass(slots=True)
+class Doubt:
+    """What is unknown about the attempts of one write. While ``exists`` is set, a ``with`` block
+    turns definite errors into OutcomeUnknown.
+
+    Attributes:
+        exists: an attempt may have taken effect, or may still.
+        topic_id: the topic of these attempts. 0: not known.
+        epoch: the newest leader epoch in which one of them is valid.
+        since: their records are not before this offset. None: not known.
+        is_fenced: the last attempt went to a leader whose epoch makes all earlier ones invalid.
+    """
+
+    exists: bool = False
+    topic_id: int = 0
+    epoch: int = 0
+    since: int | None = None
+    is_fenced: bool = False
+
+    def note(self, error: BaseException) -> None:
+        """Call this with the error of each attempt."""
+        self.exists = self.exists or not had_no_effect(error)
+
+    def share(self, other: "Doubt") -> None:
+        """Take over the doubt of a call that had this write among others."""
+        self.exists, self.topic_id, self.is_fenced = other.exists, other.topic_id, other.is_fenced
+        self.epoch, self.since = other.epoch, other.since
+
+    def resolve(self) -> None:
+        """Call this if it is now certain that no attempt has taken effect, and that none can."""
+        self.exists, self.epoch, self.since = False, 0, None
+
+    def refused(self) -> None:
+        """Call this if the leader has looked for the id of the write, and then refused it."""
+        if self.is_fenced:
+            self.resolve()
+
+    def verdict(self, error: QuorumlogError) -> QuorumlogError:
+        """Return the error for the caller. ``error`` is that of the last attempt."""
+        if not self.exists or isinstance(error, OutcomeUnknown | Closed):
+            return error
+        unknown = OutcomeUnknown(
+            f"the write may or may not take effect, because an attempt got no result: {error}"
+        )
+        unknown.__cause__ = error
+        return unknown
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if isinstance(error, QuorumlogError) and (verdict := self.verdict(error)) is not error:
+            raise verdict from error
+
+
+class _Epoch(NamedTuple):
+    """The fields of the message ``LeaderEpoch``, and when it arrived."""
+
+    number: int
+    end: int
+    is_enforced: bool
+    learned_s: float
+
+
+class KnownEpochs:
+    """The leader epoch of each partition that a caller writes to.
+
+    An attempt names an epoch, and is valid only in that one (:mod:`quorumlog.leader_epochs`).
+    """
+
+    def __init__(self) -> None:
+        self._epochs: dict[tuple[int, int], _Epoch] = {}
+
+    async def attempt(
+        self, request: Any, partition: int, doubt: Doubt, send: Callable[[], Awaitable[R]]
+    ) -> R:
+        """Make one attempt at one node, and update ``doubt``.
+
+        Args:
+            request: has the fields ``topic_id`` and ``attempt``.
+            send: sends it, and returns a response with the field ``epoch``.
+        """
+        place, now_s = (request.topic_id, partition), asyncio.get_running_loop().time()
+        known = self._epochs.get(place)
+        if known is not None and now_s > known.learned_s + EPOCH_AGE_S:
+            known = None
+        for _ in range(_EPOCH_TRIES):
+            valid_in = _stamp(request.attempt, known, doubt)
+            try:
+                response = await send()
+            except BaseException as error:
+                if not had_no_effect(error):
+                    doubt.exists, doubt.epoch = True, max(doubt.epoch, valid_in)
+                    if doubt.since is None and known is not None:
+                        doubt.since = known.end
+                raise
+            epoch = response.epoch  # type: ignore[attr-defined]  # both services have the field
+            if not epoch.number:  # release 0.2 has carried out the request without a check
+                doubt.is_fenced = False
+                self._epochs.pop(place, None)
+                return response
+            if len(self._epochs) >= _MAX_PARTITIONS:
+                self._epochs.clear()
+            known = self._epochs[place] = _Epoch(epoch.number, epoch.end, epoch.is_enforced, now_s)
+            if not epoch.is_stale:
+                doubt.is_fenced = epoch.is_enforced and epoch.number > doubt.epoch
+                return response
+        raise NotLeader("the leader's epoch keeps changing")
+
+
+def _stamp(attempt: Any, known: _Epoch | None, doubt: Doubt) -> int:
+    """Fill in the message ``Attempt``. Returns the epoch in which the leader carries it out."""
+    attempt.Clear()
+    attempt.epoch = valid_in = 0 if known is None else known.number
+    if doubt.exists and known is not None:
+        if doubt.since is not None:
+            attempt.since = doubt.since
+        if doubt.epoch == valid_in:
+            attempt.ends_epoch, valid_in = True, valid_in + 1
+    doubt.is_fenced = known is not None and known.is_enforced and valid_in > doubt.epoch
+    return valid_in
