@@ -58,6 +58,7 @@ class KeyedWriters:
         """The results by the id of the first record."""
         self._pending: dict[bytes, int] = {}
         """For each append without a result, the end of the partition before it."""
+        self._refused: set[bytes] = set()
         self._is_over = False
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -108,6 +109,7 @@ class KeyedWriters:
                 break
             except ConditionFailed:
                 del self._pending[record_id]
+                self._refused.add(record_id)
                 raise
             except QuorumlogError as error:
                 self._trace.add(f"{record_id!r} is repeated: {error}")
@@ -141,8 +143,8 @@ class KeyedWriters:
         """Check the topic after everything was committed and applied.
 
         Raises:
-            Violation: an append is missing or duplicated, versions have gaps, or the index of a
-                node differs from the log.
+            Violation: an append is missing, duplicated, or committed despite its refusal, versions
+                have gaps, or the index of a node differs from the log.
         """
         if not self.names:
             return
@@ -180,6 +182,8 @@ class KeyedWriters:
         for record in records:
             if RECORD_ID in record.headers:
                 found.setdefault(record.headers[RECORD_ID], []).append(record)
+        if both := sorted(self._refused.intersection(found)):
+            raise Violation(f"{both} were refused, but are committed")
         start = self._history().starts[-1].offset
         for record_id, appended in self._acknowledged.items():
             places = [each.offset for each in found.get(record_id, [])]

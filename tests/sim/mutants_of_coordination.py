@@ -8,6 +8,7 @@ from quorumlog.broker.tables import NodeTables
 from quorumlog.coordination import leases
 from quorumlog.coordination.locks import AsyncHeldLock
 from quorumlog.errors import QuorumlogError, RevisionCompacted
+from quorumlog.leader_epochs import LeaderEpochs
 from quorumlog.tables import commands
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
@@ -247,6 +248,14 @@ COORDINATION_MUTANTS: Final = (
         _request_id_forgotten,
         _WITHIN,
         shape=_with(_REGISTERS, "reset", stream_break=0.05),
+    ),
+    Mutant(
+        "refused write stored by its late attempt",
+        LeaderEpochs,
+        "current",
+        lambda right: lambda self, term: 1 + self._ended,
+        _WITHIN,
+        shape=_with(_REGISTERS, "transfer", stream_break=0.15),
     ),
     Mutant(
         "watch skips compacted changes",

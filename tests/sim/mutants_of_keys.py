@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from quorumlog.leader_epochs import LeaderEpochs
 from quorumlog.log.key_index.appends import KeyedAppends
 from sim.mutant import Mutant
 from sim.swarm import Swarm
@@ -44,6 +45,14 @@ def _ids_not_compared(check_record_ids: Any) -> Any:
 
 
 KEY_MUTANTS: Final = (
+    Mutant(
+        "refused append stored by its late attempt",
+        LeaderEpochs,
+        "end",
+        lambda right: lambda self: None,
+        30,
+        shape=_with_keys,
+    ),
     Mutant(
         "versions of keys not compared",
         KeyedAppends,

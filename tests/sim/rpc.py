@@ -2,7 +2,8 @@
 
 Each call is a :class:`Session` with a pipe in each direction. It breaks when a process ends, when a
 link is partitioned, or randomly. The other side may learn this only after the keepalive timeout.
-The effects of the call on the server remain.
+The effects of the call on the server remain. A conditional write that was on its way may still
+arrive, after its caller has repeated it.
 """
 
 import asyncio
@@ -29,6 +30,9 @@ from support.fake_context import Aborted, FakeContext
 
 KEEPALIVE_S: Final = 2.0
 """Both sides close a connection without messages after this time."""
+
+_MAY_ARRIVE_LATE: Final = ("/Write", "/WriteStream", "/AppendKeyed", "/AppendKeyedGroup")
+_LATEST_S: Final = 2.0
 
 
 class RpcServer:
@@ -89,6 +93,13 @@ class RpcFabric:
         self._sessions[self.opened] = session
         return session
 
+    def send_late(self, client: Process, server: RpcServer, method: str, request: bytes) -> None:
+        """Let ``server`` get a request whose response no caller reads."""
+        self.opened += 1
+        session = self._sessions[self.opened] = Session(self, self.opened, client, server, method)
+        session.requests.put(request)
+        session.requests.finish()
+
     def reset_all(self) -> None:
         """Break all connections, as the restart of a router does."""
         for session in list(self._sessions.values()):
@@ -146,8 +157,20 @@ class Session:
     # -- client --------------------------------------------------------------------------------
 
     def send(self, message: bytes) -> None:
-        if self._server is not None and self._passes(self._client.name, self._server.process.name):
+        network, server = self._fabric.network, self._server
+        if server is None:
+            return
+        if self._passes(self._client.name, server.process.name):
             self.requests.put(message)
+        elif self._method.endswith(_MAY_ARRIVE_LATE):
+            delay_s = network.rng.uniform(0, _LATEST_S)
+            network.loop.call_outside(delay_s, self._arrive_late, server, message)
+
+    def _arrive_late(self, server: RpcServer, message: bytes) -> None:
+        # Not in a healed network, where the final checks expect that writes have ended.
+        if self._fabric.network.quality.stream_break:
+            self._note("arrives late")
+            self._fabric.send_late(self._client, server, self._method, message)
 
     def cancel(self) -> None:
         """Cancel the call. The server learns this after a delay."""

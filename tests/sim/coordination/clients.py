@@ -12,7 +12,14 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.locks import AsyncHeldLock
-from quorumlog.errors import ComparisonFailed, LockLost, RevisionCompacted, StaleFencingToken
+from quorumlog.errors import (
+    ComparisonFailed,
+    LockLost,
+    OutcomeUnknown,
+    QuorumlogError,
+    RevisionCompacted,
+    StaleFencingToken,
+)
 from sim.coordination.ledger import EXPIRING, OWNER, Ledger
 from sim.history import GroupHistory, Violation
 from support.history.tables import REGISTERS, Exclusion, RegisterClient, TableOperation
@@ -115,8 +122,7 @@ class Steps:
         if self._rng.random() < 0.5:
             await self._registers.read(self._main)
         else:
-            end = len(self._ledger.rows)
-            await self._registers.write(self._main, lambda: self._ledger.may_lack(end))
+            await self._registers.write(self._main)
 
     async def reader(self) -> None:
         """Read at any replica."""
@@ -234,7 +240,7 @@ class Steps:
         """
         rng, evidence = self._rng, self._evidence
         source, other = rng.sample((MAIN, OTHER), 2)
-        table, ledger = self._tables[source], evidence.ledgers[source]
+        table = self._tables[source]
         accounts = await table.get_many(ACCOUNTS)
         balances = {key: int(entry.value.split()[0]) for key, entry in accounts.items()}
         if sum(balances.values()):
@@ -250,13 +256,15 @@ class Steps:
                 transaction.put_in(self._tables[other], f"receipt {rng.randrange(3)}", transfer)
             else:
                 transaction.append(target, transfer)
-        end = len(ledger.rows)
         try:
             committed = await transaction.commit()
-        except ComparisonFailed:
-            if not ledger.may_lack(end):
-                evidence.refused.add(transfer)
-            return
+        except OutcomeUnknown:
+            raise
+        except QuorumlogError as error:
+            evidence.refused.add(transfer)
+            if isinstance(error, ComparisonFailed):
+                return
+            raise
         evidence.counts["transfers"] += 1
         if transfer not in evidence.transfers_in(source):
             raise Violation(f"{transfer!r} is acknowledged, but not committed")

@@ -16,7 +16,8 @@ from typing import Final
 from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.locks import AsyncHeldLock
 from quorumlog.coordination.models import Change, Entry
-from quorumlog.errors import ComparisonFailed, QuorumlogError
+from quorumlog.coordination.transactions import AsyncTransaction
+from quorumlog.errors import Closed, ComparisonFailed, OutcomeUnknown, QuorumlogError
 
 REGISTERS: Final = "register "
 """The prefix of the keys whose operations are recorded."""
@@ -44,8 +45,6 @@ class TableOperation:
     """No other operation writes these values. None deletes the key."""
     revision: int = 0
     """That of the write, if it is known."""
-    may_repeat: bool = False
-    """Compaction may have removed its request id, so it may take effect several times."""
 
 
 class RegisterClient:
@@ -84,10 +83,8 @@ class RegisterClient:
         self._known |= operation.revisions
         self._operations.append(operation)
 
-    async def write(
-        self, table: AsyncTable[bytes], may_repeat: Callable[[], bool] = lambda: False
-    ) -> None:
-        """Put, delete, or compare and swap, one key or two. ``may_repeat`` is called afterwards."""
+    async def write(self, table: AsyncTable[bytes]) -> None:
+        """Put, delete, or compare and swap, one key or two."""
         rng, transaction = self._rng, table.transaction()
         operation = TableOperation(self._name, self._now_s())
         for key in rng.sample(_KEYS, rng.choice((0, 0, 1, 1, 2))):
@@ -100,14 +97,13 @@ class RegisterClient:
             transaction.delete(key) if value is None else transaction.put(key, value)
         self._operations.append(operation)
         try:
-            revision, failed = (await transaction.commit()).revision, ()
+            revision, failed = await _revision_of(transaction), ()
         except ComparisonFailed as error:
             revision, failed = 0, error.failed
-        except QuorumlogError:
+        except (OutcomeUnknown, Closed):
             return
-        finally:
-            operation.may_repeat = may_repeat()
-        if operation.may_repeat:
+        except QuorumlogError:
+            self._operations.remove(operation)  # so that it explains no revision
             return
         operation.end_s, operation.revision = self._now_s(), revision
         if revision:
@@ -121,6 +117,14 @@ class RegisterClient:
             operation.revisions |= dict.fromkeys(operation.writes, 0)
         operation.revisions |= {each.key: each.actual or 0 for each in failed}
         operation.writes = {}
+
+
+async def _revision_of(transaction: AsyncTransaction[bytes]) -> int:
+    """Commit, and once more if the outcome is unknown."""
+    try:
+        return (await transaction.commit()).revision
+    except OutcomeUnknown:
+        return (await transaction.commit()).revision
 
 
 def check_table(operations: Sequence[TableOperation], changes: Iterable[Change[bytes]]) -> None:
@@ -206,7 +210,7 @@ def _places_of_writes(
         if revision in answered:
             continue
         found = next((each for each in unknown if timeline.explains(each, revision)), None)
-        if found is None or (found in places and not found.may_repeat):
+        if found is None or found in places:
             raise Contradiction(f"no operation explains revision {revision}: {written}")
         if any(written.values()):
             places.setdefault(found, revision)
