@@ -6,7 +6,8 @@ does not run. With these checks they raise ``WrongContext`` immediately.
 
 import os
 import sys
-from typing import Protocol
+from contextlib import suppress
+from typing import NoReturn, Protocol
 
 from quorumlog.errors import WrongContext
 
@@ -20,6 +21,27 @@ def _count_fork() -> None:
 
 
 os.register_at_fork(after_in_child=_count_fork)
+
+
+def forks() -> int:
+    """Return a number that is greater in the child of a fork. It is faster than the process id."""
+    return _forks
+
+
+def exit_child(error: BaseException | None) -> NoReturn:
+    """End a child that a handler has forked, as Python ends a program that raises ``error``.
+
+    The child must not return into the code that has called the handler: its threads do not exist,
+    and its connections are those of the parent.
+    """
+    code = 0 if error is None else 1
+    with suppress(BaseException):
+        if isinstance(error, SystemExit) and isinstance(error.code, int | None):
+            code = (error.code or 0) & 0xFF
+        elif error is not None:
+            sys.excepthook(type(error), error, error.__traceback__)
+        sys.stdout.flush()
+    os._exit(code)
 
 
 class EventLoop(Protocol):

@@ -25,6 +25,14 @@ def is_async(function: object) -> bool:
     return _is_defined_as(inspect.iscoroutinefunction, function)
 
 
+def wraps_async(function: object) -> bool:
+    """Whether ``function`` is an ``async def`` function, or a decorator that names one as its
+    ``__wrapped__``. Such a decorator may return the coroutine, or run it itself."""
+    while isinstance(function, functools.partial):
+        function = function.func
+    return callable(function) and is_async(inspect.unwrap(function, stop=is_async))
+
+
 def check_function(what: str, function: object) -> None:
     """Raise ConfigError unless ``function`` is a plain or an ``async def`` function."""
     if not callable(function):
@@ -64,6 +72,13 @@ async def awaited(result: object) -> object:
     while inspect.iscoroutine(result):
         result = await result
     return result
+
+
+async def completed(what: str, result: object) -> object:
+    """As :func:`awaited`, but raises ConfigError for a generator."""
+    value = await awaited(result)
+    refuse_generator(what, value)
+    return value
 
 
 def refuse_generator(what: str, result: object) -> None:

@@ -10,7 +10,7 @@ full, the reader of the output has ended, or a value cannot be formatted, only t
 import logging
 import sys
 import traceback
-from collections.abc import MutableMapping
+from collections.abc import Callable, MutableMapping
 from contextlib import suppress
 from types import FrameType
 from typing import Any, Final
@@ -36,7 +36,8 @@ logging.getLogger(ROOT).addHandler(logging.NullHandler())
 class Logger:
     """Logs events with values, as ``structlog`` loggers do.
 
-    If a handler of the program blocks, so does the caller.
+    If a handler of the program blocks, so does the caller. Beside ``exc_info``, the value
+    ``describe`` names a function that replaces :func:`error_text`.
     """
 
     __slots__ = ("_target",)
@@ -106,9 +107,10 @@ def _write_record(logger: logging.Logger, method: str, values: MutableMapping[st
     if logger.isEnabledFor(level):
         event = values.pop("event")
         failure = values.pop("exc_info", None)
+        describe = values.pop("describe", error_text)
         error = sys.exception() if failure is True else failure
         if error is not None and "error" in values:
-            values["error"] = error_text(error)
+            values["error"] = describe(error)
         plain = {
             key: value if isinstance(value, _PLAIN) else text_of(value)
             for key, value in values.items()
@@ -129,7 +131,7 @@ def _write_record(logger: logging.Logger, method: str, values: MutableMapping[st
         if error is not None:
             # As text, because formatters may print exc_info with local variables, which can contain
             # records.
-            record.exc_text = traceback_text(error)
+            record.exc_text = traceback_text(error, describe)
         logger.handle(record)
     raise structlog.DropEvent
 
@@ -148,27 +150,29 @@ def error_text(error: BaseException) -> str:
     return (text_of(error) if is_known else "") or type(error).__qualname__
 
 
-def traceback_text(error: BaseException) -> str:
-    """Return the traceback of ``error`` and of its causes, without user data."""
+def traceback_text(
+    error: BaseException, describe: Callable[[BaseException], str] = error_text
+) -> str:
+    """Return the traceback of ``error`` and of its causes, by default without user data."""
     parts: list[str] = []
     seen: set[int] = set()
     now: BaseException | None = error
     while now is not None and id(now) not in seen:
         seen.add(id(now))
-        parts.append(_one_traceback(now))
+        parts.append(_one_traceback(now, describe))
         now = now.__cause__ or (None if now.__suppress_context__ else now.__context__)
     return "\n\nwhich led to\n\n".join(reversed(parts))
 
 
-def _one_traceback(error: BaseException) -> str:
+def _one_traceback(error: BaseException, describe: Callable[[BaseException], str]) -> str:
     stack = "".join(traceback.format_tb(error.__traceback__))
     if stack:
         stack = f"Traceback (most recent call last):\n{stack}"
     kind = type(error).__qualname__
-    message = error_text(error)
+    message = describe(error).removeprefix(f"{kind}: ")
     text = f"{stack}{kind}" if message == kind else f"{stack}{kind}: {message}"
     if isinstance(error, BaseExceptionGroup):
-        text = "\n\n".join([text, *map(traceback_text, error.exceptions)])
+        text = "\n\n".join([text, *(traceback_text(each, describe) for each in error.exceptions)])
     return text
 
 

@@ -114,7 +114,7 @@ def test_a_handler_that_exits_or_returns_a_coroutine_ends_the_work(client):
     assert client.group("g").describe().lag == 3
 
 
-def test_ctrl_c_releases_the_job_of_a_handler_after_the_grace_period(client):
+def test_ctrl_c_gives_back_the_job_of_a_handler_after_the_grace_period(client):
     class Interrupting(threading.Event):
         def wait(self, timeout=None):
             begun.wait(20)
@@ -131,4 +131,4 @@ def test_ctrl_c_releases_the_job_of_a_handler_after_the_grace_period(client):
         ended.set()
     with client.queue("in", "g") as queue:
         job = queue.get(20)
-        assert (job.offset, job.attempt) == (0, 2)
+        assert (job.offset, job.attempt) == (0, 1)

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 
 import pytest
 
@@ -80,7 +81,7 @@ async def test_each_way_to_end_a_handler_has_its_outcome(cluster, client):
 
 
 @on_nodes(1)
-async def test_handlers_are_cancelled_after_the_grace_period_or_with_their_task(cluster, client):
+async def test_attempts_that_a_stop_or_a_cancellation_cuts_off_do_not_count(cluster, client):
     async def handle(job):
         await asyncio.sleep(1 + 10 * job.offset)
 
@@ -91,7 +92,7 @@ async def test_handlers_are_cancelled_after_the_grace_period_or_with_their_task(
         await asyncio.sleep(0.5)
         task.cancel()
     async with client.queue("in", "g") as queue:
-        assert await drain(queue) == [(1, 3)]
+        assert await drain(queue) == [(1, 1)]
 
 
 @on_nodes(1)
@@ -114,3 +115,119 @@ async def test_work_takes_no_job_if_it_is_stopped_already_or_has_wrong_arguments
         (stop := asyncio.Event()).set()
         await queue.work(handle, stop=stop)
         assert await drain(queue) == [(0, 1)]
+
+
+class Panic(BaseException):
+    pass
+
+
+class Unprintable(Exception):
+    def __str__(self):
+        raise TypeError
+
+
+class UnprintableReject(Unprintable, Reject):
+    pass
+
+
+@on_nodes(1)
+async def test_neither_variables_nor_cancellations_reach_the_next_job(cluster, client):
+    async def handle(job):
+        seen.append(tenant.get())
+        tenant.set(job.offset)
+        if job.offset == 0:
+            asyncio.current_task().cancel()
+        elif job.offset == 1:
+            cluster.loop.call_later(0.5, asyncio.current_task().cancel)
+        else:
+            await asyncio.sleep(1)
+
+    seen, tenant = [], ContextVar("tenant")
+    tenant.set("of the program")
+    await fill(client, "in", 1, 4)
+    async with working(client.queue("in", "g", max_attempts=1), handle):
+        await until(lambda: len(seen) == 4)
+    assert seen == ["of the program"] * 4
+    assert await letters(client) == []
+
+
+@on_nodes(1)
+async def test_unusual_exceptions_are_failed_attempts(cluster, client):
+    async def handle(job):
+        raise errors[job.offset]
+
+    errors = [
+        Unprintable(),
+        UnprintableReject(),
+        StopIteration(),
+        ExceptionGroup("tasks", [Reject("no")]),
+        ExceptionGroup("tasks", [OSError(), KeyError()]),
+        BaseExceptionGroup("tasks", [asyncio.CancelledError()]),
+    ]
+    await fill(client, "in", 1, len(errors))
+    async with working(client.queue("in", "g", max_attempts=2), handle, retry_delay_s=0):
+        await asyncio.sleep(2)
+    assert sorted(await letters(client)) == [
+        (0, 2, "Unprintable: <Unprintable without a text>"),
+        (1, 1, "<UnprintableReject without a text>"),
+        (2, 2, "RuntimeError: coroutine raised StopIteration"),
+        (3, 1, "no"),
+        (4, 2, "ExceptionGroup: tasks (2 sub-exceptions)"),
+        (5, 2, "CancelledError"),
+    ]
+
+
+@on_nodes(1)
+async def test_an_error_that_is_no_exception_is_raised_and_only_its_attempt_counts(cluster, client):
+    async def handle(job):
+        await asyncio.sleep(1 + 100 * job.offset)
+        raise error
+
+    await fill(client, "in", 1, 2)
+    for error in (Panic(), SystemExit(0), KeyboardInterrupt(), GeneratorExit()):
+        async with client.queue("in", "g") as queue:
+            with pytest.raises(type(error)):
+                await queue.work(handle, concurrency=2, retry_delay_s=0, grace_s=1)
+    async with client.queue("in", "g") as queue:
+        assert sorted(await drain(queue)) == [(0, 5), (1, 1)]
+
+
+@on_nodes(1)
+async def test_a_handler_that_fails_when_it_is_cut_off_keeps_its_attempt(cluster, client):
+    async def handle(job):
+        try:
+            await asyncio.sleep(100)
+        finally:
+            raise ConnectionError
+
+    await fill(client, "in", 1, 1)
+    async with working(client.queue("in", "g", max_attempts=1), handle, grace_s=1):
+        await asyncio.sleep(1)
+    async with client.queue("in", "g") as queue:
+        assert await drain(queue) == [(0, 1)]
+
+
+@pytest.mark.parametrize("log_messages", [False, True])
+def test_messages_that_may_quote_a_record_are_logged_only_on_request(log_messages, caplog):
+    @on_nodes(1)
+    async def fail(cluster, client):
+        async def handle(job):
+            if job.offset == 0:
+                return {}["customer_id"]
+            try:
+                return {}[job.value.decode()]
+            finally:
+                int(job.value)
+
+        await fill(client, "in", 1)
+        await send(client, "in", [b"", b"secret"])
+        queue = client.queue("in", "g", max_attempts=1)
+        async with working(queue, handle, log_messages=log_messages):
+            await asyncio.sleep(1)
+
+    fail()
+    first, second = (each for each in caplog.records if each.event == "job_failed")
+    assert first.values["error"] == "KeyError: 'customer_id'"
+    assert first.exc_text.endswith("\nKeyError: 'customer_id'")
+    assert ("KeyError: 'secret'" in second.exc_text) == log_messages
+    assert ("secret" in second.getMessage()) == ("secret" in caplog.text) == log_messages

@@ -64,14 +64,15 @@ def _method(body: Function) -> Function:
 
 
 class _Awaitable:
-    def __init__(self, coroutine: Any) -> None:
-        self._coroutine = coroutine
+    def __init__(self, function: Function, *arguments: Any) -> None:
+        self._call = functools.partial(function, *arguments)
 
     def __await__(self) -> Generator[Any, None, Any]:
-        return (yield from self._coroutine.__await__())
+        return (yield from self._call().__await__())
 
-    def __del__(self) -> None:
-        self._coroutine.close()
+
+def _lazy(function: Function) -> Function:
+    return functools.wraps(function)(lambda *arguments: _Awaitable(function, *arguments))
 
 
 PLAIN: Kinds = {
@@ -94,7 +95,7 @@ ASYNC: Kinds = {
 HIDDEN_ASYNC: Kinds = {
     "decorated async function": lambda body: _decorated(_coroutine(body)),
     "lambda with coroutine": lambda body: lambda *arguments: _coroutine(body)(*arguments),
-    "decorator with awaitable": lambda body: _decorated(_coroutine(body), _Awaitable),
+    "decorator with awaitable": lambda body: _lazy(_coroutine(body)),
 }
 GENERATORS: Kinds = {
     "generator": _generator,

@@ -5,9 +5,10 @@ import inspect
 import os
 import sys
 import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any
 
+from quorumlog import callables
 from quorumlog.cli.output import escaped
 from quorumlog.codec import Codec
 from quorumlog.errors import ConfigError
@@ -20,8 +21,7 @@ def import_handler(name: str) -> Handler:
     handler: Handler = _imported("handler", name)
     if not callable(handler):
         raise ConfigError(f"the handler {name!r} must be a function, not {type(handler).__name__}")
-    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
-        raise ConfigError(f"the handler {name!r} is a generator: remove its `yield`")
+    callables.check_function(f"the handler {name!r}", handler)
     try:
         inspect.signature(handler, follow_wrapped=False).bind(None)
     except TypeError:
@@ -75,33 +75,3 @@ def _why(module: str, error: BaseException) -> str:
         frame = traceback.extract_tb(error.__traceback__)[-1]
         text += f" ({frame.filename}, line {frame.lineno})"
     return escaped(text, keep="\n")
-
-
-def is_for_asyncio(handler: Handler) -> bool:
-    """Whether ``handler`` is an ``async def`` function, or a decorator around one."""
-    from quorumlog.client.groups.queue import is_async
-
-    return is_async(handler) or is_async(inspect.unwrap(handler))
-
-
-# `sys.exit` in a handler is a failed attempt, so that one record cannot end all workers.
-
-
-def in_task(handler: Handler) -> Callable[[Any], Awaitable[None]]:
-    async def handle(job: Any) -> None:
-        try:
-            await handler(job)
-        except SystemExit as error:
-            raise RuntimeError(f"the handler has called sys.exit({error.code!r})") from error
-
-    return handle
-
-
-def in_thread(handler: Handler) -> Handler:
-    def handle(job: Any) -> object:
-        try:
-            return handler(job)
-        except SystemExit as error:
-            raise RuntimeError(f"the handler has called sys.exit({error.code!r})") from error
-
-    return handle

@@ -1,13 +1,13 @@
 """Ends a process that runs the code of users, even if that code hangs."""
 
+import asyncio
 import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Collection, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Collection, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final
+from typing import Any, Final
 
 LEAVE_S: Final = 4.0
 """The time for leaving a group after a signal. With the default of ``work --grace``, the sum is
@@ -16,6 +16,7 @@ less than the 30 s after which Kubernetes kills a container."""
 _BY_HANDLER: Final = 128
 """Is added to the number of a signal that the handler in Python reports."""
 _FLUSH_S: Final = 0.2
+_CANCEL_S: Final = 0.5
 
 
 @contextmanager
@@ -64,8 +65,21 @@ def stopped_by_signals(
         while before:
             signal.signal(*before.popitem())
 
-    # Otherwise a signal to a child process, as from `Pool.terminate`, would stop this one.
-    os.register_at_fork(after_in_child=lambda: restore(-1))
+    # Otherwise a signal to a child process, as from `Pool.terminate`, would stop this one, and not
+    # the child. It can arrive before the child runs any Python, so it is blocked during the fork.
+    forking = threading.local()
+
+    def block() -> None:
+        forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, list(before))
+
+    def unblock() -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, forking.mask)
+
+    def leave() -> None:
+        restore(-1)
+        unblock()
+
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=leave)
     threading.Thread(target=watch, name="quorumlog-signals", daemon=True).start()
     try:
         yield
@@ -101,8 +115,30 @@ def _exit(code: int, report: Callable[[], object] = lambda: None) -> None:
     os._exit(code)
 
 
-class AbandonedThreads(ThreadPoolExecutor):
-    """The default executor of an event loop that closes without waiting for its threads."""
+def run_with_handlers(
+    main: Coroutine[Any, Any, None], on_exit: Callable[[BaseException], object]
+) -> None:
+    """Run ``main`` in a new event loop that the code of users can neither end nor keep open.
 
-    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        super().shutdown(wait=False, cancel_futures=True)
+    asyncio ends the loop if any task or callback raises SystemExit or KeyboardInterrupt. This
+    passes the error to ``on_exit``, and continues unless that raises.
+    """
+    from quorumlog.background_loop import new_event_loop
+
+    loop = new_event_loop()
+    task = loop.create_task(main)
+    task.add_done_callback(lambda _: loop.stop())
+    try:
+        while not task.done():
+            try:
+                loop.run_forever()
+            except (SystemExit, KeyboardInterrupt) as error:
+                on_exit(error)
+        task.result()
+    finally:
+        for other in (others := asyncio.all_tasks(loop)):
+            other.cancel()
+        rest = [*others, loop.create_task(loop.shutdown_asyncgens())]
+        with suppress(SystemExit, RuntimeError):  # a task has ended or stopped the loop again
+            loop.run_until_complete(asyncio.wait(rest, timeout=_CANCEL_S))
+        loop.close()

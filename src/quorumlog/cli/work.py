@@ -12,24 +12,27 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from quorumlog import callables
 from quorumlog.cli import handlers
 from quorumlog.cli.connect import (
     CliContext,
     Seconds,
+    new_client,
     new_sync_client,
     pass_context,
     server_options,
-    with_client,
 )
 from quorumlog.cli.consume import parse_start
 from quorumlog.cli.output import print_error
-from quorumlog.cli.stopping import LEAVE_S, AbandonedThreads, stopped_by_signals
+from quorumlog.cli.stopping import LEAVE_S, run_with_handlers, stopped_by_signals
 from quorumlog.codec import JSON
 
 if TYPE_CHECKING:
-    from quorumlog.client.client import AsyncClient
+    from quorumlog.client.groups.worker import WorkOptions
 
 _EXIT_S: Final = 2.0
+_CLEAN_UP_S: Final = 2.0
+"""The part of ``LEAVE_S`` that a cancelled handler gets. Its job is then given back anyway."""
 
 
 @click.command()
@@ -83,7 +86,7 @@ _EXIT_S: Final = 2.0
     type=Seconds(0),
     default=25.0,
     show_default=True,
-    help="Wait this long for the handlers after a signal, and then release their jobs.",
+    help="Wait this long for the handlers after a signal, and then give their jobs back.",
 )
 @click.option(
     "--ttl",
@@ -92,6 +95,11 @@ _EXIT_S: Final = 2.0
     default=10.0,
     show_default=True,
     help="Let other workers have the jobs this long after this process has died or is cut off.",
+)
+@click.option(
+    "--log-messages",
+    is_flag=True,
+    help="Log the messages of all exceptions of the handler, although they may quote records.",
 )
 @click.option("--json-values", is_flag=True, help="Decode `job.value` as JSON.")
 @click.option("--codec", metavar="MODULE:NAME", help="Decode `job.value` with this `Codec`.")
@@ -111,38 +119,43 @@ def work(
     name: str,
     json_values: bool,
     codec: str | None,
-    timeout_s: float | None,
     **options: Any,
 ) -> None:
     """Call a Python function for each record of a work queue.
 
     MODULE is imported from the current directory or Python's path. HANDLER gets one argument, the
     job. An `async def` function runs in the event loop, and another function in threads. The job is
-    accepted when the handler returns, and is tried again if it raises an exception.
+    accepted when the handler returns, and is tried again if it raises any exception or calls
+    `sys.exit`.
 
-    SIGTERM and Ctrl-C let the running handlers finish, and then the command exits with 0. A second
-    signal ends it at once.
+    SIGTERM and Ctrl-C let the running handlers finish, and then the command exits with 0. If a job
+    is cut off after `--grace`, that attempt does not count. A second signal ends the command at
+    once.
     """
+    from quorumlog.client.groups.worker import WorkOptions
+
     if json_values and codec is not None:
         raise click.UsageError("--json-values and --codec exclude each other")
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     context.exit_timeout_s = _EXIT_S
     handler = handlers.import_handler(name)
-    is_async = handlers.is_for_asyncio(handler)
-    if timeout_s is not None and not is_async:
+    is_async = callables.wraps_async(handler)
+    if options["timeout_s"] is not None and not is_async:
         raise click.UsageError(
             "--timeout needs an `async def` handler, because a thread cannot be cancelled"
         )
     options["codec"] = handlers.import_codec(codec) if codec else JSON if json_values else None
-    of_work = ("concurrency", "retry_delay_s", "max_retry_delay_s", "grace_s")
-    worker = _Worker(context, {each: options.pop(each) for each in of_work}, options)
+    names = "concurrency", "retry_delay_s", "max_retry_delay_s", "timeout_s", "grace_s"
+    of_work = {each: options.pop(each) for each in (*names, "log_messages")}
+    # One record must not end all workers.
+    worker = _Worker(context, WorkOptions(**of_work, survives=True), options)
     if not logging.getLogger().handlers:  # otherwise the handler's module has set up its own
         from quorumlog.node.main import configure_logging
 
         configure_logging("info", "json" if context.json else "console")
     if is_async:
-        with_client(context, lambda client: worker.run_tasks(client, handler, timeout_s))
+        worker.run_tasks(handler)
     else:
         worker.run_threads(handler)
 
@@ -152,21 +165,49 @@ class _Worker:
     """Has the arguments of ``Queue.work`` and of ``client.queue``."""
 
     context: CliContext
-    of_work: dict[str, Any]
+    of_work: "WorkOptions"
     of_queue: dict[str, Any]
 
-    async def run_tasks(
-        self, client: "AsyncClient", handler: handlers.Handler, timeout_s: float | None
-    ) -> None:
-        loop, stop = asyncio.get_running_loop(), asyncio.Event()
-        loop.set_default_executor(AbandonedThreads())
-        with self._signals(lambda: loop.call_soon_threadsafe(stop.set)):
-            async with client.queue(**self.of_queue) as queue:
-                self._log("worker_started")
-                handle = handlers.in_task(handler)
-                await queue.work(handle, timeout_s=timeout_s, stop=stop, **self.of_work)
+    def run_tasks(self, handler: handlers.Handler) -> None:
+        from quorumlog.client.groups.queue import work_in_tasks
+        from quorumlog.logger import get_logger
+
+        is_working = False
+
+        async def main() -> None:
+            nonlocal is_working
+            loop, stop, limit = asyncio.get_running_loop(), asyncio.Event(), asyncio.timeout(None)
+
+            def begin_to_stop() -> None:
+                stop.set()
+                if is_working:
+                    limit.reschedule(loop.time() + self.of_work.grace_s + _CLEAN_UP_S)
+
+            with self._signals(lambda: loop.call_soon_threadsafe(begin_to_stop)):
+                async with (
+                    new_client(self.context) as client,
+                    client.queue(**self.of_queue) as queue,
+                ):
+                    self._log("worker_started")
+                    is_working = True
+                    with suppress(TimeoutError):
+                        try:
+                            async with limit:
+                                await work_in_tasks(queue, handler, self.of_work, stop)
+                        finally:
+                            is_working = False
+
+        def on_exit(error: BaseException) -> None:
+            if isinstance(error, KeyboardInterrupt) and not is_working:
+                raise error
+            # A handler that waits for the task gets the error too.
+            get_logger(__name__).warning("task_of_handler_exited", error="", exc_info=error)
+
+        run_with_handlers(main(), on_exit)
 
     def run_threads(self, handler: handlers.Handler) -> None:
+        from quorumlog.client.groups.sync_queue import work_in_threads
+
         stop = threading.Event()
         with (
             self._signals(stop.set),
@@ -174,10 +215,10 @@ class _Worker:
             client.queue(**self.of_queue) as queue,
         ):
             self._log("worker_started")
-            queue.work(handlers.in_thread(handler), stop=stop, **self.of_work)
+            work_in_threads(queue, handler, self.of_work, stop)
 
     def _signals(self, stop: Callable[[], object]) -> AbstractContextManager[None]:
-        limit_s = self.of_work["grace_s"] + LEAVE_S
+        limit_s = self.of_work.grace_s + LEAVE_S
 
         def on_signal() -> None:
             with suppress(RuntimeError):  # the event loop was closed just now

@@ -1,10 +1,12 @@
 """Leases that a task of the client keeps alive."""
 
 import asyncio
+import inspect
 import uuid
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, ClassVar, Final, Self, TypeVar
 
+from quorumlog import callables
 from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import Closed, LeaseEnded, NotFound, QuorumlogError, Unavailable, WrongContext
 from quorumlog.logger import get_logger
@@ -19,6 +21,7 @@ The leader counts from a later moment. So the holder has the last quarter to sto
 
 _RETRY_S: Final = 0.05
 _GRANT_ATTEMPTS: Final = 3
+_CALLBACK: Final = "the callback of on_loss"
 
 
 class AsyncLease:
@@ -68,9 +71,13 @@ class AsyncLease:
         return self._renewed_s + fraction * self.ttl_s - self.port.now_s()
 
     def on_loss(self, callback: Callable[[], object]) -> None:
-        """Call ``callback`` in the event loop when ``lost`` is set, or now if it is."""
+        """Call ``callback`` in the event loop when ``lost`` is set, or now if it is.
+
+        It can be an ``async def`` function, which runs in a task until the client is closed.
+        """
+        callables.check_function(_CALLBACK, callback)
         if self.lost.is_set():
-            callback()
+            self._call(callback)
         else:
             self._on_loss.append(callback)
 
@@ -104,7 +111,21 @@ class AsyncLease:
         if self._block is not None and self.cancels_on_loss:
             self._block.cancel()
         for callback in self._on_loss:
-            callback()
+            # Each by itself, so that one that fails does not keep the loss from the others.
+            try:
+                self._call(callback)
+            except Exception as error:
+                message = f"{_CALLBACK} of lease {self.id} failed"
+                self._keeper.get_loop().call_exception_handler(
+                    {"message": message, "exception": error}
+                )
+
+    def _call(self, callback: Callable[[], object]) -> None:
+        result = callback()
+        if inspect.isawaitable(result) and not asyncio.isfuture(result):
+            self.port.start(callables.completed(_CALLBACK, result), is_cleanup=True)
+        else:
+            callables.refuse_generator(_CALLBACK, result)
 
     async def revoke(self) -> None:
         """End the lease now, and delete its keys. Can be called again.

@@ -5,15 +5,13 @@ of OpenTelemetry, and none checks the arguments of the program: invalid headers 
 are, so that the program gets the same error as without tracing.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, Protocol, Self, TypeAlias, TypeVar
 
 from quorumlog.types import RecordData, RecordLike
 
 Headers: TypeAlias = Mapping[str, bytes] | None
 Records = TypeVar("Records", bound=Iterable[RecordLike])
-A = TypeVar("A")
-T = TypeVar("T")
 
 
 class Batch(Protocol):
@@ -100,10 +98,6 @@ class Tracer:
     def process(self, records: object, group: str | None = None) -> Span:
         """The arguments are those of :func:`quorumlog.tracing.process`."""
         return NO_SPAN
-
-    def in_this_context(self, function: Callable[[A], T]) -> Callable[[A], T]:
-        """Return ``function`` for another thread, where it runs in the span that is current now."""
-        return function
 
 
 NO_TRACER: Final = Tracer()

@@ -1,9 +1,9 @@
 """Implements the hooks with OpenTelemetry, by its semantic conventions for messaging spans."""
 
 import traceback
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextvars import Token
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeVar
 
 from opentelemetry import context, trace
 from opentelemetry.trace import SpanKind
@@ -11,8 +11,10 @@ from opentelemetry.trace import SpanKind
 from quorumlog.log.records import record_data
 from quorumlog.logger import error_text, get_logger
 from quorumlog.tracing.contexts import contexts_in, has_context, headers_of
-from quorumlog.tracing.hooks import NO_SPAN, A, Batch, Headers, Outgoing, Span, T, Tracer
+from quorumlog.tracing.hooks import NO_SPAN, Batch, Headers, Outgoing, Span, Tracer
 from quorumlog.types import RecordData, RecordLike
+
+T = TypeVar("T")
 
 _log = get_logger(__name__)
 
@@ -102,19 +104,6 @@ class OtelTracer(Tracer):
                 parent = trace.set_span_in_context(trace.NonRecordingSpan(links[0]))
             return self._start("process", SpanKind.CONSUMER, attributes, links, parent)
         return NO_SPAN
-
-    def in_this_context(self, function: Callable[[A], T]) -> Callable[[A], T]:
-        # Not all context variables are copied: libraries keep connections of threads in them.
-        current = context.get_current()
-
-        def call(argument: A) -> T:
-            token = context.attach(current)
-            try:
-                return function(argument)
-            finally:
-                context.detach(token)
-
-        return call
 
     def _start(
         self,

@@ -209,6 +209,10 @@ class Program(ABC):
             outcome = await self._carry_out(job)
             if self.rng.random() < 0.5:
                 return await self._settle(job, outcome)
+        except asyncio.CancelledError:
+            if not job.is_settled:
+                self.report("cut_off", self.now_s(), job.partition, job.offset, job.attempt)
+            raise
         except Exception as error:
             # The worker would take it for a failed attempt.
             asyncio.get_running_loop().call_exception_handler(

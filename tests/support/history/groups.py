@@ -117,6 +117,7 @@ class QueueCheck:
         self.counts = Counter[str]()
         self.records: defaultdict[Place, _Record] = defaultdict(_Record)
         self._drift = drift
+        self._given_back: set[tuple[int, int, int]] = set()
         self._newest: dict[tuple[int, str], int] = {}
         """The last offset of each key that a worker has held."""
 
@@ -126,13 +127,20 @@ class QueueCheck:
 
     def delivered(self, at_s: float, partition: int, offset: int, attempt: int) -> None:
         record = self.records[partition, offset]
-        if attempt in record.delivered_s or not 1 <= attempt <= self.max_attempts:
+        delivery = partition, offset, attempt
+        is_repeated = attempt in record.delivered_s and delivery not in self._given_back
+        self._given_back.discard(delivery)
+        if is_repeated or not 1 <= attempt <= self.max_attempts:
             raise Contradiction(
                 f"{self.name}: {partition}/{offset} has attempt {attempt} of {self.max_attempts} "
                 f"after {record}"
             )
-        record.delivered_s[attempt] = at_s
+        record.delivered_s.setdefault(attempt, at_s)
         self.counts["jobs"] += 1
+
+    def cut_off(self, at_s: float, partition: int, offset: int, attempt: int) -> None:
+        """A worker that stops gives the job back, so this attempt can be delivered once more."""
+        self._given_back.add((partition, offset, attempt))
 
     def holds(self, at_s: float, partition: int, offset: int, attempt: int, key: str) -> None:
         """A worker with a valid lease has the record, and has not settled it."""

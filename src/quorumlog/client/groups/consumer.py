@@ -1,10 +1,10 @@
 """The consumer of a group, for asyncio."""
 
 import asyncio
-import inspect
 from collections.abc import AsyncIterator, Callable
 from typing import Final, Generic, NamedTuple, Self
 
+from quorumlog import callables
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consumed import ConsumedBatch
 from quorumlog.client.groups.member import Member, Rebalance, WaitOver
@@ -12,7 +12,7 @@ from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.coordination import arguments
-from quorumlog.errors import InvalidArgument, UndecodableValue
+from quorumlog.errors import UndecodableValue
 from quorumlog.types import Start, V
 
 DEFAULT_MAX_RECORDS: Final = 5000
@@ -82,10 +82,8 @@ class GroupConsumer(Generic[V]):
         self._closing = asyncio.Lock()
         self._closer: object = None
         for name, callback in callbacks._asdict().items():
-            if not (callback is None or callable(callback)):
-                raise InvalidArgument(
-                    f"on_{name} must be a function, not {type(callback).__name__}"
-                )
+            if callback is not None:
+                callables.check_function(f"on_{name}", callback)
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -187,8 +185,7 @@ class GroupConsumer(Generic[V]):
             await member.finish(rebalance)
 
     async def _call(self, rebalance: Rebalance) -> None:
-        if inspect.isawaitable(result := self.callbacks.call(rebalance)):
-            await result
+        await callables.completed(f"on_{rebalance.kind}", self.callbacks.call(rebalance))
 
     def position(self, topic: str, partition: int) -> int:
         """Return the offset from which this consumer continues in one of its partitions."""

@@ -1,5 +1,6 @@
 """A record that a queue has delivered."""
 
+import asyncio
 from collections.abc import Mapping
 from typing import Any, Generic, TypeVar, cast
 
@@ -129,6 +130,10 @@ class Delivery(Generic[V]):
         return self._session.settle(self._message, self._sequence, outcome)
 
     async def _settle(self, outcome: Outcome) -> None:
+        if (loop := self._session.loop) is not asyncio.get_running_loop():
+            # A decorator runs the handler with `asyncio.run`, in a thread.
+            settling = asyncio.run_coroutine_threadsafe(self._settle(outcome), loop)
+            return await asyncio.wrap_future(settling)
         call = self.settle_soon(outcome)
         await call.done.wait()
         if call.error is not None:

@@ -2,12 +2,13 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
-from inspect import iscoroutinefunction
 from typing import Final, Generic, Self
 
+from quorumlog import callables
 from quorumlog.client.groups import joining
+from quorumlog.client.groups.async_handlers import awaiting
 from quorumlog.client.groups.jobs import J, Job
 from quorumlog.client.groups.joining import GroupServices
 from quorumlog.client.groups.session import Session
@@ -15,6 +16,7 @@ from quorumlog.client.groups.worker import (
     DEFAULT_GRACE_S,
     DEFAULT_MAX_RETRY_DELAY_S,
     DEFAULT_RETRY_DELAY_S,
+    HANDLER,
     Worker,
     WorkOptions,
 )
@@ -216,7 +218,7 @@ class Queue(Generic[V]):
 
     async def work(
         self,
-        handler: Callable[[Job[V]], Awaitable[object]],
+        handler: Callable[[Job[V]], object],
         *,
         concurrency: int = 1,
         retry_delay_s: float = DEFAULT_RETRY_DELAY_S,
@@ -224,32 +226,52 @@ class Queue(Generic[V]):
         timeout_s: float | None = None,
         stop: asyncio.Event | None = None,
         grace_s: float = DEFAULT_GRACE_S,
+        log_messages: bool = False,
     ) -> None:
         """Call ``handler`` for each job until ``stop`` is set.
 
         A job is accepted when its handler returns, rejected when it raises ``Reject`` or the value
         cannot be decoded, and released when it raises another exception. A handler can also settle
-        its job itself.
+        its job itself. ``sys.exit`` in a handler, or another error that is no ``Exception``, stops
+        the work, and is then raised here. Each call gets a copy of the present context variables.
 
         Args:
             concurrency: the number of handlers that run at once.
             retry_delay_s: the delay after the first failed attempt. It doubles with each attempt,
                 up to ``max_retry_delay_s``.
             timeout_s: cancel a handler after this time, which is a failed attempt.
-            grace_s: after ``stop``, wait this long for the handlers, and then cancel them.
+            grace_s: after ``stop``, wait this long for the handlers, and then cancel them. That
+                attempt does not count.
+            log_messages: log the messages of all exceptions, although they may quote records.
+
+        Raises:
+            InvalidArgument: ``handler`` is not an ``async def`` function, or is a generator.
         """
-        options = WorkOptions(concurrency, retry_delay_s, max_retry_delay_s, timeout_s, grace_s)
-        if not is_async(handler):
-            raise InvalidArgument(
-                "handler must be an `async def` function: use `Client` for handlers in threads"
-            )
-        if not isinstance(stop, asyncio.Event | None):
-            raise InvalidArgument(f"stop must be an asyncio.Event, not {stop!r:.80}")
-        await self.open()
-        worker = Worker(self.__anext__, handler, options, self.rng, self.job_durations)
-        await worker.run(stop or asyncio.Event())
+        options = WorkOptions(
+            concurrency, retry_delay_s, max_retry_delay_s, timeout_s, grace_s, log_messages
+        )
+        await work_in_tasks(self, handler, options, stop)
 
 
-def is_async(handler: object) -> bool:
-    """Whether calling ``handler`` returns a coroutine, as far as its definition tells."""
-    return iscoroutinefunction(handler) or iscoroutinefunction(type(handler).__call__)
+async def work_in_tasks(
+    queue: Queue[V],
+    handler: Callable[[Job[V]], object],
+    options: WorkOptions,
+    stop: asyncio.Event | None,
+) -> None:
+    """As ``Queue.work``, with the options that only ``quorumlog work`` has."""
+    callables.check_function(HANDLER, handler)
+    if not callables.wraps_async(handler):
+        raise InvalidArgument(
+            "handler must be an `async def` function: use `Client` for handlers in threads, and "
+            "`functools.partial` instead of a lambda"
+        )
+    if not isinstance(stop, asyncio.Event | None):
+        raise InvalidArgument(f"stop must be an asyncio.Event, not {stop!r:.80}")
+    await queue.open()
+    with awaiting(handler) as handle:
+        check = callables.refuse_generator
+        worker = Worker(queue.__anext__, handle, check, options, queue.rng, queue.job_durations)
+        error = await worker.run(stop or asyncio.Event())
+    if error is not None:
+        raise error

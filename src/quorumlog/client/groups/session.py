@@ -69,6 +69,7 @@ class Session:
     ) -> None:
         """``waiting`` returns the number of handlers that wait for a record."""
         self.lease = lease
+        self.loop = asyncio.get_running_loop()
         self._reads_ahead = reads_ahead
         self.received: deque[tuple[pb.Job, int]] = deque()
         self.error: QuorumlogError | None = None

@@ -5,14 +5,14 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Generic, Self
 
+from quorumlog import callables
 from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consumed import ConsumedBatch
 from quorumlog.client.groups.consumer import DEFAULT_MAX_RECORDS, GroupConsumer
-from quorumlog.client.groups.member import Member, WaitOver
+from quorumlog.client.groups.member import Member, Rebalance, WaitOver
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
-from quorumlog.client.groups.queue import is_async
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.coordination import arguments
 from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, UndecodableValue
@@ -56,7 +56,7 @@ class SyncGroupConsumer(Generic[V]):
 
     def __init__(self, consumer: GroupConsumer[V], background: BackgroundLoop) -> None:
         """Use ``client.group_consumer``."""
-        if any(map(is_async, consumer.callbacks)):
+        if any(map(callables.is_async, consumer.callbacks)):
             raise InvalidArgument(
                 "a callback must be a function without `async`: use `AsyncClient`"
             )
@@ -99,7 +99,7 @@ class SyncGroupConsumer(Generic[V]):
                 with suppress(Closed):
                     last = self._background.call(self._member.last_rebalance)
             if last is not None:
-                self._callbacks.call(last)
+                self._call(last)
         finally:
             self._close(has_finished=is_reader)
 
@@ -174,8 +174,11 @@ class SyncGroupConsumer(Generic[V]):
     def _step(self, timeout_s: float | None) -> None:
         member, self._thread = self._member, threading.get_ident()
         while (rebalance := self._background.run(member.step(timeout_s))) is not None:
-            self._callbacks.call(rebalance)
+            self._call(rebalance)
             self._background.run(member.finish(rebalance))
+
+    def _call(self, rebalance: Rebalance) -> None:
+        callables.ran(f"on_{rebalance.kind}", self._callbacks.call(rebalance))
 
     def position(self, topic: str, partition: int) -> int:
         """Return the offset from which this consumer continues in one of its partitions."""

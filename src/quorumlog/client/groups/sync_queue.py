@@ -1,33 +1,32 @@
 """A work queue, for programs without asyncio."""
 
 import asyncio
-import inspect
 import threading
 from collections.abc import Awaitable, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from concurrent.futures import Future
+from contextlib import closing, suppress
+from contextvars import copy_context
 from typing import Any, Final, Generic, Self
 
+from quorumlog import callables
 from quorumlog.background_loop import BackgroundLoop
+from quorumlog.client.groups.handler_threads import HandlerThreads
 from quorumlog.client.groups.jobs import Delivery, rejected, released
-from quorumlog.client.groups.queue import Queue, is_async
+from quorumlog.client.groups.queue import Queue
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK
 from quorumlog.client.groups.worker import (
     DEFAULT_GRACE_S,
     DEFAULT_MAX_RETRY_DELAY_S,
     DEFAULT_RETRY_DELAY_S,
+    HANDLER,
     Worker,
     WorkOptions,
 )
 from quorumlog.coordination import arguments
 from quorumlog.errors import Closed, InvalidArgument
-from quorumlog.tracing import hooks
 from quorumlog.types import V
 
 _STOP_CHECK_S: Final = 0.05
-_NOT_FOR_THREADS: Final = (
-    "handler must be a function without `async`: use `AsyncClient` for coroutines"
-)
 
 
 class SyncJob(Delivery[V]):
@@ -133,66 +132,70 @@ class SyncQueue(Generic[V]):
         max_retry_delay_s: float = DEFAULT_MAX_RETRY_DELAY_S,
         stop: threading.Event | None = None,
         grace_s: float = DEFAULT_GRACE_S,
+        log_messages: bool = False,
     ) -> None:
         """Call ``handler`` for each job, in threads, until ``stop`` is set or Ctrl-C is pressed.
 
         A job is accepted when its handler returns, rejected when it raises ``Reject`` or the value
         cannot be decoded, and released when it raises another exception. A handler can also settle
-        its job itself. ``sys.exit`` in a handler stops the work, and is then raised here.
+        its job itself. ``sys.exit`` in a handler, or another error that is no ``Exception``, stops
+        the work, and is then raised here. Each call gets a copy of the present context variables.
 
         Args:
             concurrency: the number of threads.
             retry_delay_s: the delay after the first failed attempt. It doubles with each attempt,
                 up to ``max_retry_delay_s``.
-            grace_s: after ``stop``, wait this long for the handlers, and then release their jobs. A
-                thread cannot be cancelled, so it may still run.
+            grace_s: after ``stop``, wait this long for the handlers, and then give their jobs back.
+                That attempt does not count. A thread cannot be cancelled, so it may still run.
+            log_messages: log the messages of all exceptions, although they may quote records.
+
+        Raises:
+            InvalidArgument: ``handler`` is an ``async def`` function or a generator, or has
+                returned a coroutine.
         """
-        options = WorkOptions(concurrency, retry_delay_s, max_retry_delay_s, None, grace_s)
-        if is_async(handler) or not callable(handler):
-            raise InvalidArgument(_NOT_FOR_THREADS)
-        stop = threading.Event() if stop is None else stop
-        if not hasattr(stop, "wait") or is_async(stop.wait):
-            raise InvalidArgument(f"stop must be a threading.Event, not {stop!r:.80}")
-        self.open()
-        threads = ThreadPoolExecutor(concurrency, "quorumlog-worker")
-        stopping = asyncio.Event()
+        options = WorkOptions(
+            concurrency, retry_delay_s, max_retry_delay_s, None, grace_s, log_messages
+        )
+        work_in_threads(self, handler, options, stop)
 
-        fatal: list[BaseException] = []
 
-        def call(job: SyncJob[V]) -> BaseException | None:
-            """Returns the error: asyncio cannot pass on StopIteration or SystemExit."""
-            try:
-                result = handler(job)
-            except BaseException as error:
-                if not isinstance(error, Exception | asyncio.CancelledError):
-                    fatal.append(error)
-                return error
-            if inspect.iscoroutine(result):
-                result.close()
-                fatal.append(InvalidArgument(_NOT_FOR_THREADS))
-                return fatal[-1]
-            return None
+def work_in_threads(
+    queue: SyncQueue[V],
+    handler: Callable[[SyncJob[V]], object],
+    options: WorkOptions,
+    stop: threading.Event | None,
+) -> None:
+    """As ``SyncQueue.work``, with the options that only ``quorumlog work`` has."""
+    callables.check_function(HANDLER, handler)
+    if callables.is_async(handler):
+        raise InvalidArgument(
+            "handler must be a function without `async`: use `AsyncClient` for coroutines"
+        )
+    stop = threading.Event() if stop is None else stop
+    if not hasattr(stop, "wait") or callables.is_async(stop.wait):
+        raise InvalidArgument(f"stop must be a threading.Event, not {stop!r:.80}")
+    queue.open()
 
-        async def handle(job: SyncJob[V]) -> None:
-            called = threads.submit(hooks.tracer.in_this_context(call), job)
-            error = await asyncio.wrap_future(called)
-            if error in fatal:
-                worker.stop_taking()
-                raise RuntimeError(f"the handler has ended the worker: {error!r}")
-            if error is not None:
-                raise error
+    def call(job: SyncJob[V]) -> object:
+        result = handler(job)
+        # A decorator may have passed the call to an executor.
+        return result.result() if isinstance(result, Future) else result
 
-        worker = Worker(self._take, handle, options, self._queue.rng, self._queue.job_durations)
-        running = self._background.start(worker.run(stopping))
+    def handle(job: SyncJob[V]) -> Awaitable[object]:
+        return threads.call(copy_context(), call, job)
+
+    inner, background, stopping = queue._queue, queue._background, asyncio.Event()
+    worker = Worker(queue._take, handle, callables.ran, options, inner.rng, inner.job_durations)
+    with closing(HandlerThreads(options.concurrency)) as threads:
+        running = background.start(worker.run(stopping))
         try:
             try:
                 while not running.done() and not stop.wait(_STOP_CHECK_S):
                     pass
             finally:
-                self._background.call(stopping.set)
-                running.result()
+                background.call(stopping.set)
+                error = running.result()
         finally:
             running.cancel()
-            threads.shutdown(wait=False)
-        if fatal:
-            raise fatal[0]
+    if error is not None:
+        raise error

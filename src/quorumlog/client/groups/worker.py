@@ -2,17 +2,20 @@
 
 import asyncio
 import random
+import traceback
 from collections.abc import Awaitable, Callable
+from contextvars import copy_context
 from dataclasses import dataclass
 from time import perf_counter
-from typing import Any, Final, Generic
+from typing import Any, Final, Generic, cast
 
+from quorumlog import affinity
 from quorumlog.client.groups.jobs import J, Reject, rejected, released
-from quorumlog.client.groups.session import ACCEPTED, Outcome
+from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.coordination import arguments
-from quorumlog.errors import UndecodableValue
+from quorumlog.errors import ConfigError, UndecodableValue
 from quorumlog.groups.headers import delay_ms
-from quorumlog.logger import error_text, get_logger
+from quorumlog.logger import error_text, get_logger, text_of
 from quorumlog.metrics import Histogram
 from quorumlog.tracing import hooks
 
@@ -23,17 +26,24 @@ DEFAULT_MAX_RETRY_DELAY_S: Final = 600.0
 DEFAULT_GRACE_S: Final = 25.0
 """Less than the 30 s after which Kubernetes kills a container."""
 MAX_CONCURRENCY: Final = 10_000
+HANDLER: Final = "the handler"
 
 
 @dataclass(frozen=True, slots=True)
 class WorkOptions:
-    """``Queue.work`` describes them."""
+    """``Queue.work`` describes them.
+
+    Attributes:
+        survives: ``sys.exit`` and other errors that are no ``Exception`` do not end the work.
+    """
 
     concurrency: int
     retry_delay_s: float
     max_retry_delay_s: float
     timeout_s: float | None
     grace_s: float
+    log_messages: bool
+    survives: bool = False
 
     def __post_init__(self) -> None:
         arguments.number("concurrency", self.concurrency, 1, MAX_CONCURRENCY)
@@ -41,88 +51,151 @@ class WorkOptions:
         delay_ms("max_retry_delay_s", self.max_retry_delay_s)
         arguments.time_limit(self.timeout_s)
         arguments.seconds("grace_s", self.grace_s)
+        arguments.flag("log_messages", self.log_messages)
 
 
 class Worker(Generic[J]):
-    """A handler does not wait for the outcome of its previous job to be replicated."""
+    """Each job has a task of its own, with a copy of the context in which the worker was created.
+    So neither context variables nor cancellations reach the next job.
+
+    A handler does not wait for the outcome of its previous job to be replicated.
+    """
 
     def __init__(
         self,
         get: Callable[[], Awaitable[J]],
         handler: Callable[[J], Awaitable[object]],
+        check: Callable[[str, object], object],
         options: WorkOptions,
         rng: random.Random,
         durations: Histogram | None,
     ) -> None:
+        """``check`` raises ConfigError for the result of a handler that has not run."""
         self._durations = durations
         self._get = get
         self._handler = handler
+        self._check = check
         self._options = options
         self._rng = rng
-        self._is_stopping = False
-        self._busy: set[asyncio.Task[Any] | None] = set()
+        self._context = copy_context()
+        self._is_stopping = self._is_cutting_off = False
+        self._tasks: dict[asyncio.Task[Any], J | None] = {}
+        """The job of each task. None: it waits for one."""
+        self._error: BaseException | None = None
+        self._failed = asyncio.Event()
 
-    async def run(self, stop: asyncio.Event) -> None:
-        """Return when ``stop`` is set and the handlers have ended. Raises the errors of ``get``."""
-        tasks = [asyncio.create_task(self._serve()) for _ in range(self._options.concurrency)]
-        stopping = asyncio.create_task(stop.wait())
+    async def run(self, stop: asyncio.Event) -> BaseException | None:
+        """Return when ``stop`` is set and the handlers have ended.
+
+        Returns the error that has ended the work instead, for the caller to raise: SystemExit and
+        KeyboardInterrupt would end the event loop here.
+        """
+        if stop.is_set():
+            return None
+        self._loop = asyncio.get_running_loop()
+        for _ in range(self._options.concurrency):
+            self._start()
+        ends = [asyncio.create_task(each.wait()) for each in (stop, self._failed)]
         try:
-            await asyncio.wait([stopping, *tasks], return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             self._is_stopping = True
-            for task in tasks:
-                if task not in self._busy:
+            for task, job in self._tasks.items():
+                if job is None:
                     task.cancel()
-            await asyncio.wait(tasks, timeout=self._options.grace_s)
+            if self._tasks:
+                await asyncio.wait(list(self._tasks), timeout=self._options.grace_s)
         finally:
-            self._is_stopping = True
-            for each in (stopping, *tasks):
-                each.cancel()
-            outcomes = await asyncio.gather(stopping, *tasks, return_exceptions=True)
-        for outcome in outcomes:
-            if isinstance(outcome, Exception):
-                raise outcome
+            await self._cut_off([*ends, *self._tasks])
+        return self._error
 
-    def stop_taking(self) -> None:
-        """For a handler: as ``stop``, from the moment at which that handler ends."""
+    async def _cut_off(self, tasks: list["asyncio.Task[Any]"]) -> None:
+        self._is_stopping = self._is_cutting_off = True
+        for task in tasks:
+            task.cancel()
+        try:
+            await asyncio.wait(tasks)
+        finally:
+            # If this was cancelled too, some handlers have not ended.
+            for job in self._tasks.values():
+                if job is not None and not job.is_settled:
+                    job.settle_soon(GIVEN_BACK)
+
+    def _start(self) -> None:
+        self._tasks[self._loop.create_task(self._serve(), context=self._context.copy())] = None
+
+    def _fail(self, error: BaseException) -> None:
         self._is_stopping = True
+        if self._error is None:
+            self._error = error
+        self._failed.set()
 
     async def _serve(self) -> None:
-        task = asyncio.current_task()
-        while not self._is_stopping:
-            job = await self._get()
-            self._busy.add(task)
-            outcome, began_s = _STOPPED, perf_counter()
-            try:
+        """Process one job, and start the task for the next one."""
+        task = cast("asyncio.Task[Any]", asyncio.current_task())
+        try:
+            if not self._is_stopping:
+                self._tasks[task] = job = await self._get()
+                began_s = perf_counter()
                 outcome = await self._outcome_of(job)
-            finally:
-                self._busy.discard(task)
                 if self._durations is not None:
                     self._durations.observe(perf_counter() - began_s)
                 if not job.is_settled:
                     job.settle_soon(outcome)
+        except asyncio.CancelledError:
+            pass
+        except Exception as error:
+            self._fail(error)
+        del self._tasks[task]
+        if not self._is_stopping:
+            self._start()
 
     async def _outcome_of(self, job: J) -> Outcome:
-        limit_s, timeout = self._options.timeout_s, None
+        limit_s, timeout, forks = self._options.timeout_s, None, affinity.forks()
         try:
             with hooks.tracer.process(job):
                 if limit_s is None:
-                    await self._handler(job)
+                    result = await self._handler(job)
                 else:
                     async with asyncio.timeout(limit_s) as timeout:
-                        await self._handler(job)
-        except Reject as error:
-            return rejected(str(error))
-        except (Exception, asyncio.CancelledError) as error:
-            if isinstance(error, asyncio.CancelledError) and self._is_stopping:
-                raise
-            _log.warning("job_failed", job=repr(job), error=error_text(error), exc_info=error)
-            if isinstance(error, UndecodableValue) and error.record is job.record:
-                return rejected(str(error))
-            reason = f"{type(error).__name__}: {error}".removesuffix(": ")
-            if timeout is not None and timeout.expired():
-                reason = f"the handler has not ended within {limit_s:g} s"
-            return released(self._delay_s(job.attempt), reason)
+                        result = await self._handler(job)
+        except BaseException as error:
+            if affinity.forks() != forks:
+                affinity.exit_child(error)
+            if self._loop.is_closed():
+                raise  # the garbage collector closes this coroutine
+            return self._after_error(job, error, timeout is not None and timeout.expired())
+        if affinity.forks() != forks:
+            affinity.exit_child(None)
+        if result is not None:
+            try:
+                self._check(HANDLER, result)
+            except ConfigError as error:
+                self._fail(error)
+                return GIVEN_BACK
         return ACCEPTED
+
+    def _after_error(self, job: J, raised: BaseException, is_late: bool) -> Outcome:
+        options, error = self._options, raised
+        while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+            error = error.exceptions[0]  # as from a task group
+        if isinstance(error, Reject):
+            return rejected(text_of(error))
+        is_cancelled = isinstance(error, asyncio.CancelledError)
+        if not (is_cancelled and self._is_cutting_off):
+            describe = _with_message if options.log_messages else _without_records
+            _log.warning("job_failed", job=repr(job), error="", exc_info=raised, describe=describe)
+        if not (is_cancelled or isinstance(error, Exception) or options.survives):
+            self._fail(raised)
+        if self._is_cutting_off:
+            return GIVEN_BACK
+        if isinstance(error, UndecodableValue) and error.record is job.record:
+            return rejected(str(error))
+        reason = _with_message(error)
+        if is_late:
+            reason = f"the handler has not ended within {options.timeout_s:g} s"
+        elif isinstance(error, SystemExit):
+            reason = f"RuntimeError: the handler has called sys.exit({text_of(error)})"
+        return released(self._delay_s(job.attempt), reason)
 
     def _delay_s(self, attempt: int) -> float:
         options = self._options
@@ -131,4 +204,15 @@ class Worker(Generic[J]):
         return float(min(delay_s, options.max_retry_delay_s))
 
 
-_STOPPED: Final = released(0.0, "the worker was stopped before the handler had ended")
+def _with_message(error: BaseException) -> str:
+    return f"{type(error).__name__}: {text_of(error)}".removesuffix(": ")
+
+
+def _without_records(error: BaseException) -> str:
+    """As ``error_text``, but with a missing key that is a literal of the code that asked for it,
+    and so no part of a record."""
+    if type(error) is KeyError and len(error.args) == 1 and type(key := error.args[0]) is str:
+        for frame, _ in traceback.walk_tb(error.__traceback__):
+            if any(type(each) is str and each == key for each in frame.f_code.co_consts):
+                return _with_message(error)
+    return error_text(error)

@@ -1,0 +1,53 @@
+"""Calls an ``async def`` handler, also one that a decorator has made a plain function."""
+
+import inspect
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing, contextmanager
+from contextvars import copy_context
+from typing import Any, Final
+
+from quorumlog import callables
+from quorumlog.client.groups.handler_threads import HandlerThreads
+from quorumlog.client.groups.worker import MAX_CONCURRENCY
+from quorumlog.logger import text_of
+
+_NO_LOOP: Final = ("no running event loop", "no current event loop")
+"""The messages of asyncio, which has no class for this error."""
+
+
+@contextmanager
+def awaiting(handler: Callable[[Any], object]) -> Iterator[Callable[[Any], Awaitable[object]]]:
+    """Yield a function that returns when ``handler`` has run to its end."""
+    if callables.is_async(handler):
+        yield lambda job: callables.awaited(handler(job))
+    else:
+        with closing(HandlerThreads(MAX_CONCURRENCY)) as threads:
+            yield _Decorated(handler, threads).call
+
+
+class _Decorated:
+    """A decorator either returns an awaitable, or runs the coroutine itself, as with
+    ``asyncio.run``. Only a call tells which. It is made in a thread, where the second kind works,
+    until the handler has returned an awaitable."""
+
+    def __init__(self, handler: Callable[[Any], object], threads: HandlerThreads) -> None:
+        self._handler = handler
+        self._threads = threads
+        self._is_for_loop = False
+
+    async def call(self, job: object) -> object:
+        result = self._handler(job) if self._is_for_loop else await self._call_in_thread(job)
+        self._is_for_loop = self._is_for_loop or inspect.isawaitable(result)
+        return await callables.awaited(result)
+
+    async def _call_in_thread(self, job: object) -> object:
+        context = copy_context()
+        try:
+            result = await self._threads.call(context, self._handler, job)
+        except RuntimeError as error:
+            if not any(each in text_of(error) for each in _NO_LOOP):
+                raise
+            return self._handler(job)  # the decorator creates a task
+        for variable, value in context.items():
+            variable.set(value)  # the decorator may have set it for the coroutine
+        return result
