@@ -15,7 +15,8 @@ from bench.servers import ServerFailed
 POSTGRESQL_USER: Final = "test"
 POSTGRESQL_READY: Final = "ready to accept connections"
 
-_USER: Final = "nobody" if os.getuid() == 0 else None
+# Not `user=` of subprocess: that forks, which fails while gRPC has connections in this process.
+_AS_USER: Final = ["setpriv", "--reuid=nobody"] if os.getuid() == 0 else []
 """Database servers do not run as root."""
 _START_TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.05
@@ -48,7 +49,7 @@ def install_postgresql(programs: Path, directory: Path, *settings: str) -> list[
 
 def install(command: list[str]) -> None:
     """Run the program that creates the files of a server. Raises ServerFailed."""
-    done = subprocess.run(command, check=False, capture_output=True, text=True, user=_USER)
+    done = subprocess.run([*_AS_USER, *command], check=False, capture_output=True, text=True)
     if done.returncode:
         raise ServerFailed(f"{command[0]} ended with {done.returncode}: {done.stderr.strip()}")
 
@@ -63,7 +64,7 @@ def running(
     deadline_s = time.monotonic() + _START_TIMEOUT_S
     with (
         log.open("w") as output,
-        subprocess.Popen(command, stdout=output, stderr=output, user=_USER) as process,
+        subprocess.Popen([*_AS_USER, *command], stdout=output, stderr=output) as process,
     ):
         try:
             while when_ready not in (logged := log.read_text("utf-8")):
