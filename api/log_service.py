@@ -34,7 +34,7 @@ from quorumlog.api.limits import Limits
 from quorumlog.api.produce_request import parse_request
 from quorumlog.api.produce_stream import METHOD as PRODUCE_STREAM
 from quorumlog.api.produce_stream import ProduceStream
-from quorumlog.api.selection_stream import Selections, SelectionStream
+from quorumlog.api.selection_stream import SelectionStream
 from quorumlog.api.status import CallContext, abort, aborting
 from quorumlog.api.tail_stream import TailStream
 from quorumlog.api.write_attempts import in_its_epoch
@@ -91,7 +91,6 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
         self._broker = broker
         self._metrics = metrics or RequestMetrics()
         self._limits = limits or Limits()
-        self._selections = Selections(broker, self._limits)
         self._messages: TurnCache[tuple[int, int], tuple[Fetched, FetchMessage]] = TurnCache()
 
     @aborting
@@ -186,8 +185,9 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
     async def ConsumeSelected(
         self, requests: AsyncIterable[quorumlog_pb2.ConsumeSelectedRequest], context: CallContext
     ) -> AsyncIterator[quorumlog_pb2.ConsumeSelectedResponse]:
+        stream = SelectionStream(self._broker, self._limits)
         try:
-            async with aclosing(SelectionStream(self._selections).responses(requests)) as responses:
+            async with aclosing(stream.responses(requests)) as responses:
                 async for response in responses:
                     yield response
         except QuorumlogError as error:

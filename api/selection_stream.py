@@ -1,22 +1,20 @@
 """Serves ConsumeSelected: sends a client only the batches that have a record it waits for.
 
-One task for each partition looks at every new batch once, and wakes the streams that select it. So
-the other streams cost an append nothing. A stream keeps no batches: it reads them from the log when
-its client has room.
+The replica wakes the stream for such a batch (``broker/partition/selections.py``). The stream keeps
+no batches: it reads them from the log when its client has room.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable
-from contextlib import suppress
-from copy import copy
-from functools import partial
+from collections.abc import AsyncGenerator, AsyncIterable
+from contextlib import aclosing, suppress
 from typing import Final
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.limits import Limits
-from quorumlog.broker.port import BrokerPort, Fetch
+from quorumlog.broker.partition.selections import Selections
+from quorumlog.broker.port import BrokerPort
 from quorumlog.broker.topic_id import TopicId
-from quorumlog.errors import InvalidArgument
+from quorumlog.errors import InvalidArgument, NotLeader
 from quorumlog.log.batch import BatchHeader, iterate_batches, join_batches
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
 from quorumlog.tasks import Wakeup
@@ -26,84 +24,21 @@ MAX_SELECTOR_BYTES: Final = 32 * 1024 * 1024
 """Of all selectors of one stream together."""
 
 
-class Selections:
-    """The partitions of a node that have such streams."""
+class SelectionStream:
+    """Serves one call. Implements ``SelectingReader``."""
 
     def __init__(self, broker: BrokerPort, limits: Limits) -> None:
-        self.broker = broker
-        self.limits = limits
-        self._partitions: dict[tuple[TopicId, int], _Partition] = {}
-
-    def join(
-        self, stream: "SelectionStream", topic: str, number: int, topic_id: TopicId, end: int
-    ) -> "_Partition":
-        """``end`` is the high watermark of the partition."""
-        key = topic_id, number
-        partition = self._partitions.get(key)
-        if partition is None:
-
-            def fetch(offset: int) -> Awaitable[Fetch]:
-                size_bytes, wait_s = self.limits.fetch_bytes, self.limits.max_wait_s
-                return self.broker.fetch(topic, number, offset, size_bytes, wait_s, True, topic_id)
-
-            partition = _Partition(fetch, end, partial(self._partitions.pop, key))
-            self._partitions[key] = partition
-        partition.streams[stream] = None
-        return partition
-
-
-class _Partition:
-    """Follows a partition while it has streams.
-
-    Attributes:
-        offset: the streams know of all batches before it that they have selected at the time.
-    """
-
-    def __init__(
-        self, fetch: Callable[[int], Awaitable[Fetch]], offset: int, on_end: Callable[[], object]
-    ) -> None:
-        self.offset = offset
-        self.streams: dict[SelectionStream, None] = {}
-        self.selectors: SelectorIndex[SelectionStream] = SelectorIndex()
-        self._on_end = on_end
-        self._task = asyncio.create_task(self._follow(fetch))
-
-    async def _follow(self, fetch: Callable[[int], Awaitable[Fetch]]) -> None:
-        try:
-            while True:
-                fetched = await fetch(self.offset)
-                for batch in iterate_batches(fetched.data):
-                    for stream in self.selectors.owners_in(batch):
-                        stream.note(batch.header)
-                self.offset = fetched.next_offset
-                if self.offset < fetched.high_watermark:
-                    await asyncio.sleep(0)  # the next read does not wait
-        except Exception as error:
-            # The streams raise it.
-            self._on_end()
-            for stream in self.streams:
-                stream.fail(copy(error))
-
-    def leave(self, stream: "SelectionStream") -> None:
-        del self.streams[stream]
-        if not self.streams and self._task.cancel():
-            self._on_end()
-
-
-class SelectionStream:
-    """Serves one call."""
-
-    def __init__(self, selections: Selections) -> None:
-        self._selections = selections
+        self._broker = broker
+        self._limits = limits
         self._selectors: SelectorIndex[None] = SelectorIndex()
         self._selector_bytes = 0
-        self._partition: _Partition | None = None
+        self._partition: Selections | None = None
         self._begin: pb.ConsumeSelectedRequest | None = None
         self._offset = 0
         self._read_until = 0
         """From here up to the offset of the partition, no batch is selected."""
         self._asked = self._answered = 0
-        self._error: BaseException | None = None
+        self._is_interrupted = False
         self._wakeup = Wakeup()
 
     async def responses(
@@ -121,18 +56,12 @@ class SelectionStream:
         try:
             while self._begin is None and not reader.done():
                 await self._wakeup.wait()
-            if self._begin is not None:
-                fetch, partition = await self._join(self._begin)
+            if (begin := self._begin) is not None:
+                partition = self._join(begin)
                 while not reader.done():
-                    number, end = self._asked, None
-                    while end is None or self._offset < end:
-                        response, high_watermark = await self._next(fetch, partition)
-                        end = high_watermark if end is None else end
-                        if self._offset >= end:
-                            self._answered = number
-                        response.number = self._answered
-                        yield response
-                        await asyncio.sleep(0)  # neither the read nor the send has to wait
+                    async with aclosing(self._up_to_the_end(begin, partition)) as responses:
+                        async for response in responses:
+                            yield response
                     if not reader.done():
                         await self._wait()
             reader.result()
@@ -141,17 +70,16 @@ class SelectionStream:
             if (joined := self._partition) is not None:
                 for selector in self._selectors:
                     joined.selectors.discard(selector, self)
-                joined.leave(self)
+                del joined.readers[self]
             await asyncio.gather(reader, return_exceptions=True)
 
     def note(self, header: BatchHeader) -> None:
-        """The batch is the next one that this stream selects."""
         self._skip_to(header.base_offset)
         self._read_until = header.next_offset
         self._wakeup.notify()
 
-    def fail(self, error: BaseException) -> None:
-        self._error = error
+    def interrupt(self) -> None:
+        self._is_interrupted = True
         self._wakeup.notify()
 
     async def _read(self, requests: AsyncIterable[pb.ConsumeSelectedRequest]) -> None:
@@ -190,34 +118,45 @@ class SelectionStream:
             if self._partition is not None:
                 self._partition.selectors.discard(selector, self)
 
-    async def _join(
-        self, begin: pb.ConsumeSelectedRequest
-    ) -> tuple[Callable[[int, int], Awaitable[Fetch]], _Partition]:
-        broker, topic, number = self._selections.broker, begin.topic, begin.partition
-        topic_id = TopicId(begin.topic_id) or broker.metadata.topic_id(topic)
-
-        def fetch(offset: int, max_bytes: int) -> Awaitable[Fetch]:
-            return broker.fetch(topic, number, offset, max_bytes, 0, begin.allow_follower, topic_id)
-
-        end = (await fetch(begin.offset, 0)).high_watermark
-        partition = self._partition = self._selections.join(self, topic, number, topic_id, end)
+    def _join(self, begin: pb.ConsumeSelectedRequest) -> Selections:
+        topic_id = TopicId(begin.topic_id) or self._broker.metadata.topic_id(begin.topic)
+        begin.topic_id = topic_id
+        partition = self._broker.select(self, begin.topic, begin.partition, topic_id)
         for selector in self._selectors:
             partition.selectors.add(selector, self)
+        self._partition = partition
         self._offset, self._read_until = begin.offset, partition.offset
-        return fetch, partition
+        return partition
 
-    async def _next(
-        self, fetch: Callable[[int, int], Awaitable[Fetch]], partition: _Partition
-    ) -> tuple[pb.ConsumeSelectedResponse, int]:
-        """The next response without its number, and the high watermark."""
-        if self._error is not None:
-            raise self._error
-        self._skip_to(partition.offset)
-        fetched = await fetch(self._offset, self._selections.limits.fetch_bytes)
-        batches = join_batches([*filter(self._selectors.owners_in, iterate_batches(fetched.data))])
-        self._offset = fetched.next_offset
-        response = pb.ConsumeSelectedResponse(batches=batches, next_offset=self._offset)
-        return response, fetched.high_watermark
+    async def _up_to_the_end(
+        self, begin: pb.ConsumeSelectedRequest, partition: Selections
+    ) -> AsyncGenerator[pb.ConsumeSelectedResponse]:
+        """At least one response. The last one answers the newest number."""
+        number, end = self._asked, partition.offset
+        while True:
+            self._skip_to(partition.offset)
+            fetched = await self._broker.fetch(
+                begin.topic,
+                begin.partition,
+                self._offset,
+                self._limits.fetch_bytes,
+                0.0,
+                begin.allow_follower,
+                TopicId(begin.topic_id),
+            )
+            # Only now, because the error of the fetch names the new leader.
+            if self._is_interrupted:
+                raise NotLeader("this node's replica of the partition has changed")
+            batches = [*filter(self._selectors.owners_in, iterate_batches(fetched.data))]
+            self._offset = fetched.next_offset
+            if is_last := self._offset >= end:
+                self._answered = number
+            yield pb.ConsumeSelectedResponse(
+                batches=join_batches(batches), next_offset=self._offset, number=self._answered
+            )
+            await asyncio.sleep(0)  # neither the read nor the send has to wait
+            if is_last:
+                return
 
     def _skip_to(self, offset: int) -> None:
         if self._offset >= self._read_until:
@@ -225,9 +164,10 @@ class SelectionStream:
 
     async def _wait(self) -> None:
         """Return when there is something to send, which can be a heartbeat."""
-        if self._offset >= self._read_until and self._asked == self._answered and not self._error:
+        is_idle = self._offset >= self._read_until and self._asked == self._answered
+        if is_idle and not self._is_interrupted:
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._selections.limits.heartbeat_s):
+                async with asyncio.timeout(self._limits.heartbeat_s):
                     await self._wakeup.wait()
 
 

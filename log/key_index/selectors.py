@@ -94,9 +94,15 @@ class SelectorIndex(Generic[T]):
     def owners_in(self, batch: Batch) -> dict[T, None]:
         """The owners of the selectors that select any record of ``batch``."""
         found: dict[T, None] = {}
-        if batch.header.kind is Kind.RECORDS:
-            for record in parse_body(decompress(batch.body, batch.header.codec)).records[:]:
-                key = record.key or (b"" if record.HasField("key") else None)
-                headers = record.headers[:] if self._header_selectors else ()
-                found |= self.owners_of(key, [(each.key, each.value) for each in headers])
+        if batch.header.kind is not Kind.RECORDS:
+            return found
+        owners, has_only_keys = self._owners, not (self._prefix_lengths or self._header_selectors)
+        for record in parse_body(decompress(batch.body, batch.header.codec)).records[:]:
+            key = record.key
+            if has_only_keys and (key, False, "") not in owners:
+                continue
+            headers = record.headers[:] if self._header_selectors else ()
+            found |= self.owners_of(
+                key if record.HasField("key") else None, [(one.key, one.value) for one in headers]
+            )
         return found

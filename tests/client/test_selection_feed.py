@@ -13,7 +13,6 @@ from quorumlog.broker.broker import Broker
 from quorumlog.client import selection_feed
 from quorumlog.eventstore import STREAM_DELETED, CaughtUp, NewEvent
 from support.coordinators import in_cluster, new_client, on_nodes
-from support.thorough import share
 
 
 def noted(data=None):
@@ -69,15 +68,14 @@ def test_idle_subscriptions_cause_no_work_for_an_append(reads, allow_follower):
         reads.clear()
         for _ in range(20):
             await store.append("busy", noted())
-        # One for each append at a node that has streams, and perhaps a heartbeat for each stream.
-        assert max(reads.values()) <= 20 + len(others)
+        assert reads.total() <= len(others), "at most a heartbeat for each client"
         await store.append("quiet-3", NewEvent(3, "quiet-3"))
         assert [(await task).data for task in tasks.pop("quiet-3")] == [3, 3, 3]
         assert not any(task.done() for each in tasks.values() for task in each)
 
         reads.clear()
-        await asyncio.sleep(20)
-        assert reads.total() <= 10 * len(others)
+        await asyncio.sleep(10)
+        assert reads.total() <= 4 * len(others)
         for other in others:
             await other.close()
         ends = await asyncio.gather(
@@ -85,14 +83,17 @@ def test_idle_subscriptions_cause_no_work_for_an_append(reads, allow_follower):
         )
         assert {type(each) for each in ends} == {StopAsyncIteration}
         await asyncio.sleep(1)
-        reads.clear()
-        await store.append("busy", noted())
-        assert not reads
+        group = cluster.metadata.partition("s", 0).group
+        for node in cluster.nodes.values():
+            selections = cluster.replica(node, group).state_machine.selections
+            assert not selections.readers
+            assert not selections.selectors
 
     in_cluster(scenario)
 
 
-@pytest.mark.parametrize("seed", share(range(12), every=4))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(6))
 def test_no_event_is_lost_or_repeated_while_nodes_fail(seed, monkeypatch):
     """Readers are slow, absent or cancelled. With some seeds, the nodes refuse the stream."""
     rng = random.Random(seed)

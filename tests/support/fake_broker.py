@@ -17,6 +17,7 @@ from quorumlog.broker.partition.producers import (
     PendingProducers,
     ProducerTable,
 )
+from quorumlog.broker.partition.selections import SelectingReader, Selections
 from quorumlog.broker.peer_calls import Unreachable
 from quorumlog.broker.port import (
     At,
@@ -497,6 +498,11 @@ class FakeBroker:
             join_batches([each for each in chosen if each.header.kind is Kind.RECORDS])
         )
         return Fetch(data, next_offset, log.log_start_offset, log.high_watermark)
+
+    def select(
+        self, reader: SelectingReader, topic: str, partition: int, topic_id: TopicId
+    ) -> Selections:
+        raise NotImplementedError("tests of selections use the real broker")
 
     async def find_offset(
         self, topic: str, partition: int, start: Start, topic_id: TopicId = ANY_TOPIC

@@ -14,6 +14,7 @@ from quorumlog.broker.partition.client_state import ClientState
 from quorumlog.broker.partition.keyed_records import KeyedRecordHandler
 from quorumlog.broker.partition.leader import ClientStateHandler, LedPartition
 from quorumlog.broker.partition.producers import Duplicate, InFlight
+from quorumlog.broker.partition.selections import SelectingReader, Selections
 from quorumlog.broker.port import (
     At,
     CheckpointAck,
@@ -366,6 +367,14 @@ class Broker:
             # Other nodes have the records, and one of them will be the leader soon.
             raise NotLeader("this node's replica of the partition is damaged") from error
         return Fetch(fetched.data, fetched.next_offset, start, end)
+
+    def select(
+        self, reader: SelectingReader, topic: str, partition: int, topic_id: TopicId
+    ) -> Selections:
+        """Tell ``reader`` of the new batches that it selects; see :class:`BrokerPort`."""
+        hosted = self._replicated(topic, partition, topic_id)
+        hosted.machine.selections.join(reader, hosted.readable[1])
+        return hosted.machine.selections
 
     async def find_offset(
         self, topic: str, partition: int, start: Start, topic_id: TopicId = ANY_TOPIC

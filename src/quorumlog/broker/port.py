@@ -11,6 +11,7 @@ from typing import Protocol
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import ClientState
+from quorumlog.broker.partition.selections import SelectingReader, Selections
 from quorumlog.broker.peer_calls import Unreachable
 from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.status.led_groups import LedGroups
@@ -326,6 +327,16 @@ class BrokerPort(Protocol):
 
         Raises:
             UnknownTopic, PartitionOutOfRange, NotLeader, OffsetOutOfRange.
+        """
+        ...
+
+    def select(
+        self, reader: SelectingReader, topic: str, partition: int, topic_id: TopicId
+    ) -> Selections:
+        """Add ``reader`` to the selections of this node's replica, which it has to leave again.
+
+        Raises:
+            UnknownTopic, TopicRecreated, PartitionOutOfRange, NotLeader.
         """
         ...
 

@@ -14,6 +14,7 @@ from quorumlog.broker.partition.client_state_commands import (
 )
 from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
 from quorumlog.broker.partition.producers import PendingProducers, ProducerTable
+from quorumlog.broker.partition.selections import Selections
 from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.partition.traffic import Traffic
@@ -50,6 +51,7 @@ class PartitionMachine:
         """At the leader: by checkpoint, the id of the consumer that committed last in this term."""
         self.epochs = LeaderEpochs()
         self.traffic = Traffic()
+        self.selections = Selections()
         self._start = WHOLE_LOG
         self._staged: ClientStateCommand | None = None
         self._appended_client_state: ClientState | None = None
@@ -81,6 +83,8 @@ class PartitionMachine:
 
     def apply(self, batch: Batch) -> ProduceAck | LogStart | ClientState | None:
         header = batch.header
+        if self.selections.readers:
+            self.selections.applied(batch)
         if self._staged is not None:
             if header.kind in (Kind.RECORDS, Kind.GAP):
                 self.client_state = self._staged.applied_to(self.client_state)
@@ -175,6 +179,7 @@ class PartitionMachine:
         self.client_state = state.client_state
         self.compaction = state.compaction
         self._staged = state.staged
+        self.selections.interrupt()
 
     def appended(self, header: BatchHeader) -> None:
         if header.kind is Kind.RECORDS:
@@ -184,4 +189,5 @@ class PartitionMachine:
     def leadership_lost(self) -> None:
         self.pending.clear()
         self.last_consumers.clear()
+        self.selections.interrupt()
         self._appended_client_state = None
