@@ -53,6 +53,7 @@ class AsyncEventStore:
         self._open_at_follower = open_at_follower
         self._types = checked_types(types)
         self._subjects = Subjects(subject_keys)
+        self._has_keys = subject_keys is not None
 
     async def append(
         self,
@@ -264,7 +265,8 @@ class AsyncEventStore:
         try:
             await self._log.close()
         finally:
-            await asyncio.to_thread(self._subjects.close)
+            if self._has_keys:
+                await asyncio.to_thread(self._subjects.close)
 
     def _opener(self, allow_follower: bool) -> AsyncOpenReader:
         if allow_follower and self._open_at_follower is not None:
