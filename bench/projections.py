@@ -16,7 +16,7 @@ _EVENTS: Final = 500_000
 _EVENTS_PER_APPEND: Final = 1_000
 _CUSTOMERS: Final = 1_000
 _COLUMNS: Final = "customer TEXT PRIMARY KEY, orders INTEGER NOT NULL"
-_UPSERT: Final = "VALUES (?, 1) ON CONFLICT DO UPDATE SET orders = orders + 1"
+_UPSERT: Final = "VALUES (?, 1) ON CONFLICT (customer) DO UPDATE SET orders = orders + 1"
 
 
 def measure_projections(directory: Path, scale: Scale) -> Figure:

@@ -4,10 +4,13 @@ import random
 import sqlite3
 from collections import Counter
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
+from sqlalchemy import Column, Integer, Text, create_engine
+from sqlalchemy.orm import Session, declarative_base, sessionmaker
 
 from projections.read_models import counting_orders, orders_in, place_orders
 from quorumlog import ConfigError, NotFound, ProjectionFailed
@@ -137,6 +140,126 @@ def test_a_database_that_is_locked_is_tried_again(store: EventStore, path: Path)
         assert runner.progress.error is None
     other.close()
     assert orders_in(path) == {"Ada": 2}
+
+
+def fill(db: sqlite3.Connection) -> None:
+    db.execute("PRAGMA max_page_count = 1")
+    try:
+        db.execute("INSERT INTO orders_by_customer_v1 VALUES (?, 1)", ["x" * 100_000])
+    finally:
+        db.execute("PRAGMA max_page_count = 1000000")
+
+
+def write_read_only(db: sqlite3.Connection) -> None:
+    db.execute("PRAGMA query_only = ON")
+    try:
+        db.execute("DELETE FROM orders_by_customer_v1")
+    finally:
+        db.execute("PRAGMA query_only = OFF")
+
+
+def interrupt(db: sqlite3.Connection) -> None:
+    db.set_progress_handler(lambda: 1, 1)
+    try:
+        db.execute("DELETE FROM orders_by_customer_v1")
+    finally:
+        db.set_progress_handler(None, 1)
+
+
+def raise_as(way: str, failure: Callable[[Any], None], db: Any) -> None:
+    try:
+        failure(db)
+    except sqlite3.Error as error:
+        if way == "itself":
+            raise
+        if way == "context":
+            raise ValueError from None
+        caught = error
+    if way == "cause":
+        raise ValueError from caught
+    raise ValueError(caught) if way == "argument" else ExceptionGroup("", [KeyError(), caught])
+
+
+@pytest.mark.parametrize("way", ["itself", "context", "cause", "argument", "group"])
+@pytest.mark.parametrize("failure", [fill, write_read_only, interrupt])
+@pytest.mark.parametrize("is_connection", [False, True])
+def test_a_failure_of_the_database_is_no_attempt_however_it_is_raised(
+    store: EventStore, path: Path, failure: Callable[[Any], None], way: str, is_connection: bool
+) -> None:
+    failures = [failure] * 3
+    projection = counting_orders(
+        before=lambda _, db: failures and raise_as(way, failures.pop(), db)
+    )
+    place_orders(store, "Ada", "Ada")
+    with closing(sqlite3.connect(path)) as connection:
+        database = connection if is_connection else path
+        ProjectionRunner(projection, store, database, attempts=1, set_aside=True).catch_up()
+    assert (failures, orders_in(path)) == ([], {"Ada": 2})
+
+
+def test_a_database_that_is_full_at_the_commit_is_no_attempt(store: EventStore, path: Path) -> None:
+    projection, pages = Projection("notes"), [1_000_000, 1, 1]
+
+    class Note(declarative_base()):
+        __tablename__ = projection.table("notes", "id INTEGER PRIMARY KEY, text TEXT")
+        id, text = Column(Integer, primary_key=True), Column(Text)
+
+    @projection.on("order-placed")
+    def add(_: Event, session: Session) -> None:
+        session.connection().exec_driver_sql(f"PRAGMA max_page_count = {pages.pop()}")
+        session.add(Note(text="x" * 100_000))
+
+    engine = create_engine(f"sqlite:///{path}")
+    place_orders(store, "Ada")
+    ProjectionRunner(projection, store, sessionmaker(engine), attempts=1).catch_up()
+    with Session(engine) as session:
+        assert (pages, session.query(Note).count()) == ([], 1)
+    engine.dispose()
+
+
+def test_an_error_that_the_program_handles_meanwhile_is_no_cause(
+    store: EventStore, path: Path
+) -> None:
+    place_orders(store, "Eve")
+    try:
+        raise sqlite3.OperationalError("database is locked")
+    except sqlite3.OperationalError:
+        with pytest.raises(ProjectionFailed):
+            ProjectionRunner(counting_orders(before=failing("Eve")), store, path).catch_up()
+
+
+def test_a_failure_of_the_database_is_no_attempt_of_a_retry(store: EventStore, path: Path) -> None:
+    place_orders(store, "Eve")
+    projection = counting_orders(before=failing("Eve"))
+    ProjectionRunner(projection, store, path, set_aside=True, attempts=1).catch_up()
+    with ReadModel(counting_orders(before=lambda _, db: fill(db)), path) as model:
+        before = model.failed_events()
+        with pytest.raises(sqlite3.OperationalError, match="full"):
+            model.retry(next(store.read_all()))
+        assert model.failed_events() == before
+
+
+@pytest.mark.parametrize("is_freed", [True, False])
+def test_a_runner_that_starts_waits_some_time_for_a_locked_database(
+    store: EventStore, path: Path, is_freed: bool
+) -> None:
+    connections: list[sqlite3.Connection] = []
+
+    def connect() -> sqlite3.Connection:
+        if is_freed and len(connections) == 3:
+            other.rollback()
+        connections.append(sqlite3.connect(path, timeout=0))
+        return connections[-1]
+
+    runner = ProjectionRunner(counting_orders(), store, connect)
+    with closing(sqlite3.connect(path)) as other:
+        other.execute("BEGIN EXCLUSIVE")
+        if is_freed:
+            runner.catch_up()
+        else:
+            with pytest.raises(sqlite3.OperationalError, match="locked"):
+                runner.catch_up()
+    assert len(connections) == (4 if is_freed else 8)
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -1,6 +1,9 @@
 """Declaring tables and handlers."""
 
+from collections.abc import Callable
+from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -8,7 +11,7 @@ import pytest
 from quorumlog import ConfigError
 from quorumlog.errors import UnknownEventType
 from quorumlog.eventstore import Event, EventStore, EventTypes, NewEvent
-from quorumlog.projections import Projection
+from quorumlog.projections import Projection, ProjectionRunner, ReadModel
 
 
 @pytest.mark.parametrize(
@@ -34,7 +37,7 @@ def test_a_handler_must_be_a_plain_function_for_its_own_types() -> None:
 
     async def handle(event: Event, db: object) -> None: ...
 
-    with pytest.raises(ConfigError, match="handle must be a plain function, without async"):
+    with pytest.raises(ConfigError, match="handler of 'x' must be a plain function"):
         projection.on("x")(handle)
     with pytest.raises(ConfigError, match="must be a function, not 'x'"):
         projection.on("x")("x")  # type: ignore[type-var]
@@ -43,6 +46,43 @@ def test_a_handler_must_be_a_plain_function_for_its_own_types() -> None:
     projection.on("x", "y")(print)
     with pytest.raises(ConfigError, match="'y' have a handler already"):
         projection.on("y")(print)
+
+
+async def coroutine(*_: object) -> None: ...
+
+
+def generator(*_: object) -> Any:
+    yield
+
+
+async def async_generator(*_: object) -> Any:
+    yield
+
+
+class AsyncCall:
+    async def __call__(self, *_: object) -> None: ...
+
+
+@pytest.mark.parametrize(
+    "function", [coroutine, generator, async_generator, AsyncCall(), contextmanager(generator)]
+)
+@pytest.mark.parametrize("is_decorated", [False, True])
+@pytest.mark.parametrize("is_setup", [False, True])
+def test_a_function_that_its_call_does_not_run_is_refused(
+    store: EventStore, path: Path, function: Callable[..., Any], is_decorated: bool, is_setup: bool
+) -> None:
+    projection = Projection("a")
+    store.append("orders", NewEvent({}, "x"))
+
+    def register_and_run() -> None:
+        register = projection.setup if is_setup else projection.on("x")
+        register((lambda *arguments: function(*arguments)) if is_decorated else function)
+        ProjectionRunner(projection, store, path, set_aside=True).catch_up()
+
+    with pytest.raises(ConfigError, match=r"must be a plain function|is a generator"):
+        register_and_run()
+    with ReadModel(projection, path) as model:
+        assert not any(row.position for row in model.versions())
 
 
 def test_handlers_can_name_registered_classes(store: EventStore) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from projections.read_models import counting_orders, orders_in, place_orders
 from quorumlog import Closed, ForeignReadModel, InvalidArgument, ProjectionLocked, open_event_store
-from quorumlog.eventstore import EventStore, NewEvent
+from quorumlog.eventstore import Event, EventStore, NewEvent
 from quorumlog.projections import Projection, ProjectionRunner
 
 
@@ -142,8 +142,8 @@ def test_a_live_runner_applies_events_that_wait_in_one_transaction(
 
     place_orders(store, *["Ada"] * 50)
     ProjectionRunner(counting_orders(), store, connect).catch_up()
-    # One to create the tables of all projections, one for those of this one.
-    assert statements.count("BEGIN IMMEDIATE") == 3
+    # Two create the tables of all projections, one takes the lock, one creates those of this one.
+    assert statements.count("BEGIN IMMEDIATE") == 5
 
 
 def test_events_without_a_handler_are_passed(store: EventStore, path: Path) -> None:
@@ -184,6 +184,18 @@ def test_only_one_runner_works_and_the_next_one_follows(store: EventStore, path:
     runners["second"].stop()
     assert applied == ["first", "first", "second"]
     assert orders_in(path) == {"Ada": 3}
+
+
+def test_only_one_runner_works_after_the_lock_file_was_deleted(
+    store: EventStore, path: Path
+) -> None:
+    applied: list[Event] = []
+    projection = counting_orders(before=lambda event, _: applied.append(event))
+    with ProjectionRunner(projection, store, path) as first:
+        next(path.parent.glob("*.lock")).unlink()
+        with ProjectionRunner(counting_orders(), store, path):
+            first.wait_for(place_orders(store, "Ada"))
+            assert (first.progress.state, applied) == ("waiting", [])
 
 
 def test_a_read_model_of_another_store_is_refused(store: EventStore, path: Path) -> None:

@@ -118,7 +118,7 @@ def server_directory() -> Iterator[Path]:
 def postgresql(directory: Path) -> Iterator[DatabaseServer]:
     """A new server with its files in ``directory``, which is a :func:`server_directory`."""
     _driver("psycopg")
-    programs = find_postgresql() or _missing("PostgreSQL")
+    programs = find_postgresql() or missing("PostgreSQL")
     with _port() as port:
         settings = "fsync=off", f"listen_addresses={HOST}", f"port={port}"
         command = install_postgresql(programs, directory, *settings)
@@ -132,7 +132,7 @@ def postgresql(directory: Path) -> Iterator[DatabaseServer]:
 def pgbouncer(directory: Path, upstream: DatabaseServer | None = None) -> Iterator[DatabaseServer]:
     """A pool with ``pool_mode = transaction`` in front of ``upstream``, or of a new PostgreSQL.
     ``stop`` and ``start`` only concern the pool."""
-    program = _find("pgbouncer") or _missing("PgBouncer")
+    program = _find("pgbouncer") or missing("PgBouncer")
     with ExitStack() as stack:
         upstream = upstream or stack.enter_context(postgresql(directory))
         port = stack.enter_context(_port())
@@ -156,8 +156,8 @@ def pgbouncer(directory: Path, upstream: DatabaseServer | None = None) -> Iterat
 def mariadb(directory: Path) -> Iterator[DatabaseServer]:
     """A new server, as :func:`postgresql`."""
     _driver("pymysql")
-    program = _find("mariadbd") or _missing("MariaDB")
-    installer = _find("mariadb-install-db") or _missing("MariaDB")
+    program = _find("mariadbd") or missing("MariaDB")
+    installer = _find("mariadb-install-db") or missing("MariaDB")
     options = ["--no-defaults", f"--datadir={directory / 'data'}", *_SMALL_INNODB]
     options += ["--innodb-log-file-size=8M", "--character-set-server=utf8mb4"]
     install([installer, *options, "--auth-root-authentication-method=normal"])
@@ -168,7 +168,7 @@ def mariadb(directory: Path) -> Iterator[DatabaseServer]:
 def mysql(directory: Path) -> Iterator[DatabaseServer]:
     """A new server of Oracle's MySQL, as :func:`postgresql`. It needs several seconds to start."""
     _driver("pymysql")
-    program = _find_mysql() or _missing("MySQL")
+    program = _find_mysql() or missing("MySQL")
     options = ["--no-defaults", f"--basedir={program.parents[1]}", *_SMALL_INNODB]
     options += [f"--datadir={directory / 'data'}", "--innodb-redo-log-capacity=8M"]
     options += ["--innodb-flush-method=nosync", "--skip-log-bin"]
@@ -223,10 +223,10 @@ def _driver(name: str) -> Any:
     try:
         return importlib.import_module(name)
     except ImportError:
-        _missing(name)
+        missing(name)
 
 
-def _missing(what: str) -> NoReturn:
+def missing(what: str) -> NoReturn:
     if os.environ.get("REQUIRE_DATABASES"):
         pytest.fail(f"{what} is not installed, and REQUIRE_DATABASES is set")
     pytest.skip(f"{what} is not installed")

@@ -1,11 +1,16 @@
 """The databases of read models: SQLite, and the program's own connections and sessions."""
 
+import inspect
 import os
+import re
+import socket
 import sqlite3
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
+from quorumlog.callables import is_async
 from quorumlog.errors import ConfigError
 from quorumlog.system import absolute_path
 
@@ -22,6 +27,16 @@ _DIALECTS: Final[Mapping[str, Dialect]] = {
     "mariadb": "mysql",
 }
 """The dialects of the packages that implement PEP 249."""
+
+_CONNECTION_STRING: Final = re.compile(
+    r"""
+    :// | ^(postgres(ql)?|mysql|mariadb|sqlite)(\+\w+)?:/   # a URL, also after `Path` has read it
+    | (password|passwd|pwd)\s*=
+    | (^|[\s;])(host|hostaddr|port|dbname|user|service|server|database|data\ source|dsn)\s*=
+    | ^[^/:@]*:.*@                                          # user:password@host
+    """,
+    re.IGNORECASE | re.VERBOSE,
+)
 
 
 class Database(Protocol):
@@ -44,10 +59,24 @@ class Database(Protocol):
         """False if a handler has ended the transaction. True if the driver cannot tell."""
         ...
 
+    @property
+    def was_disconnected(self) -> bool:
+        """Whether the transaction has lost its connection, although ``rollback`` will succeed."""
+        ...
+
+    def socket(self) -> int | None:
+        """The descriptor of the connection for the next transaction. None: it is not known."""
+        ...
+
     def begin(self) -> None: ...
 
     def execute(self, sql: str, *values: object) -> Sequence[Sequence[Any]]:
-        """Execute one statement, and return its rows. ``?`` in ``sql`` is a value."""
+        """Execute one statement, and return its rows. ``?`` in ``sql`` is a value. Without
+        ``values``, the database gets ``sql`` as it is."""
+        ...
+
+    def change(self, sql: str, *values: object) -> int:
+        """As :meth:`execute`, but return the number of changed rows."""
         ...
 
     def commit(self) -> None: ...
@@ -55,8 +84,42 @@ class Database(Protocol):
     def close(self) -> None: ...
 
 
+@contextmanager
+def transaction(database: Database) -> Iterator[None]:
+    """A transaction that can write."""
+    with rolling_back(database):
+        database.begin()
+        yield
+        database.commit()
+
+
+@contextmanager
+def rolling_back(database: Database) -> Iterator[None]:
+    """Roll back after an exception. That is raised even if the connection is lost."""
+    try:
+        yield
+    except BaseException:
+        with suppress(Exception):
+            database.rollback()
+        raise
+
+
+def has_table(database: Database, name: str) -> bool:
+    """Whether the table exists and can be read. This ends the transaction."""
+    try:
+        database.execute(f"SELECT 1 FROM {name} WHERE 1 = 0")
+    except Exception:
+        with suppress(Exception):
+            database.rollback()
+        return False
+    database.rollback()
+    return True
+
+
 class ConnectionDatabase:
     """A connection of a driver that implements PEP 249."""
+
+    was_disconnected = False
 
     def __init__(self, connection: Any, dialect: Dialect, placeholder: str, closes: bool) -> None:
         """``closes``: whether ``close`` closes the connection."""
@@ -69,18 +132,29 @@ class ConnectionDatabase:
     def is_in_transaction(self) -> bool:
         return True
 
+    def socket(self) -> int | None:
+        return socket_of(self.handle)
+
     def begin(self) -> None:
         """The driver begins a transaction with the first statement."""
 
     def execute(self, sql: str, *values: object) -> Sequence[Sequence[Any]]:
-        cursor = self.handle.cursor()
-        try:
-            cursor.execute(sql.replace("?", self._placeholder), values)
+        return self._run(sql, values)[0]
+
+    def change(self, sql: str, *values: object) -> int:
+        return self._run(sql, values)[1]
+
+    def _run(self, sql: str, values: Sequence[object]) -> tuple[Sequence[Sequence[Any]], int]:
+        with closing(self.handle.cursor()) as cursor:
+            if values:
+                cursor.execute(sql.replace("?", self._placeholder), values)
+            else:
+                # Even with an empty tuple, drivers would read % as a placeholder.
+                cursor.execute(sql)
             rows = cursor.fetchall() if cursor.description else ()
-        finally:
-            cursor.close()
+            count = cursor.rowcount
         # Programs can let their connections return rows as dicts.
-        return [tuple(row.values()) if isinstance(row, Mapping) else row for row in rows]
+        return [tuple(row.values()) if isinstance(row, Mapping) else row for row in rows], count
 
     def commit(self) -> None:
         self.handle.commit()
@@ -108,10 +182,25 @@ class SqliteDatabase(ConnectionDatabase):
     def begin(self) -> None:
         begin_immediate(self.handle)
 
-    def execute(self, sql: str, *values: object) -> Sequence[Sequence[Any]]:
+    def socket(self) -> None:
+        return None
+
+    def _run(self, sql: str, values: Sequence[object]) -> tuple[Sequence[Sequence[Any]], int]:
         cursor = self.handle.cursor()
         cursor.row_factory = None
-        return cursor.execute(sql, values).fetchall()
+        return cursor.execute(sql, values).fetchall(), cursor.rowcount
+
+
+def socket_of(connection: Any) -> int | None:
+    """The descriptor of the socket of a driver's connection. PEP 249 has no call for this."""
+    if is_of(connection, "psycopg", "psycopg2"):
+        return int(connection.fileno())
+    # pg8000 and PyMySQL.
+    for name in ("_usock", "_sock"):
+        found = getattr(connection, name, None)
+        if isinstance(found, socket.socket) and found.fileno() >= 0:
+            return found.fileno()
+    return None
 
 
 def begin_immediate(connection: sqlite3.Connection) -> None:
@@ -141,21 +230,45 @@ def database_source(database: Any) -> DatabaseSource:
         ConfigError: it is none of the supported objects.
     """
     if isinstance(database, str | os.PathLike):
-        scheme, is_address, _ = str(database).partition("://")
-        if is_address:
+        if _CONNECTION_STRING.search(os.fsdecode(database)):
+            # Any part of it may be a password.
             raise ConfigError(
-                f"database must be the path of an SQLite file, not {scheme}://...: pass a "
-                "connection or an engine of SQLAlchemy"
+                "database must be the path of an SQLite file, not a URL or connection string: pass "
+                "a function such as `lambda: psycopg.connect(...)`, or an engine of SQLAlchemy"
             )
         path = ":memory:" if database == ":memory:" else absolute_path("database", database)
         return DatabaseSource(lambda: _open_sqlite(path), True)
-    # Connections of sqlite3 can be called, too.
-    if callable(database) and not hasattr(database, "cursor"):
-        return DatabaseSource(lambda: _opened(database), True)
-    if _is_of("sqlalchemy", database) and hasattr(database, "connect"):
-        return DatabaseSource(lambda: _opened(database.connect), True)
+    _refuse_async(database)
+    if _connects(database):
+        connect = database if callable(database) else database.connect
+        return DatabaseSource(lambda: _opened(connect), True)
     wrapped = _wrapped(database, closes=False)
-    return DatabaseSource(lambda: wrapped, False)
+    # After a rollback, the connections and sessions of SQLAlchemy connect again by themselves.
+    return DatabaseSource(lambda: wrapped, is_of(database, "sqlalchemy"))
+
+
+def _connects(database: object) -> bool:
+    """Whether ``database`` is a function or an engine."""
+    # Connections of sqlite3 can be called, too.
+    if callable(database):
+        return not hasattr(database, "cursor")
+    return is_of(database, "sqlalchemy") and hasattr(database, "connect")
+
+
+def _refuse_async(database: object) -> None:
+    if (
+        is_async(database)
+        or is_async(getattr(database, "commit", None))
+        or inspect.isawaitable(database)
+        or is_of(database, "sqlalchemy.ext.asyncio", "asyncpg", "aiomysql", "aiosqlite")
+    ):
+        if inspect.iscoroutine(database):
+            database.close()  # otherwise Python warns that it was never awaited
+        raise ConfigError(
+            f"database must not be for asyncio, as this {type(database).__name__} is, because "
+            "handlers are plain functions that run in a thread: pass an engine of `create_engine`, "
+            "or a function that connects with a driver such as psycopg or PyMySQL"
+        )
 
 
 def _open_sqlite(path: str) -> Database:
@@ -175,6 +288,9 @@ def _open_sqlite(path: str) -> Database:
 
 def _opened(connect: Callable[[], Any]) -> Database:
     connection = connect()
+    _refuse_async(connection)
+    if isinstance(connection, str | os.PathLike) or _connects(connection):
+        return database_source(connection).open()
     try:
         return _wrapped(connection, closes=True)
     except BaseException:
@@ -190,7 +306,7 @@ def _wrapped(database: Any, *, closes: bool) -> Database:
         if database.in_transaction and getattr(database, "autocommit", True) is not False:
             raise ConfigError("the connection has an open transaction: commit it first")
         return SqliteDatabase(database, closes)
-    if _is_of("sqlalchemy", database):
+    if is_of(database, "sqlalchemy"):
         from quorumlog.projections.sqlalchemy_database import wrapped
 
         return wrapped(database, closes)
@@ -202,8 +318,10 @@ def _wrapped(database: Any, *, closes: bool) -> Database:
     raise unsupported(database)
 
 
-def _is_of(package: str, value: object) -> bool:
-    return any(kind.__module__.partition(".")[0] == package for kind in type(value).__mro__)
+def is_of(value: object, *packages: str) -> bool:
+    """Whether ``value`` has a class of one of ``packages``, which need not be installed."""
+    prefixes = tuple(f"{package}." for package in packages)
+    return any(f"{kind.__module__}.".startswith(prefixes) for kind in type(value).__mro__)
 
 
 def _placeholder_of(module: str) -> str:

@@ -1,10 +1,10 @@
 """What a projection does: its tables, and its handlers for the types of events."""
 
-import inspect
 import re
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeVar
 
+from quorumlog.callables import check_plain, ran
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
@@ -19,6 +19,7 @@ S = TypeVar("S", bound=Callable[[Any], object])
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}")
 _TABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,49}")
 """PostgreSQL allows 63 bytes, which have to be enough for the suffix and the names of indexes."""
+_SETUP: Final = "the function for `setup`"
 
 
 class Table(NamedTuple):
@@ -84,10 +85,15 @@ class Projection:
 
     def apply(self, event: Event, handle: Any) -> None:
         """Call the handler of ``event``, if there is one, with the connection or session."""
+        check_result(event, self._call(event, handle))
+
+    def _call(self, event: Event, handle: Any) -> object:
+        """Return the result of the handler, for :func:`check_result`."""
         found = self._handlers.get(event.type)
         if found is not None and (found.takes_erased or not event.is_erased):
             with hooks.tracer.process(event, self.name):
-                found.handler(event, handle)
+                return found.handler(event, handle)
+        return None
 
     def table(self, name: str, columns: str | None = None) -> str:
         """Declare a table, and return its name for handlers, such as ``orders_v1``.
@@ -114,14 +120,14 @@ class Projection:
 
         It gets the connection or session, once for each version, after the declared tables exist.
         """
-        _require_plain(function)
+        check_plain(_SETUP, function)
         self._setup.append(function)
         return function
 
     def create(self, handle: Any) -> None:
         """Call the functions that are decorated with :meth:`setup`."""
         for function in self._setup:
-            function(handle)
+            ran(_SETUP, function(handle))
 
     def on(self, *types: str | type, erased: bool = False) -> Callable[[H], H]:
         """A decorator for the handler of all events of ``types``: names, or registered classes.
@@ -142,7 +148,7 @@ class Projection:
             raise ConfigError("a handler needs the type of its events: @projection.on('NAME')")
 
         def register(handler: H) -> H:
-            _require_plain(handler)
+            check_plain(f"the handler of {names[0]!r}", handler)
             for name in names:
                 if name in self._handlers:
                     raise ConfigError(f"events of type {name!r} have a handler already")
@@ -152,10 +158,6 @@ class Projection:
         return register
 
 
-def _require_plain(function: Callable[..., object]) -> None:
-    if not callable(function):
-        raise ConfigError(f"a handler must be a function, not {function!r}")
-    if inspect.iscoroutinefunction(function):
-        raise ConfigError(
-            f"{function.__qualname__} must be a plain function, without async: it runs in a thread"
-        )
+def check_result(event: Event, result: object) -> None:
+    """Raise ConfigError if ``result`` shows that the handler of ``event`` has not run."""
+    ran(f"the handler of {event.type!r}", result)

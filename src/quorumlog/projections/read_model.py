@@ -1,13 +1,13 @@
 """Administration of a read model: its versions, and the events that were set aside."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+import sys
 from types import TracebackType
 from typing import Any
 
 from quorumlog.errors import NotFound
 from quorumlog.eventstore.models import Event
-from quorumlog.projections.databases import database_source
+from quorumlog.projections.databases import database_source, transaction
+from quorumlog.projections.failures import failure_code
 from quorumlog.projections.projection import Projection
 from quorumlog.projections.stored_state import (
     FailedEvent,
@@ -37,7 +37,7 @@ class ReadModel:
 
     def versions(self) -> list[StoredVersion]:
         """All stored versions of the projection, oldest first."""
-        with self._transaction():
+        with transaction(self._database):
             return self._state.versions()
 
     def drop_version(self, version: int) -> None:
@@ -49,7 +49,7 @@ class ReadModel:
         Raises:
             NotFound: it is not stored.
         """
-        with self._transaction():
+        with transaction(self._database):
             found = self._state.version(version, lock=True)
             if found is None:
                 raise NotFound(f"the database has no version {version} of {self._projection.name}")
@@ -57,7 +57,7 @@ class ReadModel:
 
     def failed_events(self) -> list[FailedEvent]:
         """The events that this version has set aside, oldest first."""
-        with self._transaction():
+        with transaction(self._database):
             return self._state.failed_events(self._projection.version)
 
     def retry(self, event: Event) -> None:
@@ -67,11 +67,12 @@ class ReadModel:
 
         Raises:
             NotFound: the event is not one of the failed events.
-            Exception: that of the handler. Then the event remains one of the failed events.
+            Exception: that of the handler or of the database. Then the event remains one of the
+                failed events. A failure of the database does not count as an attempt.
         """
-        version, database = self._projection.version, self._database
+        version, database, outer = self._projection.version, self._database, sys.exception()
         try:
-            with self._transaction():
+            with transaction(self._database):
                 # Until the end of this transaction, the runner applies no events.
                 self._state.version(version, lock=True)
                 self._delete(event.position)
@@ -79,8 +80,9 @@ class ReadModel:
         except NotFound:
             raise
         except Exception as error:
-            with self._transaction():
-                self._state.failed_again(version, event.position, error)
+            if failure_code(error, outer) is None:
+                with transaction(self._database):
+                    self._state.failed_again(version, event.position, error)
             raise
 
     def delete_failed(self, position: int) -> None:
@@ -89,7 +91,7 @@ class ReadModel:
         Raises:
             NotFound: it is not one of them.
         """
-        with self._transaction():
+        with transaction(self._database):
             self._delete(position)
 
     def close(self) -> None:
@@ -109,13 +111,3 @@ class ReadModel:
     def _delete(self, position: int) -> None:
         if not self._state.delete_failed(self._projection.version, position):
             raise NotFound(f"the event at position {position} is not one of the failed events")
-
-    @contextmanager
-    def _transaction(self) -> Iterator[None]:
-        self._database.begin()
-        try:
-            yield
-        except BaseException:
-            self._database.rollback()
-            raise
-        self._database.commit()

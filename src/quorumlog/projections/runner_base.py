@@ -32,16 +32,17 @@ class RunnerBase(Generic[Store]):
         set_aside: bool = False,
         keep_replaced: bool = False,
         wait_for_lock: bool = True,
+        timeout_s: float = 30.0,
     ) -> None:
         """
         Args:
             database: the database of the read model: the path of an SQLite file, a connection to
                 SQLite, PostgreSQL or MySQL (PEP 249), an engine or session of SQLAlchemy, or a
                 function that returns one of them. Nothing else may use a connection or session
-                meanwhile. With a path, an engine or a function, the runner connects again when the
-                connection is lost.
+                meanwhile. If the connection is lost, the runner connects again, unless it only has
+                a connection of a driver.
             attempts: how often to call a handler that raises an exception. The delay between two
-                calls grows from 0.1 to 30 seconds.
+                calls grows from 0.1 to 30 seconds. A failure of the database is no attempt.
             set_aside: what to do after the last attempt. False: the runner ends, and ``wait_for``
                 raises ProjectionFailed. True: the runner stores the event in the table
                 ``quorumlog_failed_events``, and continues with the next one. See
@@ -50,11 +51,14 @@ class RunnerBase(Generic[Store]):
                 replaced it.
             wait_for_lock: what to do while another runner, in this process or another, works on the
                 same version. True: wait until that one has ended. False: raise ProjectionLocked.
+            timeout_s: how long one event, or the creation of the tables, may take with PostgreSQL
+                or MySQL. Then the runner takes the connection for lost, and tries again with twice
+                the time.
 
         Raises:
             ConfigError: an argument cannot be used.
         """
-        options = Options(attempts, set_aside, keep_replaced, wait_for_lock)
+        options = Options(attempts, set_aside, keep_replaced, wait_for_lock, timeout_s)
         source = database_source(database)
         self._store = store
         self._worker = Worker(projection, source, options, SystemClock())

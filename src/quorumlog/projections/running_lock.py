@@ -1,61 +1,279 @@
-"""The lock that lets only one process run a version of a projection.
+"""The lock that lets only one runner work on a version of a projection.
 
-It is released when the process or its connection ends. Should it fail, the position of the
-projection still cannot be advanced twice, see :class:`quorumlog.projections.stored_state`.
+It is a row of ``quorumlog_projection_locks``, so it depends on no session, and works through any
+pool. Each transaction of the runner first writes to this row, if it still is the owner. So no other
+runner can take the lock during a transaction, and one that has lost it changes nothing.
+
+On a server the row is a lease, which ends by the clock of the database. With SQLite all runners are
+on one machine, and a lock file shows whether the owner still runs.
 """
 
+import hashlib
+import os
+import secrets
+import socket
 import zlib
-from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
-from quorumlog.projections.databases import Database
-from quorumlog.system import SystemDisk
+from quorumlog.errors import ConfigError
+from quorumlog.ports import Clock
+from quorumlog.projections.databases import Database, has_table, transaction
+from quorumlog.projections.failures import failure_code
+from quorumlog.projections.postgresql_views import copy_grants
+from quorumlog.system import SystemDisk, SystemLock
 
-Release = Callable[[], None]
+_LEASE_S: Final = 10.0
+"""Another runner can take the lock this long after the last transaction of its owner."""
+_RENEWALS: Final = 3
+"""How often an owner without events renews its lease in that time."""
+_OLD_LOCK_S: Final = 60.0
+"""How long a lock of release 0.2 counts while the position stays the same. That release could leave
+its lock in a pool, where no runner releases it."""
 
-# Advisory locks of PostgreSQL are for the whole database. The number of the table tells schemas
-# apart.
-_POSTGRESQL: Final = "{}('quorumlog_projections'::regclass::oid::int, CAST(? AS int))"
-_MYSQL: Final = "{}(CONCAT('quorumlog-', MD5(CONCAT(DATABASE(), ?)))"
+_TABLE: Final = "quorumlog_projection_locks"
+_COLUMNS: Final = (
+    "(name VARCHAR(100) NOT NULL, version INTEGER NOT NULL, owner VARCHAR(100) NOT NULL, "
+    "expires_at DOUBLE PRECISION NOT NULL, turn BIGINT, session_id BIGINT, "
+    "timeout_s DOUBLE PRECISION, PRIMARY KEY (name, version))"
+)
+"""``expires_at`` is in seconds since 1970. The last three columns describe the last transaction."""
+_ROW: Final = "name = ? AND version = ?"
+
+_NOW: Final = {
+    "sqlite": "0",
+    "postgresql": "extract(epoch FROM clock_timestamp())",
+    # UNIX_TIMESTAMP(NOW(6)) repeats an hour at the end of summer time.
+    "mysql": "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1e6",
+}
+_SESSION: Final = {"sqlite": "NULL", "postgresql": "pg_backend_pid()", "mysql": "CONNECTION_ID()"}
+_SKIP_LOCKED: Final = {
+    "postgresql": "SKIP LOCKED",
+    # Earlier releases of MySQL and MariaDB wait for the end of the other transaction.
+    "mysql": "/*!80001 SKIP LOCKED */ /*M!100600 SKIP LOCKED */",
+}
+_IDLE_SETTING: Final = "'idle_in_transaction_session_timeout'"
+_END_IF_IDLE: Final = (
+    f" RETURNING CASE WHEN extract(epoch FROM CAST(current_setting({_IDLE_SETTING}) AS interval)) "
+    "NOT BETWEEN 0.001 AND timeout_s "
+    f"THEN set_config({_IDLE_SETTING}, CAST(ceil(1000 * timeout_s) AS text), true) END"
+)
+"""Lets PostgreSQL end this transaction if the runner falls silent. A stricter setting remains."""
 
 
-def try_lock(database: Database, name: str, version: int) -> Release | None:
-    """Acquire the lock, and return how to release it. None: another runner has it."""
-    key = f"{name}-v{version}"
-    if database.dialect == "sqlite":
-        return _lock_file(database, key)
-    if database.dialect == "postgresql":
-        number = zlib.crc32(key.encode()) - 2**31
-        return _lock_session(
-            database,
-            "SELECT " + _POSTGRESQL.format("pg_try_advisory_lock"),
-            "SELECT " + _POSTGRESQL.format("pg_advisory_unlock"),
-            number,
-        )
-    return _lock_session(
-        database,
-        f"SELECT {_MYSQL.format('GET_LOCK')}, 0)",
-        f"SELECT {_MYSQL.format('RELEASE_LOCK')})",
-        key,
-    )
+class LockLost(Exception):
+    """Another runner has taken the lock."""
 
 
-def _lock_file(database: Database, key: str) -> Release | None:
-    path = next(row[2] for row in database.execute("PRAGMA database_list") if row[1] == "main")
-    if not path:
-        # A database in memory, which only this connection has.
-        return lambda: None
+def new_owner() -> str:
+    """The name of a runner in the table, which also shows an operator where it runs."""
+    return f"{ascii(socket.gethostname())[1:-1]:.64}:{os.getpid()}:{secrets.token_hex(8)}"
+
+
+def create_lock_table(database: Database) -> None:
+    """Create the table if necessary, beside ``quorumlog_projections`` and with its privileges.
+
+    Raises:
+        ConfigError: the user of the database may not create it.
+    """
+    if _has_lock_table(database):
+        return
     try:
-        return SystemDisk().lock(f"{path}-{key}.lock").release
-    except BlockingIOError:
-        return None
+        with transaction(database):
+            table = _qualified_table(database)
+            database.execute(f"CREATE TABLE IF NOT EXISTS {table} {_COLUMNS}")
+            if database.dialect == "postgresql":
+                copy_grants(database, "quorumlog_projections", table)
+    except Exception as error:
+        # In PostgreSQL, this fails if another process creates it at the same time.
+        if _has_lock_table(database):
+            return
+        if failure_code(error) in ("42501", "1142"):
+            raise ConfigError(
+                f"the user of the database may not create or read the table {_TABLE}: run `CREATE "
+                f"TABLE {_TABLE} {_COLUMNS}`, and grant SELECT, INSERT and UPDATE on it"
+            ) from error
+        raise
 
 
-def _lock_session(database: Database, lock: str, unlock: str, key: object) -> Release | None:
-    def release() -> None:
-        database.execute(unlock, key)
-        database.commit()
+def _has_lock_table(database: Database) -> bool:
+    return has_table(database, _qualified_table(database))
 
-    is_locked = database.execute(lock, key)[0][0]
-    database.commit()
-    return release if is_locked else None
+
+def _qualified_table(database: Database) -> str:
+    """With PostgreSQL's ``search_path``, the name alone could mean the table of another tenant."""
+    if database.dialect != "postgresql":
+        return _TABLE
+    [(schema,)] = database.execute(
+        "SELECT CAST(CAST(relnamespace AS regnamespace) AS text) FROM pg_class "
+        "WHERE oid = CAST('quorumlog_projections' AS regclass)"
+    )
+    return f"{schema}.{_TABLE}"
+
+
+class RunningLock:
+    """The lock of a version, as one connection sees it. Each method is part of the present
+    transaction."""
+
+    def __init__(
+        self, database: Database, name: str, version: int, owner: str, clock: Clock
+    ) -> None:
+        self._database = database
+        self._key = name, version
+        self._old_key = f"{name}-v{version}"
+        self._owner = owner
+        self._clock = clock
+        self._now = _NOW[database.dialect]
+        self._file: SystemLock | None = None
+        self._turn = 0
+        self._renewed_s: float | None = None
+        """None: this object does not have the lease."""
+        self._old_lock_seen = -1, 0.0
+        """The position at which a runner of release 0.2 is, and since when."""
+
+    @property
+    def is_leased(self) -> bool:
+        """Whether this object has a lease, which ends unless it is renewed."""
+        return self._renewed_s is not None
+
+    @property
+    def is_due(self) -> bool:
+        """Whether it is time to call :meth:`hold`."""
+        renewed_s = self._renewed_s
+        return renewed_s is not None and self._elapsed_s(renewed_s) > _LEASE_S / _RENEWALS
+
+    @property
+    def condition(self) -> tuple[str, tuple[object, ...]]:
+        """SQL with its values, which is false if the last :meth:`hold` was rolled back."""
+        sql = f"EXISTS (SELECT 1 FROM {_TABLE} WHERE {_ROW} AND owner = ? AND turn = ?)"
+        return sql, (*self._key, self._owner, self._turn)
+
+    def acquire(self, position: int, timeout_s: float) -> bool:
+        """False: another runner has the lock. ``position`` is that of the version.
+
+        Raises:
+            TimeoutError: a transaction on a lost connection of this runner has not ended yet.
+        """
+        database = self._database
+        is_sqlite = database.dialect == "sqlite"
+        if not (self._lock_file() if is_sqlite else self._lock_row(position)):
+            return False
+        database.change(
+            f"UPDATE {_TABLE} SET owner = ?, turn = 0 WHERE {_ROW}", self._owner, *self._key
+        )
+        self.hold(timeout_s)
+        return True
+
+    def hold(self, timeout_s: float, *, extra_s: float = 0.0) -> None:
+        """Keep the lock until the end of the transaction, and renew the lease.
+
+        Args:
+            timeout_s: the database may end the transaction if the runner is silent for this time.
+            extra_s: how much longer than usual the lease lasts.
+
+        Raises:
+            LockLost: another runner has it.
+        """
+        dialect = self._database.dialect
+        self._turn += 1
+        now_s = self._clock.monotonic_s()
+        count = self._database.change(
+            f"UPDATE {_TABLE} SET expires_at = {self._now} + ?, turn = ?, timeout_s = ?, "
+            f"session_id = {_SESSION[dialect]} WHERE {_ROW} AND owner = ?"
+            + (_END_IF_IDLE if dialect == "postgresql" else ""),
+            *(_LEASE_S + extra_s, self._turn, timeout_s, *self._key, self._owner),
+        )
+        self._renewed_s = now_s if count and dialect != "sqlite" else None
+        if not count:
+            raise LockLost
+
+    def end_lease(self, timeout_s: float) -> None:
+        """Let the next runner begin at once. Raises as :meth:`hold`."""
+        self.hold(timeout_s, extra_s=-2 * _LEASE_S)
+
+    def close(self) -> None:
+        if self._file is not None:
+            self._file.release()
+
+    def _elapsed_s(self, since_s: float) -> float:
+        return self._clock.monotonic_s() - since_s
+
+    def _lock_file(self) -> bool:
+        database = self._database
+        path = next(row[2] for row in database.execute("PRAGMA database_list") if row[1] == "main")
+        # Without a path, the database is in memory, and only this connection has it.
+        if path:
+            try:
+                self._file = SystemDisk().lock(f"{path}-{self._old_key}.lock")
+            except BlockingIOError:
+                return False
+        database.begin()
+        self._insert_row()
+        return True
+
+    def _lock_row(self, position: int) -> bool:
+        database, owner = self._database, self._owner
+        is_free = f"(owner = ? OR expires_at < {self._now})"
+        found = database.execute(
+            f"SELECT owner, {is_free} FROM {_TABLE} WHERE {_ROW}", owner, *self._key
+        )
+        if (found and not found[0][1]) or self._old_runner_works(position):
+            return False
+        if not found:
+            self._insert_row()
+        if database.execute(
+            f"SELECT 1 FROM {_TABLE} WHERE {_ROW} AND {is_free} "
+            f"FOR UPDATE {_SKIP_LOCKED[database.dialect]}",
+            *(*self._key, owner),
+        ):
+            return True
+        if database.dialect == "mysql":
+            self._end_silent_transaction()
+        if found and found[0][0] == owner:
+            raise TimeoutError("the database has not ended the transaction of a lost connection")
+        return False
+
+    def _insert_row(self) -> None:
+        is_mysql = self._database.dialect == "mysql"
+        self._database.change(
+            f"INSERT INTO {_TABLE} (name, version, owner, expires_at) VALUES (?, ?, '', 0) "
+            + ("ON DUPLICATE KEY UPDATE name = name" if is_mysql else "ON CONFLICT DO NOTHING"),
+            *self._key,
+        )
+
+    def _end_silent_transaction(self) -> None:
+        """End the transaction that has locked the row, if its runner has been silent for too long.
+
+        MySQL has no time limit for one transaction. One for the session would remain in a pool.
+        """
+        database = self._database
+        # As a statement, because a session of SQLAlchemy must keep its connection.
+        database.execute("ROLLBACK")
+        database.execute("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED")
+        for (session,) in database.execute(
+            f"SELECT id FROM {_TABLE} JOIN information_schema.processlist ON id = session_id "
+            f"WHERE {_ROW} AND command = 'Sleep' AND time > timeout_s",
+            *self._key,
+        ):
+            # It may have ended meanwhile, or belong to another user.
+            with suppress(Exception):
+                database.execute(f"KILL {int(session)}")
+
+    def _old_runner_works(self, position: int) -> bool:
+        """Whether a runner of release 0.2 has its lock, which belongs to its session."""
+        database, key = self._database, self._old_key
+        if database.dialect == "postgresql":
+            [(is_free,)] = database.execute(
+                "SELECT pg_try_advisory_xact_lock_shared(CAST(CAST(CAST('quorumlog_projections' "
+                "AS regclass) AS oid) AS int), CAST(? AS int))",
+                zlib.crc32(key.encode()) - 2**31,
+            )
+        else:
+            [(schema,)] = database.execute("SELECT DATABASE()")
+            digest = hashlib.md5(f"{schema}{key}".encode(), usedforsecurity=False).hexdigest()
+            [(is_free,)] = database.execute("SELECT IS_FREE_LOCK(?)", f"quorumlog-{digest}")
+        if is_free:
+            return False
+        if self._old_lock_seen[0] != position:
+            self._old_lock_seen = position, self._clock.monotonic_s()
+        return self._elapsed_s(self._old_lock_seen[1]) < _OLD_LOCK_S

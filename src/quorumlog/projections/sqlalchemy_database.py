@@ -4,7 +4,7 @@ import sqlite3
 from collections.abc import Sequence
 from typing import Any, cast
 
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection, CursorResult, text
 from sqlalchemy.orm import Session
 
 from quorumlog.errors import ConfigError
@@ -13,6 +13,7 @@ from quorumlog.projections.databases import (
     Dialect,
     begin_immediate,
     refuse_autocommit,
+    socket_of,
     unsupported,
 )
 
@@ -24,6 +25,8 @@ class SqlAlchemyDatabase:
         """``closes``: whether ``close`` closes the handle."""
         self.handle = handle
         self._closes = closes
+        self._used: Connection | None = None
+        """The connection of the present transaction."""
         name = self._connection.dialect.name
         if name not in ("sqlite", "postgresql", "mysql", "mariadb"):
             raise ConfigError(f"a projection needs SQLite, PostgreSQL or MySQL, not {name}")
@@ -33,7 +36,11 @@ class SqlAlchemyDatabase:
 
     @property
     def _connection(self) -> Connection:
-        return self.handle.connection() if isinstance(self.handle, Session) else self.handle
+        if isinstance(self.handle, Session):
+            return self.handle.connection()
+        if self.handle.closed:
+            raise ConfigError("the connection is closed: keep it open, or pass its engine")
+        return self.handle
 
     @property
     def _driver(self) -> object:
@@ -45,17 +52,35 @@ class SqlAlchemyDatabase:
         driver = self._driver
         return driver.in_transaction if isinstance(driver, sqlite3.Connection) else True
 
+    @property
+    def was_disconnected(self) -> bool:
+        return self._used is not None and self._used.invalidated
+
+    def socket(self) -> int | None:
+        return socket_of(self._driver)
+
     def begin(self) -> None:
+        self._used = self._connection
         driver = self._driver
         if isinstance(driver, sqlite3.Connection):
             begin_immediate(driver)
 
     def execute(self, sql: str, *values: object) -> Sequence[Sequence[Any]]:
+        found = self._run(sql, values)
+        return found.all() if found.returns_rows else ()
+
+    def change(self, sql: str, *values: object) -> int:
+        with self._run(sql, values) as found:
+            return found.rowcount
+
+    def _run(self, sql: str, values: Sequence[object]) -> CursorResult[Any]:
+        if not values:
+            # `text` would read :NAME as a placeholder, and the driver %.
+            return self._connection.exec_driver_sql(sql, execution_options={"no_parameters": True})
         first, *parts = sql.split("?")
         names = [f"v{number}" for number in range(len(values))]
         named = "".join(f":{name}{part}" for name, part in zip(names, parts, strict=True))
-        found = self._connection.execute(text(first + named), dict(zip(names, values, strict=True)))
-        return found.all() if found.returns_rows else ()
+        return self._connection.execute(text(first + named), dict(zip(names, values, strict=True)))
 
     def commit(self) -> None:
         self.handle.commit()

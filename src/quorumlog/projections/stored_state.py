@@ -10,9 +10,12 @@ from typing import Final, Literal, NamedTuple, cast
 
 from quorumlog.errors import ProjectionReplaced
 from quorumlog.eventstore.models import Event
-from quorumlog.logger import text_of
-from quorumlog.projections.databases import Database
+from quorumlog.logger import get_logger, text_of
+from quorumlog.projections import views
+from quorumlog.projections.databases import Database, has_table, transaction
 from quorumlog.projections.projection import Projection
+
+_log = get_logger(__name__)
 
 Status = Literal["creating", "building", "live", "replaced"]
 """``creating``: the tables may be incomplete. Only databases that commit after each CREATE TABLE
@@ -67,28 +70,16 @@ class FailedEvent(NamedTuple):
 def create_tables(database: Database) -> None:
     """Create the tables of this module if necessary, in a transaction of their own."""
     # The user of the database may be allowed to write to the tables, but not to create any.
-    if _has_tables(database):
+    if has_table(database, "quorumlog_failed_events"):
         return
     try:
-        database.begin()
-        for statement in _CREATE:
-            database.execute(statement)
-        database.commit()
+        with transaction(database):
+            for statement in _CREATE:
+                database.execute(statement)
     except Exception:
-        database.rollback()
         # In PostgreSQL, this fails if another process creates them at the same time.
-        if not _has_tables(database):
+        if not has_table(database, "quorumlog_failed_events"):
             raise
-
-
-def _has_tables(database: Database) -> bool:
-    try:
-        database.execute("SELECT 1 FROM quorumlog_failed_events WHERE 1 = 0")
-    except Exception:
-        return False
-    finally:
-        database.rollback()
-    return True
 
 
 class StoredState:
@@ -121,17 +112,18 @@ class StoredState:
             for version, status, position, event_id, tables in rows
         ]
 
-    def advance(self, version: int, position: int, event_id: str) -> None:
+    def advance(
+        self, version: int, position: int, event_id: str, condition: tuple[str, Sequence[object]]
+    ) -> bool:
         """Store that all events before ``position`` were applied or set aside. ``event_id`` is that
-        of the last one."""
-        self._database.execute(
+        of the last one. False: ``condition``, which is SQL with its values, is not true."""
+        sql, values = condition
+        count = self._database.change(
             "UPDATE quorumlog_projections SET position = ?, event_id = ? "
-            "WHERE name = ? AND version = ?",
-            position,
-            event_id,
-            self._name,
-            version,
+            f"WHERE name = ? AND version = ? AND {sql}",
+            *(position, event_id, self._name, version, *values),
         )
+        return count > 0
 
     # -- versions ------------------------------------------------------------------------------
 
@@ -160,10 +152,11 @@ class StoredState:
             )
         else:
             # The process ended in between, and the database had committed a part.
-            self._drop_tables(found)
+            views.drop_tables(self._database, _stored_names(found))
         for table in projection.tables:
             if table.columns is not None:
-                self._database.execute(f"CREATE TABLE {table.stored} ({table.columns})")
+                # The columns may end with a comment.
+                self._database.execute(f"CREATE TABLE {table.stored} ({table.columns}\n)")
         projection.create(self._database.handle)
         if live is None:
             self._show(projection)
@@ -189,39 +182,36 @@ class StoredState:
         if position > own.position and not always:
             return position
         self._show(projection)
-        shown = {table.name for table in projection.tables}
-        self._hide([name for each in live for name, _ in each.tables if name not in shown])
+        # Only MySQL has names that differ in nothing but their case.
+        fold = str if self._database.dialect == "mysql" else str.lower
+        shown = {fold(table.name) for table in projection.tables}
+        for name in [name for each in live for name, _ in each.tables if fold(name) not in shown]:
+            views.hide(self._database, name)
         for each in earlier:
             self._set_status(each.version, "replaced")
         self._set_status(projection.version, "live")
         if not keep_tables:
             for each in earlier:
-                self._drop_tables(each)
+                if not views.drop_tables_if_unused(self._database, _stored_names(each)):
+                    _log.warning(
+                        "projection_tables_kept", projection=self._name, version=each.version
+                    )
         return None
 
     def drop_version(self, version: StoredVersion) -> None:
         """Delete all that is stored for a version."""
         if version.status == "live":
-            self._hide([name for name, _ in version.tables])
-        self._drop_tables(version)
+            for name, _ in version.tables:
+                views.hide(self._database, name, until_rebuilt=True)
+        views.drop_tables(self._database, _stored_names(version))
         for table in ("quorumlog_failed_events", "quorumlog_projections"):
             self._database.execute(
                 f"DELETE FROM {table} WHERE name = ? AND version = ?", self._name, version.version
             )
 
     def _show(self, projection: Projection) -> None:
-        is_mysql = self._database.dialect == "mysql"
-        create = "CREATE OR REPLACE VIEW" if is_mysql else "CREATE VIEW"
         for table in projection.tables:
-            if not is_mysql:
-                # PostgreSQL replaces a view only by one with the same columns. MySQL would commit
-                # here, so that readers see no view.
-                self._hide([table.name])
-            self._database.execute(f"{create} {table.name} AS SELECT * FROM {table.stored}")
-
-    def _hide(self, names: Sequence[str]) -> None:
-        for name in names:
-            self._database.execute(f"DROP VIEW IF EXISTS {name}")
+            views.show(self._database, table.name, table.stored)
 
     def _set_status(self, version: int, status: Status) -> None:
         self._database.execute(
@@ -230,10 +220,6 @@ class StoredState:
             self._name,
             version,
         )
-
-    def _drop_tables(self, version: StoredVersion) -> None:
-        for _, stored in version.tables:
-            self._database.execute(f"DROP TABLE IF EXISTS {stored}")
 
     # -- events that were set aside ------------------------------------------------------------
 
@@ -276,6 +262,10 @@ class StoredState:
         found = self._database.execute(f"SELECT 1 FROM quorumlog_failed_events {where}", *key)
         self._database.execute(f"DELETE FROM quorumlog_failed_events {where}", *key)
         return bool(found)
+
+
+def _stored_names(version: StoredVersion) -> list[str]:
+    return [stored for _, stored in version.tables]
 
 
 def _description(error: BaseException) -> str:

@@ -17,9 +17,12 @@ from quorumlog.eventstore.models import CaughtUp, Event
 from quorumlog.logger import error_text, get_logger, text_of
 from quorumlog.ports import Clock
 from quorumlog.projections.databases import DatabaseSource
+from quorumlog.projections.failures import failure_code
 from quorumlog.projections.progress import Progress, RunnerState, Waiters
 from quorumlog.projections.projection import Projection
+from quorumlog.projections.running_lock import LockLost, new_owner
 from quorumlog.projections.session import PositionMoved, Session
+from quorumlog.projections.watchdog import MAX_TIMEOUT_S, Watchdog
 
 _log = get_logger(__name__)
 
@@ -37,6 +40,9 @@ _END_S: Final = 1.0
 
 _FIRST_DELAY_S: Final = 0.1
 _MAX_DELAY_S: Final = 30.0
+_MAX_DATABASE_DELAY_S: Final = 5.0
+_FAILURES_AT_START: Final = 7
+"""How often a runner that starts tries again. The delays add up to 11 s."""
 
 _POLL_S: Final = 1.0
 """A runner without new events checks this often whether its version was dropped or replaced, and
@@ -77,10 +83,15 @@ class Options:
     set_aside: bool = False
     keep_replaced: bool = False
     wait_for_lock: bool = True
+    timeout_s: float = 30.0
 
     def __post_init__(self) -> None:
         if type(self.attempts) is not int or self.attempts < 1:
             raise ConfigError(f"attempts must be a number from 1 on, not {self.attempts!r}")
+        if not isinstance(self.timeout_s, int | float) or not 0 < self.timeout_s <= MAX_TIMEOUT_S:
+            raise ConfigError(
+                f"timeout_s must be more than 0 and at most {MAX_TIMEOUT_S}, not {self.timeout_s!r}"
+            )
 
 
 class Worker:
@@ -111,13 +122,15 @@ class Worker:
         self._source = source
         self._options = options
         self._clock = clock
+        self._owner = new_owner()
+        self._watchdog = Watchdog(projection.name, options.timeout_s, clock)
         self._session: Session | None = None
         self._state: RunnerState = "starting"
         self._position = 0
         self._passed = 0
         self._error: BaseException | None = None
         self._failures = 0
-        """Errors of the database since the last transaction that was committed."""
+        """Errors of the database since it last worked."""
         self._limit = _FIRST_EVENTS
         """The number of events in the next transaction."""
         self._paused_until_s = 0.0
@@ -164,13 +177,18 @@ class Worker:
         while not self.wakeup.is_stopped:
             try:
                 if self._session is None:
-                    database = self._source.open()
-                    self._session = Session(database, self._projection)
+                    self._session = Session(
+                        self._source.open(),
+                        self._projection,
+                        self._owner,
+                        self._watchdog,
+                        self._clock,
+                    )
                 is_locked = self._session.try_lock()
-            except ProjectionError:
+            except (ProjectionError, ConfigError):
                 raise
             except Exception as error:
-                if not self.opened.done():
+                if not self.opened.done() and not self._delays_start(error):
                     raise
                 self._recover(error)
                 continue
@@ -178,6 +196,15 @@ class Worker:
                 return self._session
             self._wait_for_lock(self._session)
         return None
+
+    def _delays_start(self, error: Exception) -> bool:
+        """Whether to try again. A wrong address, password or path is reported at once."""
+        code = failure_code(error)
+        if self._failures >= _FAILURES_AT_START:
+            return False
+        if self._session is None:
+            return code is not None and code.startswith("SQLITE_BUSY")
+        return code is not None or isinstance(error, LockLost | TimeoutError)
 
     def start(self, session: Session) -> None:
         """Begin to apply events."""
@@ -227,18 +254,25 @@ class Worker:
         """
         self._failures += 1
         self._error = error
-        self._log("warning", "projection_database_failed", error=error_text(error))
-        if not self._source.can_reopen and self._session is not None:
-            self._session.check_connection()
+        code = failure_code(error)
+        self._log("warning", "projection_database_failed", error=error_text(error), code=code)
+        session = self._session
+        if not self._source.can_reopen and session is not None and not session.is_connected():
+            raise error
         self._close_session()
-        self.wakeup.sleep(_delay_s(self._failures))
+        self.wakeup.sleep(min(_delay_s(self._failures), _MAX_DATABASE_DELAY_S))
 
     def close(self, error: BaseException) -> None:
         """End the session. ``error`` is for the callers that wait."""
         self._state = "stopped"
         try:
-            self._close_session()
+            if self._session is not None:
+                # If this fails, the lease ends by itself.
+                with suppress(Exception):
+                    self._session.end_lease()
         finally:
+            self._close_session()
+            self._watchdog.close()
             self.waiters.end(error)
             if not self.opened.done():
                 self.opened.set_exception(error)
@@ -246,7 +280,7 @@ class Worker:
     def _close_session(self) -> None:
         session, self._session = self._session, None
         if session is not None:
-            # The connection may be lost. Then its locks are released, too.
+            # The connection may be lost.
             with suppress(Exception):
                 session.close()
 
@@ -259,7 +293,8 @@ class Worker:
             Whether all events that the store had are applied.
 
         Raises:
-            Reopen: the database failed, or has another position. Some of the events may be applied.
+            Reopen: the database failed or has another position, or the lock is lost. Some of the
+                events may be applied.
             ProjectionFailed: a handler failed too often.
             ProjectionReplaced: a later version has taken over.
         """
@@ -273,11 +308,17 @@ class Worker:
                 continue
             chunk = events[begin : begin + count]
             begin_s = self._clock.monotonic_s()
-            with self._reopening():
-                failure = session.apply(chunk)
+            try:
+                with self._reopening():
+                    failure = session.apply(chunk)
+            except Reopen:
+                # A shorter transaction needs less space and time, and has fewer conflicts.
+                self._limit = max(1, len(chunk) // 2)
+                raise
             if failure is None:
                 elapsed_s = self._clock.monotonic_s() - begin_s
                 self._adapt_limit(len(chunk), elapsed_s)
+                self._watchdog.applied(elapsed_s)
                 self._succeeded(session)
                 begin, count, attempts = begin + len(chunk), self._limit, 0
                 if session.blocks_writers and elapsed_s > _TRANSACTION_S / 4:
@@ -292,9 +333,17 @@ class Worker:
         return self._is_caught_up and not self.wakeup.is_stopped
 
     def check_version(self, session: Session) -> None:
-        """Check that the version was neither dropped nor replaced. Raises as :meth:`apply`."""
+        """Check that the version was neither dropped nor replaced, and keep the lock. Raises as
+        :meth:`apply`."""
         with self._reopening():
             session.check_version()
+
+    def _sleep_with_lock(self, session: Session, seconds: float) -> None:
+        while seconds > self.poll_s and not self.wakeup.is_stopped:
+            self.wakeup.sleep(self.poll_s)
+            self.check_version(session)
+            seconds -= self.poll_s
+        self.wakeup.sleep(seconds)
 
     def _failed(self, session: Session, event: Event, error: Exception, attempts: int) -> bool:
         """Return whether to continue with the next event."""
@@ -302,7 +351,7 @@ class Worker:
         name, at = self._projection.name, {"position": event.position, "type": event.type}
         if attempts < self._options.attempts:
             self._log("warning", "event_failed", error=error_text(error), attempts=attempts, **at)
-            self.wakeup.sleep(_delay_s(attempts))
+            self._sleep_with_lock(session, _delay_s(attempts))
             return False
         if not self._options.set_aside:
             cause = f"{type(error).__name__}: {text_of(error)}"
@@ -346,12 +395,15 @@ class Worker:
 
     @contextmanager
     def _reopening(self) -> Iterator[None]:
-        """Raise :class:`Reopen` if the database fails, or has another position."""
+        """Raise :class:`Reopen` if the database fails or has another position, or if the lock is
+        lost."""
         try:
             yield
         except (ProjectionError, ConfigError):
             raise
-        except PositionMoved as error:
+        except (PositionMoved, LockLost) as error:
+            if isinstance(error, LockLost):
+                self._log("warning", "projection_lock_lost")
             self._close_session()
             raise Reopen from error
         except Exception as error:

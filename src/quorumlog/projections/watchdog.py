@@ -1,0 +1,94 @@
+"""Ends a connection whose database does not answer.
+
+Most drivers wait for an answer without a time limit, and nothing interrupts them. But they raise an
+error when another thread shuts down their socket.
+"""
+
+import os
+import socket
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from quorumlog.logger import get_logger
+from quorumlog.ports import Clock
+
+_log = get_logger(__name__)
+
+MAX_TIMEOUT_S: Final = 86_400
+
+
+class Watchdog:
+    """Watches the transactions of one runner.
+
+    Attributes:
+        timeout_s: how long a transaction may make no progress. A slow statement or handler looks
+            like a silent database. So this doubles each time that it is reached, and they finish
+            at last.
+        has_progress: the runner sets this when it begins the next event.
+    """
+
+    def __init__(self, projection: str, timeout_s: float, clock: Clock) -> None:
+        self.timeout_s = timeout_s
+        self.has_progress = False
+        self._projection = projection
+        self._least_s = timeout_s
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._descriptor: int | None = None
+        self._is_closed = threading.Event()
+        self._thread: threading.Thread | None = None
+
+    @contextmanager
+    def watching(self, descriptor: int | None) -> Iterator[None]:
+        """Watch a transaction on the socket ``descriptor``. None: there is no known socket."""
+        if descriptor is not None:
+            self._start()
+            self.has_progress = True
+            # The driver may close its descriptor, and another file may then get the number.
+            self._descriptor = os.dup(descriptor)
+        begin_s = self._clock.monotonic_s()
+        try:
+            yield
+        except Exception:
+            if self._clock.monotonic_s() - begin_s >= self.timeout_s:
+                self.timeout_s = min(2 * self.timeout_s, MAX_TIMEOUT_S)
+            raise
+        finally:
+            if (own := self._take_descriptor()) is not None:
+                os.close(own)
+
+    def applied(self, elapsed_s: float) -> None:
+        """A transaction has applied events in this time, so a longer limit is no longer needed."""
+        self.timeout_s = max(self._least_s, min(self.timeout_s, 2 * elapsed_s))
+
+    def close(self) -> None:
+        self._is_closed.set()
+        if self._thread is not None:
+            self._thread.join()
+
+    def _start(self) -> None:
+        if self._thread is None:
+            thread = threading.Thread(target=self._watch, name="quorumlog-watchdog", daemon=True)
+            thread.start()
+            self._thread = thread
+
+    def _take_descriptor(self) -> int | None:
+        with self._lock:
+            descriptor, self._descriptor = self._descriptor, None
+        return descriptor
+
+    def _watch(self) -> None:
+        since_s = self._clock.monotonic_s()
+        while not self._is_closed.wait(min(1.0, self._least_s / 10)):
+            now_s, timeout_s = self._clock.monotonic_s(), self.timeout_s
+            if self.has_progress or self._descriptor is None:
+                self.has_progress, since_s = False, now_s
+            elif now_s - since_s >= timeout_s and (own := self._take_descriptor()) is not None:
+                _log.warning(
+                    "projection_timed_out", projection=self._projection, timeout_s=timeout_s
+                )
+                # The other end may have closed the connection already.
+                with suppress(OSError), socket.socket(fileno=own) as connection:
+                    connection.shutdown(socket.SHUT_RDWR)
