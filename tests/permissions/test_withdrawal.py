@@ -12,6 +12,7 @@ from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api._pb.plain_pb2 import ReadRequest
 from quorumlog.api.call_rules import RULES
 from quorumlog.channels import open_channel
+from quorumlog.eventstore import NewEvent
 from quorumlog.permissions.tokens import bearer
 from quorumlog.rpc_status import error_from_rpc
 from quorumlog.testing import MemoryNode
@@ -175,3 +176,23 @@ async def test_what_a_node_remembers_of_its_callers_is_limited(node, operator, m
             assert await client.table(f"table-{number}").get("key") is None
             permits = node._node.gate.permits
             assert all(len(permits) + len(each.allowed) <= 7 for each in permits.values())
+
+
+async def test_an_idle_subscription_to_a_stream_ends(node, operator):
+    await turn_on(operator)
+    await operator.event_store("S").append("other", NewEvent(0, "noted"))
+    machines = node._node.broker._controller.partitions
+    rule = Rule("app", "read", "topic:S")
+    await operator.permissions.add(rule, Rule("app", "describe", "topic:S"))
+    async with AsyncClient(
+        node.address, token=await operator.permissions.create_token("app")
+    ) as app:
+        subscription = app.event_store("S").subscribe(stream="a")
+        await anext(subscription)
+        with pytest.raises(TimeoutError):
+            await subscription.next_batch(0)
+        waiting = asyncio.ensure_future(anext(subscription))
+        await until(lambda: any(each.selections.selectors for each in machines.values()))
+        await operator.permissions.remove(rule)
+        with pytest.raises(PermissionDenied, match="app may not read"):
+            await waiting
