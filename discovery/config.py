@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from quorumlog.errors import ConfigError
+from quorumlog.scalars import convert_fields
 
 _POSITIVE = (
     "probe_interval_s",
@@ -137,6 +138,7 @@ class GossipConfig:
         )
 
     def __post_init__(self) -> None:
+        convert_fields(self)
         for name in _POSITIVE:
             value = getattr(self, name)
             if not 0 < value <= 30 * 24 * 3600:

@@ -58,6 +58,7 @@ from quorumlog.errors import (
 )
 from quorumlog.logger import get_logger
 from quorumlog.ports import Member, MemberState
+from quorumlog.scalars import argument
 
 _log = get_logger(__name__)
 
@@ -146,7 +147,8 @@ class Gossip:
             verify_incoming=config.verify_incoming,
             verify_outgoing=config.verify_outgoing,
         )
-        packets, stream = bind_pair(*bind)
+        advertise = advertise and (advertise[0], argument(advertise[1]))
+        packets, stream = bind_pair(bind[0], argument(bind[1]))
         try:
             bound = bound_address(packets)
             advertised = await _advertised(bound, advertise, resolver)

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import ConfigError
+from quorumlog.scalars import convert_fields
 
 if TYPE_CHECKING:
     from quorumlog.log.key_ring import KeyRing
@@ -57,6 +58,7 @@ class LogConfig:
     keys: "KeyRing | None" = None
 
     def __post_init__(self) -> None:
+        convert_fields(self)
         check_whole("segment_bytes", self.segment_bytes, MIN_SEGMENT_BYTES, 1024**4)
         check_whole("index_interval_bytes", self.index_interval_bytes, 128, 64 * _MIB)
         check_whole("tail_cache_bytes", self.tail_cache_bytes, 0, 16 * 1024 * _MIB)

@@ -27,6 +27,7 @@ from typing import Final, Protocol
 
 from quorumlog.errors import ConfigError
 from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT, Retention, SegmentExtent
+from quorumlog.scalars import convert_fields
 from quorumlog.types import Index, Offset
 
 _MIB: Final = 1024 * 1024
@@ -64,6 +65,7 @@ class Compaction:
     keeps_history: bool = False
 
     def __post_init__(self) -> None:
+        convert_fields(self)
         _check_range("min_dirty_ratio", self.min_dirty_ratio, 0, 1)
         _check_range("min_lag_s", self.min_lag_s, 0, _MAX_S)
         if self.max_lag_s is not None:

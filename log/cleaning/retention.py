@@ -12,6 +12,7 @@ from enum import Enum
 from typing import Final, Protocol
 
 from quorumlog.errors import ConfigError
+from quorumlog.scalars import convert_fields
 from quorumlog.types import Offset
 
 ROLLS_PER_LIMIT: Final = 4
@@ -55,6 +56,7 @@ class Retention:
     records: int | None = None
 
     def __post_init__(self) -> None:
+        convert_fields(self)
         if self.age_s is not None and not 0 < self.age_s <= _MAX_AGE_S:
             raise ConfigError(
                 f"retention age_s must be above 0 and at most {_MAX_AGE_S}, not {self.age_s}"

@@ -5,6 +5,7 @@ from operator import index
 from typing import TypeVar
 
 from quorumlog.errors import ConditionFailed, FailedOffset, InvalidArgument, WrongExpectedOffset
+from quorumlog.scalars import argument
 from quorumlog.types import MAX_VERSION, ExpectedVersions, KeyState
 
 T = TypeVar("T")
@@ -26,7 +27,7 @@ def prepare_if_met(
         ConditionFailed: with all conditions that are not met.
         WrongExpectedOffset: only the end is not as expected.
     """
-    wrong_end = None if expected_end in (None, end) else FailedOffset(expected_end or 0, end)
+    wrong_end = None if expected_end in (None, end) else FailedOffset(argument(expected_end), end)
     try:
         prepared = prepare()
     except ConditionFailed as error:

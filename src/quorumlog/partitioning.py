@@ -3,6 +3,7 @@
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import InvalidArgument
+from quorumlog.scalars import argument
 
 
 def partition_of_key(key: bytes, partition_count: int) -> int:
@@ -11,6 +12,8 @@ def partition_of_key(key: bytes, partition_count: int) -> int:
     This rule does not change, so clients in other languages can implement it, and programs can use
     it to distribute work in the same way as records.
     """
+    if type(partition_count) is not int:
+        partition_count = argument(partition_count)
     if partition_count < 1:
         raise InvalidArgument(f"a topic cannot have {partition_count} partitions")
     try:

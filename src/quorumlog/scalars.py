@@ -3,6 +3,7 @@
 pandas returns the numbers of numpy, and its ``Timestamp`` is a ``datetime``.
 """
 
+from dataclasses import fields
 from datetime import UTC, date, datetime
 from math import isnan
 from operator import index
@@ -18,7 +19,7 @@ def builtin(value: Any) -> Any:
     """
     if type(value) in _BUILTIN:
         return value
-    kind = numpy_kind(value)
+    kind = _numpy_kind(value)
     if kind is None:
         try:
             return index(value)
@@ -26,9 +27,8 @@ def builtin(value: Any) -> Any:
             return value
     if kind == "M":
         # With a unit below microseconds, `item` returns an int.
-        is_fine = type(value.item()) is int
-        converted = (value.astype("datetime64[us]") if is_fine else value).item()
-        return converted if isinstance(converted, date) and value == converted else value
+        rounded = value.astype("datetime64[us]") if type(value.item()) is int else value
+        return rounded.item() if isinstance(rounded.item(), date) and rounded == value else value
     if kind == "f":
         # A longdouble may have more digits than a float.
         return float(value) if isnan(value) or float(value) == value else value
@@ -44,13 +44,36 @@ def argument(value: Any) -> Any:
     """
     if type(value) in _BUILTIN:
         return value
-    if numpy_kind(value) != "M":
+    if _numpy_kind(value) != "M":
         return builtin(value)
     converted = value.astype("datetime64[us]").item()
     return converted.replace(tzinfo=UTC) if isinstance(converted, datetime) else value
 
 
-def numpy_kind(value: Any) -> str | None:
+def real_number(value: Any) -> float | None:
+    """Return ``value`` as an int or a float, or None if it is not a number."""
+    value = builtin(value)
+    if isinstance(value, int | float):
+        return value
+    # A timedelta64 would give the number of its own units.
+    if not hasattr(value, "__float__") or _numpy_kind(value) not in (None, "f"):
+        return None
+    try:
+        return float(value)  # a Decimal, for example
+    except TypeError:
+        return None
+
+
+def convert_fields(settings: Any) -> None:
+    """Apply :func:`argument` to each field of a dataclass, which may be frozen.
+
+    The numbers of numpy must not be kept: they overflow, and a sum with a float32 is a float32.
+    """
+    for field in fields(settings):
+        object.__setattr__(settings, field.name, argument(getattr(settings, field.name)))
+
+
+def _numpy_kind(value: Any) -> str | None:
     """Return the letter for the type of a single value of numpy, or None for other values."""
     if getattr(value, "shape", None) != ():
         return None

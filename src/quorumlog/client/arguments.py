@@ -5,13 +5,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import wraps
 from operator import index
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, get_args
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.codec import Codec
 from quorumlog.embedded.options import time_in_ms
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.key_index.conditions import checked_versions
+from quorumlog.scalars import argument, real_number
 from quorumlog.types import ExpectedVersions, RecordLike, Start, V
 
 Class = TypeVar("Class", bound=type)
@@ -33,11 +34,12 @@ def start_message(start: Start) -> pb.Start:
     Raises:
         InvalidArgument: an offset out of range, a time without time zone, another word.
     """
+    start = argument(start)
     if isinstance(start, datetime):
         return pb.Start(timestamp_ms=time_in_ms(start))
-    if start == "earliest":
+    if isinstance(start, str) and start == "earliest":
         return pb.Start(earliest=True)
-    if start == "latest":
+    if isinstance(start, str) and start == "latest":
         return pb.Start(latest=True)
     if isinstance(start, int) and not isinstance(start, bool):
         return pb.Start(offset=checked_offset(start))
@@ -48,6 +50,7 @@ def start_message(start: Start) -> pb.Start:
 
 def checked_offset(offset: int, name: str = "offset") -> int:
     """Return an offset or a version if a partition can have it; raises InvalidArgument."""
+    offset = argument(offset)
     if isinstance(offset, bool) or not isinstance(offset, int) or not 0 <= offset < 1 << 63:
         raise InvalidArgument(f"{name} must be 0 to 2^63 - 1, not {offset!r}")
     return offset
@@ -118,23 +121,31 @@ def _positions(name: str, value: object) -> Mapping[int, int]:
     return {whole_number(partition, key): whole_number(offset, each) for key, each in value.items()}
 
 
-def _starts(name: str, value: Any) -> Any:
+def _converted(name: str, value: Any) -> Any:
+    """For an argument that may be a number or a time, and is checked where it is used."""
     if not isinstance(value, Mapping):
-        return value  # checked where it is used
-    return {whole_number(f"each partition in {name}", key): each for key, each in value.items()}
+        return argument(value)
+    return {key: argument(each) for key, each in value.items()}
+
+
+def _starts(name: str, value: Any) -> Any:
+    if isinstance(value, Mapping):
+        partition = f"each partition in {name}"
+        value = {whole_number(partition, key): each for key, each in value.items()}
+    return _converted(name, value)
 
 
 def number_of_seconds(name: str, value: float) -> float:
     """Return ``value`` if it is a number, also a negative one; raises InvalidArgument."""
-    if isinstance(value, str) or not hasattr(value, "__float__"):
+    if (seconds := real_number(value)) is None:
         raise _wrong(name, "a number of seconds", value)
-    return value
+    return seconds
 
 
 def _seconds(name: str, value: Any) -> Any:
-    if not float(number_of_seconds(name, value)) >= 0:  # nor NaN
+    if not (seconds := number_of_seconds(name, value)) >= 0:  # nor NaN
         raise InvalidArgument(f"{name} must be 0 or more seconds, not {value}")
-    return value
+    return seconds
 
 
 def _codec(name: str, value: Any) -> Any:
@@ -185,6 +196,8 @@ def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
             checks[name] = _CHECKS[parameter.annotation]
         elif parameter.annotation in _OPTIONAL:
             checks[name] = _unless_none(_OPTIONAL[parameter.annotation])
+        elif _has_number_or_time(parameter.annotation):
+            checks[name] = _converted
     if not checks:
         return method
 
@@ -210,6 +223,11 @@ def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
         return method(*bound.args, **bound.kwargs)
 
     return call
+
+
+def _has_number_or_time(annotation: Any) -> bool:
+    parts = get_args(annotation)
+    return annotation in (int, float, datetime) or any(map(_has_number_or_time, parts))
 
 
 def _unless_none(check: Check) -> Check:

@@ -13,6 +13,7 @@ from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import InvalidArgument, ProtocolError
+from quorumlog.scalars import argument
 
 
 class Committer:
@@ -222,6 +223,7 @@ def token_field(token: int | None) -> int:
 
 def checked_token(token: int) -> int:
     """Return ``token`` if it can be a fencing token; raises InvalidArgument."""
+    token = argument(token)
     if isinstance(token, bool) or not isinstance(token, int) or not 1 <= token < 1 << 63:
         raise InvalidArgument(f"a fencing token must be 1 to 2^63 - 1, not {token!r}")
     return token

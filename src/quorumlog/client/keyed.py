@@ -408,9 +408,9 @@ def _move_message(move: object) -> pb.CheckpointMove:
         raise InvalidArgument(
             f"checkpoint must be a quorumlog.CheckpointMove(name, start, end), not {move!r}"
         )
-    checked_offset(move.start, "the start of a checkpoint")
-    checked_offset(move.end, "the end of a checkpoint")
-    return pb.CheckpointMove(name=move.name, start=move.start, end=move.end)
+    start = checked_offset(move.start, "the start of a checkpoint")
+    end = checked_offset(move.end, "the end of a checkpoint")
+    return pb.CheckpointMove(name=move.name, start=start, end=end)
 
 
 def _is_refusal(response: pb.AppendKeyedResponse) -> bool:

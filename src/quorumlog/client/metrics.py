@@ -16,6 +16,7 @@ from quorumlog.metrics import (
     RequestMetrics,
     Samples,
 )
+from quorumlog.scalars import argument
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
@@ -100,6 +101,7 @@ class ClientMetrics:
     """
 
     def __init__(self, max_names: int = DEFAULT_MAX_NAMES) -> None:
+        max_names = argument(max_names)
         if type(max_names) is not int or max_names < 0:
             raise InvalidArgument(f"max_names must be a whole number from 0, not {max_names!r:.80}")
         self._recorder = Recorder(max_names)

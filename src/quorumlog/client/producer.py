@@ -38,6 +38,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.records import encode_fields
+from quorumlog.scalars import argument
 from quorumlog.tasks import shielded
 from quorumlog.types import MAX_BATCH_BYTES, RecordLike, V
 
@@ -241,6 +242,7 @@ class Producer(Generic[V]):
         else:
             is_prepared = type(partition) is int and 0 <= partition < layout.partitions
         if not is_prepared:
+            partition = argument(partition)
             await self._prepare(partition, has_key=key is not None)
         buffered_bytes = self._buffered_bytes + len(record)
         if self._waiting or self._closed or buffered_bytes > self._options.buffer_bytes:

@@ -69,7 +69,7 @@ class SyncRecordSource(Generic[V]):
             TimeoutError: no batch arrived within ``timeout_s``. The next call continues to wait.
         """
         if timeout_s is not None:
-            number_of_seconds("timeout_s", timeout_s)
+            timeout_s = number_of_seconds("timeout_s", timeout_s)
         current = self._current
         if current is None or current.is_finished:
             current = self._receive(timeout_s)

@@ -11,6 +11,7 @@ from typing import Any, Generic, NamedTuple, Protocol
 from quorumlog.codec import Codec, encoded
 from quorumlog.coordination.models import Change, Entry, V
 from quorumlog.errors import InvalidArgument, UndecodableValue
+from quorumlog.scalars import real_number
 from quorumlog.tables import limits
 from quorumlog.tables._pb import table_pb2 as pb
 
@@ -64,9 +65,10 @@ def time_limit(timeout_s: object) -> float | None:
 
 
 def seconds(name: str, value: Any) -> float:
-    if isinstance(value, bool | str) or not hasattr(value, "__float__") or not value >= 0:
+    found = real_number(value)
+    if found is None or isinstance(found, bool) or not found >= 0:
         raise InvalidArgument(f"{name} must be 0 or more seconds, not {value!r:.80}")
-    return math.inf if value > sys.float_info.max else float(value)
+    return math.inf if found > sys.float_info.max else float(found)
 
 
 def ttl_ms(ttl_s: object, lowest_ms: int = 1) -> int:

@@ -211,7 +211,7 @@ class AsyncTable(AsyncLocks, Generic[V]):
         if if_revision is not None:
             transaction = self.transaction(fencing_token=fencing_token).delete(key)
             await transaction.if_revision(key, if_revision).commit()
-            return if_revision != 0
+            return bool(if_revision)
         if fencing_token is None:
             return bool((await self.transaction().delete(key).commit()).revision)
         # A new token is stored also if the key is absent, so the revision does not tell.

@@ -31,6 +31,7 @@ from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.log.records import encode_fields
 from quorumlog.log.recovery import RecoveryReport
 from quorumlog.ports import Worker
+from quorumlog.scalars import argument
 from quorumlog.system import PathArgument, ThreadWorker, absolute_path
 from quorumlog.tasks import shielded
 from quorumlog.types import (
@@ -251,6 +252,7 @@ class AsyncLog:
 
     async def open_reader(self, start: Start, key: bytes | None = None) -> "AsyncRecordReader":
         """See :meth:`quorumlog.EmbeddedLog.open_reader`."""
+        start = argument(start)
         chunks = self._log.open_chunks(key)
         find = partial(self._log.offset_of_start, start, chunks.end_offset)
         # Only a time has to be searched on the disk.

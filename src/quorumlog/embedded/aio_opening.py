@@ -12,6 +12,7 @@ from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.opening import Settings
 from quorumlog.embedded.opening import open as open_log
 from quorumlog.log.config import check_whole
+from quorumlog.scalars import argument
 from quorumlog.system import PathArgument, ThreadWorker, absolute_path
 
 DEFAULT_MAX_WAITING_BYTES: Final = 8 * 1024 * 1024
@@ -32,6 +33,7 @@ def open_async(
         max_waiting_bytes: maximum size of the batches that wait for the disk (4 KiB to 16 GiB).
             Further appends wait.
     """
+    max_waiting_bytes = argument(max_waiting_bytes)
     check_whole("max_waiting_bytes", max_waiting_bytes, 4096, 16 * 1024**3)
     # Resolved now, because the working directory may change before the thread opens the log.
     directory = None if path is None else absolute_path("path", path)

@@ -9,6 +9,7 @@ from quorumlog.embedded.record_reader import Chunks, Place
 from quorumlog.embedded.watches import Watch, Watches
 from quorumlog.errors import Closed
 from quorumlog.log.key_index.selectors import Selector, selected
+from quorumlog.scalars import argument
 from quorumlog.types import Offset, VersionedRecord
 
 Chunk = tuple[list[VersionedRecord], Place]
@@ -61,6 +62,7 @@ class AsyncRecordReader:
     async def read(
         self, *, wait: bool, timeout_s: float | None = None
     ) -> Sequence[VersionedRecord]:
+        timeout_s = argument(timeout_s)
         if wait and self._selectors:
             loop, woken = asyncio.get_running_loop(), asyncio.Event()
             with self._watches.watch(self._selectors, partial(_set, loop, woken)) as watch:

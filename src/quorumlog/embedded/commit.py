@@ -21,6 +21,7 @@ from quorumlog.log.batch import BatchHeader, Draft
 from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.log import Log
 from quorumlog.ports import Clock
+from quorumlog.scalars import argument
 from quorumlog.types import Appended, ExpectedVersions, Offset
 
 if TYPE_CHECKING:
@@ -186,7 +187,7 @@ class GroupCommit:
             if self.keyed is not None:
                 draft, _, versions = self._prepare(self.keyed, draft, expected_end, conditions)
             elif expected_end is not None and log.end_offset != expected_end:
-                raise WrongExpectedOffset(expected_end, log.end_offset)
+                raise WrongExpectedOffset(argument(expected_end), log.end_offset)
             batch = draft.stamp(
                 log.next_index,
                 max(log.last_term, _FIRST_TERM),

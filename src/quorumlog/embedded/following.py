@@ -12,6 +12,7 @@ from quorumlog.embedded.reading import Cursor, backward, checked_range
 from quorumlog.errors import Closed
 from quorumlog.log.config import check_number
 from quorumlog.log.following.follower import FollowedLog
+from quorumlog.scalars import argument
 from quorumlog.system import PathArgument, SystemClock, SystemDisk, absolute_path
 from quorumlog.types import Offset, Record
 
@@ -36,6 +37,7 @@ def follow(
         KeyMissing, WrongKey: ``keys`` does not match the stored data.
         ConfigError: a setting is out of its range.
     """
+    poll_s = argument(poll_s)
     check_number("poll_s", poll_s, 0.001, 3600)
     directory = absolute_path("path", path)
     log = FollowedLog(SystemDisk(), directory, SystemClock(), _reloading_ring(keys))

@@ -29,6 +29,7 @@ from quorumlog.log.log import Log
 from quorumlog.log.records import encode_fields
 from quorumlog.log.recovery import RecoveryReport
 from quorumlog.ports import Clock, Disk
+from quorumlog.scalars import argument
 from quorumlog.system import PathArgument
 from quorumlog.types import (
     MAX_VERSION,
@@ -375,13 +376,12 @@ class EmbeddedLog:
     def offset_of_start(self, start: Start, end_offset: Offset) -> int:
         """The offset that ``start`` means in a log that ends at ``end_offset``. Errors as
         ``open_reader``."""
-        if start == "earliest":
-            return self.start_offset
-        if start == "latest":
-            return end_offset
+        start = argument(start)
         if isinstance(start, datetime):
             return self._log.offset_for_time(time_in_ms(start), end_offset)
         if isinstance(start, str):
+            if start in ("earliest", "latest"):
+                return self.start_offset if start == "earliest" else end_offset
             raise InvalidArgument(
                 f"a start must be 'earliest', 'latest', a number or a datetime, not {start!r}"
             )

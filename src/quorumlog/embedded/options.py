@@ -10,6 +10,7 @@ from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, MAX_LEVEL
 from quorumlog.log.config import check_number, check_whole
 from quorumlog.log.pacer import MIN_BYTES_S
+from quorumlog.scalars import argument, convert_fields
 from quorumlog.system import PathArgument
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ class Options:
     scrub_bytes_s: int | None = None
 
     def __post_init__(self) -> None:
+        convert_fields(self)
         if self.compression is not None and self.compression not in tuple(CODECS):
             raise ConfigError(
                 f"compression must be {', '.join(CODECS)} or None, not {self.compression!r}"
@@ -85,6 +87,7 @@ def time_in_ms(time: int | datetime) -> int:
         InvalidArgument: it is neither a whole number nor a datetime, or a datetime without a time
             zone.
     """
+    time = argument(time)
     if not isinstance(time, datetime):
         return whole("a time that is not a datetime", time)
     if time.tzinfo is None:

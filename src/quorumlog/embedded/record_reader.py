@@ -13,6 +13,7 @@ from quorumlog.log.batch import Kind
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.log.log import Log
+from quorumlog.scalars import argument
 from quorumlog.types import Index, Offset, VersionedRecord
 
 _FIRST_BYTES: Final = 4096
@@ -159,6 +160,7 @@ class RecordReader:
             OffsetOutOfRange: the next records were deleted.
             Corrupt, StorageError, LogFenced, Closed
         """
+        timeout_s = argument(timeout_s)
         if wait and self._selectors:
             with self._watches.watch(self._selectors, self._woken.set) as watch:
                 return self._read_selected(watch, timeout_s)

@@ -39,6 +39,7 @@ from quorumlog.eventsourcing.ports import EventLog
 from quorumlog.eventsourcing.streams import Streams
 from quorumlog.eventsourcing.subscription import Follower
 from quorumlog.eventstore.translation import is_event
+from quorumlog.scalars import argument
 from quorumlog.types import RecordData, VersionedRecord
 
 _MAX_SEARCHED: Final = 1000
@@ -133,7 +134,7 @@ class QuorumlogApplicationRecorder(QuorumlogAggregateRecorder, ApplicationRecord
         *,
         inclusive_of_start: bool = True,
     ) -> Sequence[Notification]:
-        after = (start or 0) - inclusive_of_start
+        after = argument(start or 0) - inclusive_of_start
         with LIBRARY_ERRORS:
             return [*islice(self._notifications(after, stop, topics), limit)]
 

@@ -30,6 +30,7 @@ from quorumlog.eventstore.translation import (
     stream_prefix,
     time_bound,
 )
+from quorumlog.scalars import argument
 from quorumlog.types import Start, VersionedRecord
 
 
@@ -197,7 +198,7 @@ class AsyncEventStore:
             Closed: the store was closed.
         """
         subscription = self.subscribe(start, stream=stream, types=types, prefix=prefix)
-        async with asyncio.timeout(timeout_s), subscription:
+        async with asyncio.timeout(argument(timeout_s)), subscription:
             async for item in subscription:
                 if isinstance(item, Event):
                     return item
@@ -276,6 +277,7 @@ class AsyncEventStore:
     async def _read(
         self, key: bytes, start: int | datetime | None, reverse: bool
     ) -> AsyncIterator[Event]:
+        start = argument(start)
         if isinstance(start, datetime):
             offset = await self._log.offset_for_time(time_bound(start, reverse=reverse))
             start = await self._log.version_at(key, offset) - reverse

@@ -8,6 +8,7 @@ from quorumlog.eventstore.inbox import Inbox, Item
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import AsyncRecordReader
 from quorumlog.eventstore.translation import EventFilter
+from quorumlog.scalars import argument
 from quorumlog.types import VersionedRecord
 
 
@@ -49,7 +50,7 @@ class AsyncSubscription:
             TimeoutError: there were no such events for ``timeout_s``. The next call continues to
                 wait.
         """
-        return (await self._filled(timeout_s)).take_all()
+        return (await self._filled(argument(timeout_s))).take_all()
 
     async def _filled(self, timeout_s: float | None = None) -> Inbox:
         """Wait until an item is ready, or the subscription has ended."""

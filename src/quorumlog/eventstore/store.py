@@ -30,6 +30,7 @@ from quorumlog.eventstore.translation import (
     stream_prefix,
     time_bound,
 )
+from quorumlog.scalars import argument
 from quorumlog.types import Start, VersionedRecord
 
 
@@ -134,6 +135,7 @@ class EventStore:
                 or events up to that time are returned.
         """
         key = stream_key(stream)
+        start = argument(start)
         if isinstance(start, datetime):
             offset = self._log.offset_for_time(time_bound(start, reverse=reverse))
             start = self._log.version_at(key, offset) - reverse
@@ -201,7 +203,7 @@ class EventStore:
             Closed: the store was closed.
         """
         with self.subscribe(start, stream=stream, types=types, prefix=prefix) as found:
-            timer = None if timeout_s is None else Timer(timeout_s, found.stop)
+            timer = None if timeout_s is None else Timer(argument(timeout_s), found.stop)
             if timer is not None:
                 timer.daemon = True
                 timer.start()

@@ -8,6 +8,7 @@ from quorumlog.eventstore.inbox import Inbox, Item
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import RecordReader
 from quorumlog.eventstore.translation import EventFilter
+from quorumlog.scalars import argument
 from quorumlog.types import VersionedRecord
 
 
@@ -44,7 +45,7 @@ class Subscription:
             TimeoutError: there were no such events for ``timeout_s``. The next call continues to
                 wait.
         """
-        self._fill(timeout_s)
+        self._fill(argument(timeout_s))
         return self._inbox.take_all()
 
     def stop(self) -> None:

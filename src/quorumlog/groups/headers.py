@@ -5,6 +5,7 @@ from math import ceil
 from typing import Final
 
 from quorumlog.errors import InvalidArgument
+from quorumlog.scalars import argument, real_number
 
 DELAY_MS: Final = "quorumlog-delay-ms"
 """A queue delivers the record this long after it was appended."""
@@ -24,10 +25,10 @@ MAX_DELAY_S: Final = 10 * 366 * 86_400
 
 def delay_ms(name: str, delay_s: float) -> int:
     """Raises InvalidArgument."""
-    is_number = hasattr(delay_s, "__float__") and not isinstance(delay_s, bool)
-    if not (is_number and 0 <= delay_s <= MAX_DELAY_S):
+    seconds = real_number(delay_s)
+    if seconds is None or isinstance(seconds, bool) or not 0 <= seconds <= MAX_DELAY_S:
         raise InvalidArgument(f"{name} must be 0 seconds to ten years, not {delay_s!r:.80}")
-    return ceil(delay_s * 1000)
+    return ceil(seconds * 1000)
 
 
 def deliver_after(delay_s: float) -> dict[str, bytes]:
@@ -37,6 +38,7 @@ def deliver_after(delay_s: float) -> dict[str, bytes]:
 
 def deliver_at(time: datetime) -> dict[str, bytes]:
     """Return the headers of a record that queues deliver at ``time``, which needs a time zone."""
-    if not isinstance(time, datetime) or time.utcoffset() is None:
+    time = argument(time)
+    if not isinstance(time, datetime) or time.tzinfo is None or time.utcoffset() is None:
         raise InvalidArgument(f"time must be a datetime with a time zone, not {time!r:.80}")
     return {DELIVER_AT_MS: b"%d" % max(ceil(time.timestamp() * 1000), 0)}

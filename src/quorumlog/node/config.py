@@ -13,6 +13,7 @@ from quorumlog.addresses import check_can_be_dialled, is_wildcard, parse_address
 from quorumlog.discovery.seeds import parse_seed
 from quorumlog.errors import ConfigError
 from quorumlog.log.pacer import MIN_BYTES_S
+from quorumlog.scalars import convert_fields
 from quorumlog.system import absolute_path
 from quorumlog.tls.settings import Tls, check_mode, tls_of
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_RECORD_BYTES
@@ -171,6 +172,7 @@ class NodeConfig:
     go to the log of the node."""
 
     def __post_init__(self) -> None:
+        convert_fields(self)
         for field in fields(self):
             if field.name not in _PATHS:
                 _check_type(field.name, getattr(self, field.name), field.type)

@@ -61,6 +61,7 @@ from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event
 from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.scalars import argument
 from quorumlog.system import (
     SystemClock,
     SystemDisk,
@@ -382,7 +383,7 @@ class Node:
         waits = [asyncio.ensure_future(event.wait()) for event in events]
         try:
             done, _ = await asyncio.wait(
-                waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
+                waits, timeout=argument(timeout_s), return_when=asyncio.FIRST_COMPLETED
             )
         finally:
             for wait in waits:

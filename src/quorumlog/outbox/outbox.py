@@ -15,6 +15,7 @@ from quorumlog.errors import InvalidArgument, RecordTooLarge
 from quorumlog.log.records import encode_record
 from quorumlog.names import MAX_NAME_CHARACTERS, check_topic_name
 from quorumlog.outbox import by_id
+from quorumlog.scalars import argument
 from quorumlog.tables.limits import MAX_COMMAND_BYTES
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordData
@@ -199,7 +200,7 @@ class Outbox:
         _check_is_sync(database)
         columns = self.table.c
         query = sql.select(columns.id, columns.topic, columns.error, columns.is_refused)
-        query = query.where(columns.error.is_not(None)).order_by(columns.id).limit(limit)
+        query = query.where(columns.error.is_not(None)).order_by(columns.id).limit(argument(limit))
         return [FailedRow(*row) for row in database.execute(query)]
 
     def retry(self, database: "Database", ids: Iterable[int] | None = None) -> None:
@@ -226,7 +227,9 @@ class Outbox:
         query = sql.select(column).where(condition).order_by(column)
         queries = [query]
         if ids is not None:
-            queries = [query.where(column.in_(part)) for part in by_id.chunks(list(ids))]
+            queries = [
+                query.where(column.in_(part)) for part in by_id.chunks([*map(argument, ids)])
+            ]
         for each in queries:
             yield from by_id.chunks(database.execute(each).scalars().all())
 

@@ -20,6 +20,7 @@ from quorumlog.outbox.database import Database, describe
 from quorumlog.outbox.outbox import Outbox
 from quorumlog.outbox.rows import Rows
 from quorumlog.outbox.work import Work
+from quorumlog.scalars import argument
 from quorumlog.tables.limits import MIN_LEASE_TTL_MS
 
 if TYPE_CHECKING:
@@ -84,7 +85,7 @@ class AsyncRelay:
         self._engine = engine
         self._database_timeout_s = limit_s
         self._client = client
-        self._poll_s = poll_s
+        self._poll_s: float = argument(poll_s)
         self._ttl_s = ttl_s
         self._task: asyncio.Task[None] | None = None
 

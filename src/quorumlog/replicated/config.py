@@ -10,6 +10,7 @@ from quorumlog.errors import ConfigError
 from quorumlog.log.config import LogConfig, check_number, check_whole
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
+from quorumlog.scalars import convert_fields
 from quorumlog.types import NodeId
 
 _KIB = 1024
@@ -41,6 +42,7 @@ class ReplicatedConfig:
     ``peers`` has another port for this node than ``listen``. 0: none."""
 
     def __post_init__(self) -> None:
+        convert_fields(self)
         check_number("election_timeout_s", self.election_timeout_s, 0.05, 60)
         check_whole("snapshot_bytes", self.snapshot_bytes, 64 * _KIB, 1024 * _MIB)
         check_number("trim_interval_s", self.trim_interval_s, 0.05, 3600)

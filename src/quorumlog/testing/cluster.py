@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from quorumlog.cancellation import finish
 from quorumlog.errors import ConfigError
+from quorumlog.scalars import argument
 from quorumlog.testing.messages import Requester, Routes
 from quorumlog.testing.node import TIMEOUT_S, ClusterNode
 from quorumlog.testing.ports import reserve_port, text_of
@@ -71,7 +72,7 @@ class Cluster:
                 "chooses a port for each node"
             )
         self.nodes: list[ClusterNode] = []
-        self._size = nodes
+        self._size: int = argument(nodes)
         self._directory = directory
         self._settings = _SETTINGS | (_ALONE if nodes == 1 else {}) | settings
         self._stack = ExitStack()
@@ -218,7 +219,7 @@ class Cluster:
         Waits until there is a leader that runs and reaches a majority of the replicas. So after a
         leader has failed, this returns its successor. Raises ``TimeoutError``.
         """
-        deadline_s = time.monotonic() + timeout_s
+        deadline_s = time.monotonic() + argument(timeout_s)
         while True:
             terms: dict[ClusterNode, int] = {}
             for node in self.nodes:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from quorumlog.scalars import argument
 from quorumlog.testing.messages import Routes
 from quorumlog.testing.processes import Process
 
@@ -125,7 +126,7 @@ class ClusterNode:
     def last_output(self, lines: int = 20) -> str:
         """Return the end of the log output."""
         text = self.output.read_text("utf-8", "replace") if self.output.exists() else ""
-        return "\n".join(text.splitlines()[-lines:])
+        return "\n".join(text.splitlines()[-argument(lines) :])
 
     def _running_process(self) -> Process:
         if self._process is None:
@@ -135,7 +136,7 @@ class ClusterNode:
     def _wait_until(self, is_reached: Callable[[], bool], timeout_s: float, problem: str) -> None:
         """Receive the reports of the process (``run_node``) until ``is_reached``."""
         connection = self._running_process().connection
-        deadline_s = time.monotonic() + timeout_s
+        deadline_s = time.monotonic() + argument(timeout_s)
         with self._receiving:
             while not is_reached():
                 if self._has_ended:

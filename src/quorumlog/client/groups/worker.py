@@ -17,6 +17,7 @@ from quorumlog.errors import ConfigError, UndecodableValue
 from quorumlog.groups.headers import delay_ms
 from quorumlog.logger import error_text, get_logger, text_of
 from quorumlog.metrics import Histogram
+from quorumlog.scalars import convert_fields
 from quorumlog.tracing import hooks
 
 _log = get_logger(__name__)
@@ -46,6 +47,7 @@ class WorkOptions:
     survives: bool = False
 
     def __post_init__(self) -> None:
+        convert_fields(self)
         arguments.number("concurrency", self.concurrency, 1, MAX_CONCURRENCY)
         delay_ms("retry_delay_s", self.retry_delay_s)
         delay_ms("max_retry_delay_s", self.max_retry_delay_s)
