@@ -16,6 +16,7 @@ from quorumlog.broker.port import BrokerPort
 from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import InvalidArgument, NotLeader
 from quorumlog.log.batch import BatchHeader, iterate_batches, join_batches
+from quorumlog.log.compression import first_batches
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
 from quorumlog.tasks import Wakeup
 
@@ -147,8 +148,11 @@ class SelectionStream:
             # Only now, because the error of the fetch names the new leader.
             if self._is_interrupted:
                 raise NotLeader("this node's replica of the partition has changed")
-            batches = [*filter(self._selectors.owners_in, iterate_batches(fetched.data))]
-            self._offset = fetched.next_offset
+            rest = iterate_batches(fetched.data)
+            taken = first_batches(rest)
+            is_all = next(rest, None) is None
+            self._offset = fetched.next_offset if is_all else taken[-1].header.next_offset
+            batches = [*filter(self._selectors.owners_in, taken)]
             if is_last := self._offset >= end:
                 self._answered = number
             yield pb.ConsumeSelectedResponse(

@@ -96,15 +96,14 @@ async def _figure(
     scale: Scale,
 ) -> Figure:
     """``stores`` are one without subscriptions and one with them, each with its CPU clock."""
-    appends = scale.count(_APPENDS)
     rounds_ms: list[list[float]] = [[], []]
     for _ in range(1 + scale.count(_ROUNDS)):
         for (store, cpu_s), used_ms in zip(stores, rounds_ms, strict=True):
             before_s = cpu_s()
-            for _ in range(appends):
+            for _ in range(_APPENDS):
                 await store.append("busy", NewEvent({}, "changed"))
             await asyncio.sleep(_SETTLE_S)
-            used_ms.append((cpu_s() - before_s) / appends * 1000)
+            used_ms.append((cpu_s() - before_s) / _APPENDS * 1000)
     # The first round warms up.
     alone_ms, crowded_ms = (statistics.fmean(each[1:]) for each in rounds_ms)
     return Figure(

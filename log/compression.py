@@ -5,17 +5,21 @@ those of the frame. So batches can be stored and forwarded without decompression
 """
 
 import sys
+from collections.abc import Iterable
+from contextlib import suppress
 from types import ModuleType
 from typing import Final
 
 from quorumlog.errors import CodecUnavailable, InvalidArgument, InvalidBatch
-from quorumlog.log.batch import CODEC_NONE, CODEC_ZSTD, MAX_BODY_BYTES
+from quorumlog.log.batch import CODEC_NONE, CODEC_ZSTD, MAX_BODY_BYTES, Batch
 from quorumlog.types import Buffer
 
 CODECS: Final = {"zstd": CODEC_ZSTD}
 """The codecs by the names that producers use."""
 
 DEFAULT_LEVEL: Final = 3
+_MAX_EXPANDED_BYTES: Final = 16 * 1024 * 1024
+
 MAX_LEVEL: Final = 22
 """Levels are 1 (fastest) to 22 (smallest, with many times the memory and time)."""
 
@@ -91,6 +95,27 @@ def decompress(body: Buffer, codec: int, limit_bytes: int = MAX_BODY_BYTES) -> B
     if decompressor.unused_data:
         raise InvalidBatch(f"{len(decompressor.unused_data)} bytes follow the zstd frame")
     return plain
+
+
+def first_batches(batches: Iterable[Batch]) -> list[Batch]:
+    """The first of ``batches``, for a reader that decodes them all at once. One MiB of compressed
+    batches can have gigabytes of records. Errors as :func:`decompress`."""
+    taken, size_bytes = [], 0
+    for batch in batches:
+        taken.append(batch)
+        if batch.header.codec != CODEC_NONE:
+            size_bytes += _plain_size(batch)
+            if size_bytes >= _MAX_EXPANDED_BYTES:
+                break
+    return taken
+
+
+def _plain_size(batch: Batch) -> int:
+    zstd = _zstd()
+    with suppress(zstd.ZstdError):
+        if size_bytes := zstd.get_frame_info(batch.body).decompressed_size:
+            return int(size_bytes)
+    return len(decompress(batch.body, batch.header.codec))
 
 
 def _zstd() -> ModuleType:

@@ -6,7 +6,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from quorumlog import AsyncClient, Client, RecordData, Rule, UnknownTopic
+from quorumlog import AsyncClient, Client, RecordData, Rule, UnknownTopic, open_event_store
 from quorumlog.api import admin_service, cluster_status, permissions_service
 from quorumlog.api._pb import permissions_pb2, plain_pb2
 from quorumlog.api._pb import quorumlog_pb2 as pb
@@ -16,6 +16,7 @@ from quorumlog.api._pb.quorumlog_pb2_grpc import AdminStub, LogStub
 from quorumlog.api.call_rules import RULES
 from quorumlog.channels import open_blocking_channel
 from quorumlog.eventstore import NewEvent
+from quorumlog.log import compression
 from quorumlog.log.key_index import reading
 from quorumlog.rpc_status import status_of
 from quorumlog.tables.limits import MAX_KEY_BYTES, MAX_VALUE_BYTES
@@ -143,9 +144,7 @@ async def test_the_cursor_after_a_large_key_fits_into_an_http_request(tmp_path):
 
 def test_records_with_many_headers_fit_the_default_limit_of_grpc(client, channel, topic):
     headers = {WIDE * 50 + str(number): b"" for number in range(20)}
-    with client.producer(topic) as producer:
-        for _ in range(900):
-            producer.send(b"", headers=headers)
+    client.append_keyed(topic, [RecordData(b"", None, headers)] * 900)
     sizes = [
         each.ByteSize() for each in RecordsStub(channel).Read(plain_pb2.ReadRequest(topic=topic))
     ]
@@ -217,3 +216,24 @@ def test_an_error_that_quotes_a_long_argument_keeps_its_status(channel, characte
     # Above 8 KiB, gRPC refuses the metadata of some calls at random.
     _, message, metadata = status_of(UnknownTopic(character * 100_000))
     assert 3 * len(message.encode()) + sum(len(each) for _, each in metadata) * 4 / 3 < 7000
+
+
+@pytest.mark.parametrize("chosen", [{}, {"prefix": "a"}], ids=str)
+@pytest.mark.parametrize("place", ["embedded", "node"])
+def test_compressed_events_are_not_all_expanded_at_once(client, topic, place, chosen, monkeypatch):
+    monkeypatch.setattr(compression, "_MAX_EXPANDED_BYTES", 25_000)
+    with open_event_store(None, compression="zstd") as embedded:
+        store = client.event_store(topic) if place == "node" else embedded
+        subscription = store.subscribe(**chosen)
+        next(subscription)
+        for _ in range(9):
+            embedded.append("a", NewEvent("x" * 10_000, "saved"))
+        with client.producer(topic, compression="zstd") as producer:
+            for each in embedded._log.read():
+                producer.send(each.value, key=each.key, headers=each.headers)
+        found = []
+        while len(found) < 9:
+            events = subscription.next_batch()
+            assert len(events) <= 3
+            found += [each.position for each in events]
+        assert found == [*range(9)]

@@ -7,6 +7,7 @@ import pytest
 
 from bench.eventstore import measure_eventstore
 from bench.figures import Scale
+from bench.subscriptions import measure_subscriptions
 
 
 @pytest.mark.cluster
@@ -23,3 +24,11 @@ def test_every_figure_is_measured(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         "Projection into SQLite",
     ]
     assert all(figure.measured and figure.configured for figure in figures)
+
+
+@pytest.mark.cluster
+@pytest.mark.slow
+def test_idle_subscriptions_are_measured(tmp_path: Path) -> None:
+    figures = measure_subscriptions(tmp_path, Scale(repeats=1, factor=0.03))
+    assert [figure.what for figure in figures] == ["An append beside 300 idle subscriptions"] * 3
+    assert all(" x without subscriptions" in figure.compared for figure in figures)

@@ -254,3 +254,11 @@ async def test_idle_tasks_read_nothing_and_end_with_the_store(reads: list[int]) 
         assert [shown(await each) for each in tasks[:3]] == [[1]] * 3
         assert reads == [20] * 3
     assert await asyncio.gather(*tasks[3:]) == [(), ()]
+
+
+def test_the_history_of_a_stream_with_large_events_comes_in_parts(store: Any) -> None:
+    for _ in range(6):
+        store.append("a", noted("x" * 1_000_000))
+    subscription = store.subscribe(stream="a")
+    assert [len(subscription.next_batch()) for _ in range(2)] == [5, 1]
+    assert len(store.load("a")) == 6

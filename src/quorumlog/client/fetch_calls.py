@@ -13,6 +13,8 @@ from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import OffsetRange
 from quorumlog.client.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
+from quorumlog.log.batch import Batch
+from quorumlog.log.compression import first_batches
 from quorumlog.types import Start
 
 _LONGEST_WAIT_S: Final = 3600.0
@@ -43,6 +45,12 @@ class Page(NamedTuple):
             records = sum(each.record_count for each in batches)
             metrics.consumed(topic, records, sum(each.batch.size_bytes for each in batches))
         return Page(batches, offset, response.high_watermark)
+
+    def to_decode(self) -> tuple[list[Batch], int]:
+        """As many batches as can be decoded at once, and the offset after them."""
+        taken = first_batches(each.batch for each in self.batches)
+        is_all = len(taken) == len(self.batches)
+        return taken, self.next_offset if is_all else taken[-1].header.next_offset
 
 
 def fetch_request(

@@ -236,7 +236,8 @@ class KeyedCalls:
         if not response.has_more or not records:
             return RecordPage(records, None)
         next_version = records[-1].version + (-1 if reverse else 1)
-        next_count = _next_count(len(records), response.ByteSize())
+        # It grows in steps, because the next records may be far larger.
+        next_count = min(_next_count(len(records), response.ByteSize()), 4 * request.max_records)
         return RecordPage(records, next_version if next_version >= 0 else None, next_count)
 
     async def records(

@@ -238,7 +238,7 @@ class Feed:
     async def _fetch(self, wait_s: float) -> Page:
         fetch = partial(self._fetches.page, topic_id=self._topic_id)
         page = await (self._followers.page if self._followers else fetch)(self._request(wait_s))
-        self._accept((each.batch for each in page.batches), page.next_offset)
+        self._accept(*page.to_decode())
         return page
 
     def _request(self, wait_s: float) -> pb.FetchRequest:
@@ -246,10 +246,10 @@ class Feed:
 
     async def _stream(self) -> bool:
         """Read from one node while that works, and return whether it has responded."""
-        routes, follower = self._services.routes, self._followers and self._followers.follower
-        address, has_responded = follower, False
+        routes, has_responded = self._services.routes, False
+        address = self._followers.follower if self._followers else None
         try:
-            address = follower or await routes.leader(self._topic, PARTITION, None, self._topic_id)
+            address = address or await routes.leader(self._topic, PARTITION, None, self._topic_id)
             connection = self._services.nodes.connection(address)
             stream = connection.stream(LOG_SERVICE + "ConsumeSelected", pb.ConsumeSelectedResponse)
             sending = asyncio.create_task(self._send(stream))

@@ -327,10 +327,10 @@ class TopicReader:
     ) -> tuple[Sequence[VersionedRecord], _Place]:
         offset = place.offset
         request = fetch_request(self._topic, PARTITION, offset, DEFAULT_FETCH_BYTES, max_wait_s)
-        page = await self._fetch_page(request)
+        batches, next_offset = (await self._fetch_page(request)).to_decode()
         records: list[VersionedRecord] = []
-        for each in page.batches:
-            records += decode_versioned(each.batch.header, each.batch.body, offset)
+        for batch in batches:
+            records += decode_versioned(batch.header, batch.body, offset)
         if self._key is not None:
             records = [each for each in records if each.key == self._key]
-        return records, _Place(page.next_offset)
+        return records, _Place(next_offset)

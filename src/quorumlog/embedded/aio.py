@@ -13,7 +13,6 @@ from copy import copy
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from itertools import islice
 from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar
 
@@ -22,7 +21,14 @@ from quorumlog.embedded.byte_semaphore import ByteSemaphore
 from quorumlog.embedded.commit import Ticket
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.options import time_in_ms
-from quorumlog.embedded.reading import Cursor, checked_range, lists_backward, newest_first
+from quorumlog.embedded.reading import (
+    Cursor,
+    Item,
+    checked_range,
+    lists_backward,
+    newest_first,
+    take_page,
+)
 from quorumlog.errors import Closed
 from quorumlog.log.batch import HEADER_SIZE, Draft
 from quorumlog.log.cleaning.maintenance import MaintenanceReport
@@ -477,14 +483,13 @@ class AsyncLog:
             self._log.commits.watches,
         )
 
-    async def _read_pages(self, items: Iterator[T]) -> AsyncIterator[T]:
+    async def _read_pages(self, items: Iterator[Item]) -> AsyncIterator[Item]:
         """``items``, which are read on the read thread, in growing lists."""
-        count = _FIRST_PAGE
-        while page := await self._run_read(partial(_taken, items, count)):
+        count, has_more = _FIRST_PAGE, True
+        while has_more:
+            page, has_more = await self._run_read(partial(take_page, items, count))
             for item in page:
                 yield item
-            if len(page) < count:
-                return
             count = min(2 * count, _MAX_PAGE)
 
     def _run_read(self, function: Callable[[], T]) -> Awaitable[T]:
@@ -511,7 +516,3 @@ class AsyncLog:
         if self._closing is not None:
             raise Closed("the log is closed")
         self._log.check_open()
-
-
-def _taken(items: Iterator[T], count: int) -> list[T]:
-    return list(islice(items, count))

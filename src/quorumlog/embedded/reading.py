@@ -1,13 +1,15 @@
 """Reads the records of a log, oldest or newest first."""
 
 from collections.abc import Generator, Iterator
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from quorumlog.embedded.options import whole
 from quorumlog.errors import IndexOutOfRange, InvalidArgument, OffsetOutOfRange
 from quorumlog.log.batch import Batch, Kind
 from quorumlog.log.records import decode_records
-from quorumlog.types import Index, Offset, Record
+from quorumlog.types import PAGE_BYTES, Index, Offset, Record, VersionedRecord
+
+Item = TypeVar("Item", bytes, VersionedRecord)
 
 _FIRST_BYTES: Final = 4096
 """Size of the first read. Each further read is as large as all before it together: a program that
@@ -120,6 +122,18 @@ def until(records: Iterator[Record], end: int) -> Iterator[Record]:
         if record.offset >= end:
             return
         yield record
+
+
+def take_page(items: Iterator[Item], count: int) -> tuple[list[Item], bool]:
+    """Up to ``count`` records or keys, fewer if they are large, and whether more may follow."""
+    page: list[Item] = []
+    size_bytes = 0
+    for item in items:
+        page.append(item)
+        size_bytes += len(item) if isinstance(item, bytes) else len(item.value or b"")
+        if len(page) == count or size_bytes >= PAGE_BYTES:
+            return page, True
+    return page, False
 
 
 def backward(source: Source, start: int, end: int) -> Iterator[Record]:

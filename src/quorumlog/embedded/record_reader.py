@@ -1,15 +1,16 @@
 """Reads records with their versions: all of them, or those of one key."""
 
 from collections.abc import Callable, Collection, Sequence
-from itertools import islice
 from threading import Event
 from time import monotonic
 from typing import Final, NamedTuple
 
 from quorumlog.embedded.keyed import KeyedLog
+from quorumlog.embedded.reading import take_page
 from quorumlog.embedded.watches import Watch, Watches
 from quorumlog.errors import Closed, IndexOutOfRange, OffsetOutOfRange
 from quorumlog.log.batch import Kind
+from quorumlog.log.compression import first_batches
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.log.log import Log
@@ -76,7 +77,7 @@ class Chunks:
             index = place.batch_index
             if index is None:
                 index = self._log.index_of_offset(place.offset)
-            batches = self._log.slice(index, place.size_bytes)
+            batches = first_batches(self._log.slice(index, place.size_bytes))
         except IndexOutOfRange as error:
             raise OffsetOutOfRange(place.offset, self._log.start_offset, limit) from error
         records: list[VersionedRecord] = []
@@ -96,9 +97,9 @@ class Chunks:
         version = place.version
         if version is None:
             version = self._keyed.version_at(key, place.offset)
-        found = list(islice(self._keyed.read(key, version, reverse=False), _PAGE))
+        found, has_more = take_page(self._keyed.read(key, version, reverse=False), _PAGE)
         records = [record for record in found if record.offset < self.end_offset]
-        if len(records) < _PAGE:
+        if not has_more or len(records) < len(found):
             return records, Place(self.end_offset)
         return records, Place(records[-1].offset + 1, None, records[-1].version + 1)
 

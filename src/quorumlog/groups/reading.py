@@ -15,6 +15,7 @@ from quorumlog.groups.ports import Topics
 from quorumlog.groups.queue_state import Lane
 from quorumlog.log._pb.record_pb2 import Record
 from quorumlog.log.batch import Batch, Kind, iterate_batches
+from quorumlog.log.compression import first_batches
 from quorumlog.log.records import parse_records
 from quorumlog.logger import get_logger
 from quorumlog.rate_limit import RateLimit
@@ -80,7 +81,7 @@ class LaneReader:
     async def _accept(self, data: Buffer) -> None:
         lane, end = self._lane, (1 << 63) if self._end is None else self._end()
         added = size_bytes = 0
-        for batch in iterate_batches(data):
+        for batch in first_batches(iterate_batches(data)):
             base_offset, timestamp_ms = batch.header.base_offset, batch.header.timestamp_ms
             for delta, record in zip(*_records_of(batch), strict=True):
                 if self._offset <= (offset := base_offset + delta) < end:
