@@ -1,19 +1,21 @@
 """Publishers, routers, middlewares, applications and their documents."""
 
 import asyncio
+import math
 import re
 import subprocess
 import sys
 from datetime import timedelta
 from pathlib import Path
 
+import numpy
 import pytest
 from faststream import BaseMiddleware, FastStream, TestApp
 from faststream.exceptions import FeatureNotSupportedException, IncorrectState
 from faststream.specification import AsyncAPI
-from pydantic import BaseModel
+from pydantic import BaseModel, Field, SecretStr
 
-from quorumlog import RecordTooLarge, partition_of_key
+from quorumlog import InvalidArgument, RecordTooLarge, partition_of_key
 from quorumlog.testing import MemoryNode
 from quorumlog.tls.authority import Authority
 from quorumlog_faststream import (
@@ -174,3 +176,37 @@ async def test_a_broker_sends_its_token() -> None:
         async with QuorumlogBroker(node.address, token=secret, logger=None) as broker:
             assert (await broker.client.whoami()).principal == "shop"
             assert secret not in repr(broker.connection)
+
+
+class Limit(BaseModel):
+    highest: float | None = Field(default=None, alias="max")
+    token: SecretStr | None = None
+    password: SecretStr = Field(default=SecretStr("not published"), exclude=True)
+
+
+async def test_a_message_that_would_lose_a_value_is_refused(broker) -> None:
+    async with TestQuorumlogBroker(broker):
+        with pytest.raises(InvalidArgument, match="max: inf would be published as null"):
+            await broker.publish(Limit(max=math.inf), "limits")
+        with pytest.raises(InvalidArgument, match="all: 0: token: the secret"):
+            await broker.publish_batch(Limit(), {"all": [Limit(token="a")]}, topic="limits")
+        await broker.publish(Limit(max=1.5), "limits")
+        (record,) = await records(broker, "limits")
+    assert record.value == b'{"max":1.5,"token":null}'
+
+
+async def test_options_may_be_numbers_of_numpy(broker) -> None:
+    attempts = []
+    options = {"max_workers": numpy.uint8(2), "max_attempts": numpy.int64(3)}
+
+    @broker.subscriber(
+        "jobs", queue="q", start=numpy.int64(0), retry_delay_s=numpy.float32(0), **options
+    )
+    async def handle(body: int, message: QuorumlogMessage) -> None:
+        attempts.append(message.attempt)
+        if message.attempt == 1:
+            await message.nack(numpy.float32(0))
+
+    async with TestQuorumlogBroker(broker, partitions=numpy.int64(2), wait_s=numpy.float32(60)):
+        await broker.publish(1, "jobs", partition=numpy.int64(1))
+    assert attempts == [1, 2]

@@ -8,6 +8,7 @@ from faststream.message import StreamMessage, decode_message
 
 from quorumlog import ConsumedRecord
 from quorumlog.groups.headers import delay_ms
+from quorumlog.scalars import argument
 from quorumlog_faststream.sources import Delivery
 
 CONTENT_TYPE: Final = "content-type"
@@ -42,7 +43,7 @@ class QuorumlogMessage(StreamMessage[Delivery]):
             delay_s: None: the subscriber's ``retry_delay_s``, doubled for each further attempt.
             reason: for a dead letter, if this was the last attempt. None: the present exception.
         """
-        delay_s = self.raw_message.retry_delay_s if delay_s is None else delay_s
+        delay_s = self.raw_message.retry_delay_s if delay_s is None else argument(delay_s)
         delay_ms("delay_s", delay_s)
         if self._settles():
             await super().nack()

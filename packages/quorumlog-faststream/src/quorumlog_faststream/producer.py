@@ -16,6 +16,7 @@ from quorumlog.client.models import RecordMetadata
 from quorumlog.groups.headers import DELAY_MS, DELIVER_AT_MS, deliver_after
 from quorumlog_faststream import message
 from quorumlog_faststream.config import QuorumlogConfig
+from quorumlog_faststream.losses import check_nothing_is_lost
 
 _MAX_PRODUCERS: Final = 1000
 """Replies can go to any number of topics."""
@@ -101,6 +102,7 @@ class QuorumlogProducer:
     async def publish(self, cmd: QuorumlogCommand) -> RecordMetadata:
         item = _response(cmd.body)
         encoded = await self.codec.encode(item.body, self._config.fd_config._serializer)
+        self._check(item, *encoded)
         return (await self._send(cmd, [_record(cmd, item, *encoded)]))[0]
 
     async def publish_batch(self, cmd: QuorumlogCommand) -> list[RecordMetadata]:
@@ -110,6 +112,8 @@ class QuorumlogProducer:
             encoded = await self.codec.encode_batch([item.body for item in items], serializer)
         else:
             encoded = [await self.codec.encode(item.body, serializer) for item in items]
+        for item, each in zip(items, encoded, strict=True):
+            self._check(item, *each)
         records = [_record(cmd, item, *each) for item, each in zip(items, encoded, strict=True)]
         return await self._send(cmd, records)
 
@@ -120,6 +124,11 @@ class QuorumlogProducer:
         """Wait for the records of calls that were cancelled."""
         while self._producers:
             await self._close(next(iter(self._producers)))
+
+    def _check(self, item: Response, value: bytes, content_type: str | None) -> None:
+        # What a codec of the program writes is its own decision.
+        if self._config.broker_codec is None:
+            check_nothing_is_lost(item.body, value, content_type)
 
     async def _send(
         self, cmd: QuorumlogCommand, records: Sequence[RecordData]

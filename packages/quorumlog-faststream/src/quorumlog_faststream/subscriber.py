@@ -19,6 +19,7 @@ from faststream.message import StreamMessage
 
 from quorumlog import QuorumlogError
 from quorumlog.groups.headers import delay_ms
+from quorumlog.scalars import argument
 from quorumlog_faststream import message
 from quorumlog_faststream.config import Connection, QuorumlogConfig
 from quorumlog_faststream.message import QuorumlogMessage
@@ -47,6 +48,8 @@ class SubscriberOptions(SubscriberUsecaseConfig):
 
     def __post_init__(self) -> None:
         self.parser, self.decoder = message.parse, message.decode
+        self.max_workers = argument(self.max_workers)
+        self.retry_delay_s = argument(self.retry_delay_s)
         if self.group is not None and self.queue is not None:
             raise SetupError("a subscriber must have a group or a queue, not both")
         if self.queue is None and (

@@ -10,6 +10,7 @@ from faststream.exceptions import SetupError
 
 from quorumlog import AsyncClient, ConsumedRecord
 from quorumlog.client.models import RecordMetadata
+from quorumlog.scalars import argument
 from quorumlog_faststream.broker import QuorumlogBroker
 from quorumlog_faststream.config import Hooks
 from quorumlog_faststream.publisher import QuorumlogPublisher
@@ -121,7 +122,7 @@ class _TestHooks(Hooks):
         if self._wait_s is None or is_in_handler:
             return
         try:
-            async with asyncio.timeout(self._wait_s):
+            async with asyncio.timeout(argument(self._wait_s)):
                 while self._remaining():
                     self._changed.clear()
                     with suppress(TimeoutError):  # a subscriber may have stopped
