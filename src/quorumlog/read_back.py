@@ -97,9 +97,7 @@ def _is_equal(written: Any, read: Any) -> bool:
 def _compare(written: Any, read: Any, may_convert: bool) -> None:
     """Raise Misfit for the first difference that loses something."""
     if _is_same_class(written, read) and (names := _fields_of(written)) is not None:
-        for name in names:
-            part = name, getattr(written, name, _UNSET), getattr(read, name, _UNSET)
-            _compare_parts([part], False)
+        _compare_parts(((name, _field(written, name), _field(read, name)) for name in names), False)
     elif isinstance(written, list | tuple) and isinstance(read, list | tuple):
         if len(written) != len(read):
             raise Misfit("it would be read back with another length")
@@ -115,6 +113,14 @@ def _compare(written: Any, read: Any, may_convert: bool) -> None:
             raise Misfit(
                 f"the {type(written).__name__} would be read back as {type(read).__name__}"
             )
+
+
+def _field(instance: Any, name: str) -> Any:
+    value = getattr(instance, name, _UNSET)
+    # Such a model replaces members by their values, but not in its defaults.
+    if isinstance(value, Enum) and getattr(instance, "model_config", {}).get("use_enum_values"):
+        return value.value
+    return value
 
 
 def _compare_parts(parts: Iterable[tuple[object, Any, Any]], may_convert: bool) -> None:

@@ -165,6 +165,12 @@ def test_classes_of_other_libraries_are_refused_when_they_are_registered() -> No
             EventTypes().add(cls, "event")
 
 
+@pytest.mark.parametrize("annotation", [pydantic.FutureDate, list[pydantic.FutureDatetime]])
+def test_a_class_whose_events_expire_is_refused_when_it_is_registered(annotation: Any) -> None:
+    with pytest.raises(ConfigError, match="use date or datetime"):
+        EventTypes().add(pydantic.create_model("Model", x=(annotation, ...)), "event")
+
+
 def test_a_codec_that_is_meant_to_lose_something_is_not_verified() -> None:
     as_text: Codec[Any] = Codec(lambda plain: json.dumps(plain, default=str).encode(), json.loads)
     event = NewEvent({"id": UUID(int=1)}, "event")

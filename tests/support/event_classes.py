@@ -4,7 +4,8 @@ This module does not import quorumlog, so that earlier releases can store these 
 """
 
 import math
-from collections import deque
+from collections import OrderedDict, deque
+from collections.abc import Mapping, Sequence
 from dataclasses import InitVar, dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -24,6 +25,7 @@ from pydantic import (
     ConfigDict,
     Field,
     Json,
+    JsonValue,
     PlainSerializer,
     PrivateAttr,
     RootModel,
@@ -114,6 +116,26 @@ class Wrapped(Refunded):
         return handler(values)
 
 
+class OverridesDump(Refunded):
+    def model_dump_json(self, **options: Any) -> str:  # type: ignore[override]  # as programs do
+        return super().model_dump_json(by_alias=True, **options)
+
+    def model_dump(self, **options: Any) -> Any:  # type: ignore[override]  # as programs do
+        return super().model_dump(by_alias=True, **options)
+
+
+class ChecksNames(ByName):
+    @model_validator(mode="before")
+    @classmethod
+    def check(cls, values: Any) -> Any:
+        return {"amount_cents": values["amount_cents"]}
+
+
+class Refunds(BaseModel):
+    model_config = ConfigDict(extra="allow")
+    __pydantic_extra__: dict[str, Refunded]
+
+
 class Card(Camel):
     pay_kind: Literal["card"] = "card"
     holder: str = Field(default="", alias="cardHolder")
@@ -194,6 +216,11 @@ MISREAD_BY_0_2: dict[str, Any] = {
     "aliases in containers": model(
         dict[str, list[tuple[int, Refunded | None]]], {"amount_cents": [(1, _REFUND), (2, None)]}
     ),
+    "names beside aliases": model(tuple[ChecksNames, Refunded], ({"amount_cents": 1}, _REFUND)),
+    "aliases in other containers": model(
+        tuple[Sequence[Refunded], Mapping[str, Refunded], OrderedDict[str, Refunded], JsonValue],
+        ([_REFUND], {"a": _REFUND}, OrderedDict(a=_REFUND), {"amount_cents": [{"a": 1}]}),
+    ),
     "aliases in a deque": model(deque[Refunded], deque([_REFUND])),
     "aliases in a union": model(Card | Bank | int, _BANK),
     "aliases in a tagged union": model(
@@ -212,6 +239,8 @@ MISREAD_BY_0_2: dict[str, Any] = {
     "computed field, extra forbidden": Total(net=2),
     "computed field, extra allowed": of(OpenTotal, net=2, note="a"),
     "Json": model(Json[list[int]], "[1]"),
+    "aliases in Json": model(Json[Refunded], '{"amountCents": 500}'),
+    "aliases in extra fields": of(Refunds, first=_REFUND),
     "init=False": _stamped(),
 }
 """Release 0.2 stored these intact, and read them changed or not at all."""
@@ -236,6 +265,7 @@ _REVEALED = PlainSerializer(lambda secret: secret.get_secret_value())
 
 EQUAL: dict[str, Any] = {
     "alias and name": ByName(amount_cents=500),
+    "dump by alias": of(OverridesDump, amountCents=500),
     "dict in a union with aliases": model(dict[str, int] | Refunded, {"amount_cents": 1, "b": 2}),
     "revealed secret": model(Annotated[SecretStr, _REVEALED], "abc"),
     "excluded default": model(int, 0, Field(default=0, exclude=True)),
@@ -261,6 +291,11 @@ class Cached(BaseModel):
         return self.net * 2
 
 
+class Painted(BaseModel):
+    model_config = ConfigDict(use_enum_values=True)
+    colour: Colour = Colour.RED
+
+
 @dataclass(eq=False)
 class WithoutEquality:
     x: int
@@ -272,6 +307,7 @@ HARMLESS: dict[str, Any] = {
     "tuple in a list": data(list[int], (1, 2)),
     "list in a tuple": data(tuple[int, ...], [1, 2]),
     "value of an enum": data(Colour, 1),
+    "member as the default of a value": Painted(),
     "NaN of Decimal": data(list[Decimal], [Decimal("NaN"), Decimal("sNaN")]),
     "NaN as a constant": model(float, math.nan, ser_json_inf_nan="constants"),
     "repeated hour in a model": model(datetime, REPEATED_HOUR),

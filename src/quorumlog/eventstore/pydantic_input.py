@@ -14,6 +14,8 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple
 
+from quorumlog.errors import ConfigError
+
 Convert = Callable[[Any], Any]
 _Schema = Mapping[str, Any]
 _Path = Sequence[str | int]
@@ -26,6 +28,7 @@ def input_converter(cls: Any, *, has_names: bool = False) -> Convert | None:
         has_names: the data has the names of the fields, even if the class writes aliases.
 
     Raises:
+        ConfigError: the class would stop reading its data at some time.
         NameError: an annotation names a class that is not defined yet.
     """
     if hasattr(cls, "model_rebuild"):
@@ -48,18 +51,21 @@ class _Field(NamedTuple):
 class _Object:
     """Converts the dict of a model, a dataclass or a TypedDict."""
 
-    def __init__(self, fields: Sequence[_Field], dropped: frozenset[str]) -> None:
-        # A longer path may lead into the value of another field, which must be there first.
-        self._fields = sorted(fields, key=lambda each: len(each.paths[0]))
+    def __init__(self, fields: Sequence[_Field], dropped: frozenset[str], extra: Convert) -> None:
+        """``dropped`` has the keys to remove, and ``extra`` converts the values of unknown keys."""
         self._dropped = dropped
+        self._extra = extra
         self._stored = {each.stored for each in fields} | dropped
         self._read = {path[0] for each in fields for path in each.paths}
         self._aliases = self._read - self._stored
+        renames = not all(map(self._is_found, fields))
+        self.changes_keys = renames or bool(dropped)
+        if not renames:
+            # The class reads the names too, and its validators may look for them.
+            fields = [each._replace(paths=[[each.stored], *each.paths]) for each in fields]
+        # A longer path may lead into the value of another field, which must be there first.
+        self._fields = sorted(fields, key=lambda each: len(each.paths[0]))
         self._has_paths = any(len(each.paths[0]) > 1 for each in fields)
-
-    @property
-    def changes_keys(self) -> bool:
-        return bool(self._dropped) or not all(map(self._is_found, self._fields))
 
     def _is_found(self, field: _Field) -> bool:
         first = next((path for path in field.paths if path[0] in self._stored), ())
@@ -80,7 +86,11 @@ class _Object:
             # The usual case, in a quarter of the time.
             return {each.paths[0][0]: each.convert(plain[each.stored]) for each in self._fields}
         has_aliases = not self._aliases.isdisjoint(plain)
-        result = {key: each for key, each in plain.items() if key not in self._dropped}
+        result = {
+            key: each if key in self._stored or key in self._read else self._extra(each)
+            for key, each in plain.items()
+            if key not in self._dropped
+        }
         moved = []
         for field in self._fields:
             key = next((path[0] for path in field.paths if path[0] in plain), None)
@@ -120,6 +130,11 @@ class _Builder:
     def build(self, schema: _Schema, config: _Schema) -> Convert:
         config = schema.get("config", config)
         self._definitions |= {each["ref"]: each for each in schema.get("definitions", ())}
+        if schema.get("now_op") == "future":
+            raise ConfigError(
+                "a field of an event must not be a FutureDate or a FutureDatetime, because it "
+                "could not be read once that time has passed: use date or datetime"
+            )
         match schema["type"]:
             case "definition-ref":
                 return self._reference(schema["schema_ref"], config)
@@ -131,8 +146,9 @@ class _Builder:
                 return _union([self.build(_unlabelled(each), config) for each in members])
             case "json":
                 self.is_needed = True
-                return lambda plain: plain if isinstance(plain, str) else json.dumps(plain)
-            case "call":  # a NamedTuple
+                inner = self._container(schema, config)
+                return lambda plain: plain if isinstance(plain, str) else json.dumps(inner(plain))
+            case "call":  # a NamedTuple, in older releases of pydantic
                 parts = schema["arguments_schema"].get("arguments_schema", ())
                 return _items([self.build(each["schema"], config) for each in parts])
             case "named-tuple":
@@ -174,7 +190,8 @@ class _Builder:
         dropped = frozenset(
             (writes_aliases and each.get("alias")) or each["property_name"] for each in computed
         )
-        converter = _Object(fields, dropped)
+        extras = schema.get("extras_schema")
+        converter = _Object(fields, dropped, self.build(extras, config) if extras else _same)
         self.is_needed |= converter.changes_keys
         return converter
 
