@@ -21,6 +21,7 @@ from quorumlog.api.convert import (
 from quorumlog.api.limits import Limits
 from quorumlog.api.metadata_commands import apply_command
 from quorumlog.api.status import CallContext, aborting
+from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.capacity import with_capacity
 from quorumlog.broker.metadata.model import NodeInfo, PartitionInfo, check_partition_count
@@ -49,7 +50,11 @@ class AdminService(ClusterChanges):
     """Any node serves these calls. Changes are forwarded to the leader of the metadata. Reads use
     this node's copy."""
 
-    def __init__(self, broker: BrokerPort, limits: Limits | None = None) -> None:
+    def __init__(
+        self, broker: BrokerPort, limits: Limits | None = None, guard: TopicGuard | None = None
+    ) -> None:
+        """Without ``guard``, all changes of topics are made as with ``force``."""
+        self._guard = guard
         self._broker = broker
         self._limits = limits or Limits()
 
@@ -66,6 +71,10 @@ class AdminService(ClusterChanges):
     async def AlterTopic(
         self, request: quorumlog_pb2.AlterTopicRequest, context: CallContext
     ) -> quorumlog_pb2.Topic:
+        topic_id = TopicId(request.topic_id)
+        if self._guard is not None and not request.force:
+            topic_id = await self._guard.identify(request.name, topic_id)
+            await self._guard.check_alteration(request, topic_id)
         alive = candidates = self._broker.alive_nodes()
         if request.replicas:
             metadata = self._broker.metadata
@@ -82,7 +91,7 @@ class AdminService(ClusterChanges):
             config=topic_config(request.config),
             candidates=candidates,
             replicas=request.replicas,
-            first_group=self._first_group(request),
+            first_group=self._broker.metadata.first_group(request.name, topic_id),
         )
         await self._apply_command(metadata_pb2.Command(alter_topic=command))
         return self._describe(request.name)
@@ -91,8 +100,14 @@ class AdminService(ClusterChanges):
     async def DeleteTopic(
         self, request: quorumlog_pb2.DeleteTopicRequest, context: CallContext
     ) -> quorumlog_pb2.DeleteTopicResponse:
+        topic_id = TopicId(request.topic_id)
+        if self._guard is not None and not request.force:
+            topic_id = await self._guard.identify(request.name, topic_id)
+            if (topic := self._broker.metadata.topic(request.name)).config.table:
+                await self._guard.delete_table(topic, topic_id)
+                return quorumlog_pb2.DeleteTopicResponse()
         command = metadata_pb2.DeleteTopic(
-            name=request.name, first_group=self._first_group(request)
+            name=request.name, first_group=self._broker.metadata.first_group(request.name, topic_id)
         )
         await self._apply_command(metadata_pb2.Command(delete_topic=command))
         return quorumlog_pb2.DeleteTopicResponse()
@@ -132,15 +147,12 @@ class AdminService(ClusterChanges):
     async def DeleteBefore(
         self, request: quorumlog_pb2.DeleteBeforeRequest, context: CallContext
     ) -> quorumlog_pb2.DeleteBeforeResponse:
+        if self._guard is not None and not request.force:
+            await self._guard.check_trim(request)
         start = await self._broker.delete_before(
             request.topic, request.partition, request.offset, TopicId(request.topic_id)
         )
         return quorumlog_pb2.DeleteBeforeResponse(log_start_offset=start)
-
-    def _first_group(
-        self, request: quorumlog_pb2.AlterTopicRequest | quorumlog_pb2.DeleteTopicRequest
-    ) -> int:
-        return self._broker.metadata.first_group(request.name, TopicId(request.topic_id))
 
     async def _apply_command(self, command: metadata_pb2.Command) -> None:
         await apply_command(self._broker, command)

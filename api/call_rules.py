@@ -238,6 +238,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "Receive": CallRule(_queue, waits=True),
         "Settle": CallRule(_queue),
         "Deliver": _NODES,
+        "Seal": _NODES,
     },
     "quorumlog.permissions.v1.Permissions": {
         "WhoAmI": CallRule(callers=Callers.IDENTIFIED),

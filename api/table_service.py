@@ -17,6 +17,7 @@ from quorumlog.api.log_service import Handlers
 from quorumlog.api.status import CallContext, abort, aborting
 from quorumlog.api.write_attempts import in_its_epoch
 from quorumlog.broker.port import BrokerPort
+from quorumlog.broker.table_deletion import pending_parts, refusal
 from quorumlog.broker.tables import NodeTables
 from quorumlog.broker.topic_id import TopicId
 from quorumlog.call_groups import CallGroups
@@ -208,6 +209,26 @@ class TableService:
             raise RecordTooLarge(request.ByteSize(), limits.MAX_DELIVERY_BYTES)
         await self._tables.receive(request)
         return pb.DeliverResponse()
+
+    @aborting
+    async def Seal(self, request: pb.SealRequest, context: CallContext) -> pb.SealResponse:
+        return await self._serve("Seal", request, self._seal, doubt=Doubt())
+
+    async def _seal(self, server: TableServer, request: pb.SealRequest) -> pb.SealResponse:
+        await self._tables.seal(request.table, TopicId(request.topic_id))
+        return pb.SealResponse()
+
+    async def prepare_deletion(self, table: str, topic_id: TopicId) -> None:
+        """Return if the table can be deleted without harm. Raises UnsafeChange otherwise."""
+        if self._broker.metadata.every_node_runs((0, 3)):
+            sealing = pb.SealRequest(table=table, topic_id=topic_id)
+            await self._serve("Seal", sealing, self._seal, doubt=Doubt())
+            return
+        # A leader of release 0.2 would write after a seal. It can only tell what is pending now.
+        command = pb.Command(await_parts=limits.ALL_TRANSACTIONS)
+        asking = pb.WriteRequest(table=table, topic_id=topic_id, commands=[command])
+        if (await self._serve("Write", asking, self._write)).results[0].has_pending_parts:
+            raise refusal(table, pending_parts("their targets"))
 
     async def run(self) -> None:
         """Run the tables of this node until this is cancelled."""

@@ -176,7 +176,7 @@ async def test_an_idle_subscription_survives_the_deletion_of_other_events(cluste
     task = await waiting(store, stream="a")
     await asyncio.sleep(1)
     await store.append("other", noted(), noted())
-    await client.delete_before("s", 0, 2)
+    await client.delete_before("s", 0, 2, force=True)
     await store.append("a", noted(1))
     assert (await task).data == 1
 

@@ -20,4 +20,4 @@ def node_client(node: Cluster) -> Iterator[quorumlog.Client]:
         yield client
         for topic in client.list_topics():
             if topic.name != LOCKS_TABLE:
-                client.delete_topic(topic.name)
+                client.delete_topic(topic.name, force=True)

@@ -107,7 +107,7 @@ async def test_old_objects_do_not_use_a_table_that_was_created_again(cluster, cl
     old, source = client.table("t1"), client.table("t2")
     held = await old.lock("l", ttl_s=1).acquire()
     async with new_client(cluster, "operator") as operator:
-        await operator.delete_topic("t1")
+        await operator.delete_topic("t1", force=True)
         await operator.table("t1").put("a", b"")
         assert (await source.transaction().put_in(client.table("t1"), "b", b"").commit()).revision
         for call in (
@@ -120,7 +120,7 @@ async def test_old_objects_do_not_use_a_table_that_was_created_again(cluster, cl
                 await call
         await held.lost.wait()
         assert (await client.table("t1").lock("l").acquire()).token > held.token
-        await operator.delete_topic("t1")
+        await operator.delete_topic("t1", force=True)
     await source.transaction().put_in(client.table("t1"), "c", b"").commit()
     assert [each.key for each in await client.table("t1").list()] == ["c"]
     with pytest.raises((UnknownTopic, TopicRecreated)):

@@ -184,7 +184,7 @@ def test_the_examples_of_a_page_run(
     with Client(*cluster.servers) as client:
         for topic in client.list_topics():
             with suppress(UnknownTopic):  # the previous page has deleted it just now
-                client.delete_topic(topic.name)
+                client.delete_topic(topic.name, force=True)
     reader.read(page, data, cluster)
 
 

@@ -25,7 +25,7 @@ def client(node):
             producer.send_many([b"0", b"1", b"2"])
         yield client
         for topic in client.list_topics():
-            client.delete_topic(topic.name)
+            client.delete_topic(topic.name, force=True)
 
 
 def position(client):

@@ -20,6 +20,7 @@ from quorumlog.api.peer_messages import introduction_of, led_groups_of, node_rep
 from quorumlog.api.peer_service import PeerService
 from quorumlog.api.records_service import RecordsService
 from quorumlog.api.table_service import TABLES, TableService
+from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.state import MetadataState
@@ -395,11 +396,12 @@ class SimNode:
         limits = self.world.settings.limits
         services = quorumlog_pb2.DESCRIPTOR.services_by_name
         server.add(_LOG, LogService(broker, limits))
-        server.add(services["Admin"], AdminService(broker, limits))
         plain = plain_pb2.DESCRIPTOR.services_by_name["Records"]
         server.add(plain, RecordsService(broker, relay, limits))
         tables = TableService(broker, broker.tables, relay, calls.call_tables, limits)
         server.add(TABLES, tables)
+        guard = TopicGuard(broker, relay, tables)
+        server.add(services["Admin"], AdminService(broker, limits, guard))
         self.world.loop.spawn(process, tables.run(), "tables")
         port: Any = _PeerPort(controller, Introduction(self.node_id, CLUSTER_ID, self.address))
         server.add(peer_pb2.DESCRIPTOR.services_by_name["Peer"], PeerService(port))

@@ -103,7 +103,14 @@ def in_cluster(test: Test, size: int = 3) -> None:
 
 def on_nodes(size: int) -> Callable[[Test], Callable[[], None]]:
     """Make a test of ``async def test(cluster, client)``."""
-    return lambda test: lambda: in_cluster(test, size)
+
+    def decorate(test: Test) -> Callable[[], None]:
+        def run() -> None:  # pytest cannot put a mark on a lambda
+            in_cluster(test, size)
+
+        return run
+
+    return decorate
 
 
 async def queue_length(client: Any, lock: str) -> int:

@@ -197,6 +197,7 @@ async def test_the_certificate_of_a_client_is_refused_for_every_call_of_nodes(ou
         *(f"/{peer.full_name}/{method.name}" for method in peer.methods),
         "/quorumlog.peer.v1.Replication/Stream",
         "/quorumlog.tables.v1.Tables/Deliver",
+        "/quorumlog.tables.v1.Tables/Seal",
     ]
     async with (
         MemoryNode(tls_mode=mode, **settings_of(ours.node)) as node,

@@ -95,6 +95,7 @@ class Broker:
             append_moving=lambda led, draft, move: self._append_records(
                 led, self._with_versions(led, draft), 0, move
             ),
+            propose=self.propose_metadata,
         )
 
     @property

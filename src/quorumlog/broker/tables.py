@@ -5,6 +5,7 @@ import zlib
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
+from quorumlog.broker import table_deletion
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import delivery_checkpoint
 from quorumlog.broker.partition.leader import Lead, LedPartition
@@ -60,12 +61,14 @@ class NodeTables:
         append_moving: Callable[
             [LedPartition, Draft, CheckpointMove], "asyncio.Future[ProduceAck]"
         ],
+        propose: table_deletion.Propose,
     ) -> None:
         """
         Args:
             metadata: returns ``known_metadata``, or raises Unavailable if that may be old.
             hosted: like ``lead``, but also finds a partition that this node does not lead.
             append_moving: appends records, and moves a checkpoint together with them.
+            propose: applies a command of the metadata.
         """
         self._node_id = node_id
         self._host = host
@@ -75,6 +78,8 @@ class NodeTables:
         self._hosted = hosted
         self._lead = lead
         self._append_moving = append_moving
+        self._propose = propose
+        self._deleting: set[GroupId] = set()
         self._send: Send | None = None
         self._fetch: FetchFromLeader | None = None
         self._loop = ReconcileLoop()
@@ -103,6 +108,8 @@ class NodeTables:
         for group, known in list(self._open.items()):
             if self._host.replicas.get(group) is not known.log.replica:
                 self._close(group)
+            elif known.log.is_sealed and group in names and group not in self._deleting:
+                self._delete_sealed(names[group], group)
         next_s = _CHECK_S if names or self._open else None
         for group, name in names.items():
             if group not in self._open:
@@ -111,6 +118,19 @@ class NodeTables:
                 except Unavailable:
                     next_s = _OPEN_RETRY_S
         return next_s
+
+    def _delete_sealed(self, name: str, group: GroupId) -> None:
+        if self._tasks is not None:
+            self._deleting.add(group)
+            deleting = table_deletion.delete_sealed(name, group, self._propose)
+            self._open[group].tasks.append(self._tasks.create_task(deleting))
+
+    async def seal(self, name: str, topic_id: TopicId) -> None:
+        """Begin the deletion of a table that this node leads. Raises what :meth:`table` and
+        :func:`table_deletion.seal` raise."""
+        replica = self.table(name, topic_id).replica
+        log = self._open[self._metadata().partition(name, 0).group].log
+        await table_deletion.seal(name, replica, log)
 
     def table(self, name: str, topic_id: TopicId) -> TableServer:
         """The server of this node's replica.
@@ -132,7 +152,9 @@ class NodeTables:
             raise NotLeader("this node's replica of the table is not open")
         if known is not None:
             self._close(partition.group)
-        log = PartitionTableLog(partition, self._host.report_damage)
+        log = PartitionTableLog(
+            partition, self._known_metadata.cluster_id, self._host.report_damage
+        )
         writers = Writers(_writer_of(self._node_id), self._reading_of)
         server = TableServer(name, partition.group, log, self, self._clock, writers)
         duties = [server.run()]
@@ -151,6 +173,7 @@ class NodeTables:
 
     def _close(self, group: GroupId) -> None:
         known = self._open.pop(group)
+        self._deleting.discard(group)
         self._queues.pop(known.server, None)
         for task in known.tasks:
             task.cancel()

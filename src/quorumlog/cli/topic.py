@@ -113,6 +113,10 @@ _SETTING_OPTIONS = (
 )
 
 
+def _force_option(what: str) -> Callable[[Command], Command]:
+    return click.option("--force", is_flag=True, help=f"{what} This can lose data.")
+
+
 def setting_options(command: Command) -> Command:
     """Add an option for each setting of topics except ``fsync``, whose default differs between
     the commands."""
@@ -294,6 +298,9 @@ async def _describe(client: "AsyncClient", name: str) -> "tuple[TopicInfo, dict[
 )
 @click.option("--fsync", type=fsync_choice, help="As for `topic create`.")
 @setting_options
+@_force_option(
+    "Also add partitions to a keyed or compacted topic, or change how an event store is kept."
+)
 @client_options
 @pass_context
 def alter(
@@ -303,6 +310,7 @@ def alter(
     partitions: int | None,
     replicas: int | None,
     fsync: str | None,
+    force: bool,
     **settings: Any,
 ) -> None:
     """Change the settings of a topic, its number of partitions or of replicas.
@@ -315,13 +323,13 @@ def alter(
         options = [
             each.opts[0]
             for each in alter.params
-            if isinstance(each, click.Option) and each.expose_value
+            if isinstance(each, click.Option) and each.expose_value and each.name != "force"
         ]
         raise click.UsageError(f"nothing to change: give at least one of {', '.join(options)}")
     altered = with_client(
         context,
         lambda client: client.alter_topic(
-            name, partitions, fsync, replicas=replicas, config=_given(settings)
+            name, partitions, fsync, replicas=replicas, config=_given(settings), force=force
         ),
     )
     _print_topic(context, altered)
@@ -330,13 +338,14 @@ def alter(
 @topic.command()
 @click.argument("name")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@_force_option("Also delete a table on which transactions, locks, a group or an outbox depend.")
 @client_options
 @pass_context
-def delete(context: CliContext, name: str, yes: bool) -> None:
+def delete(context: CliContext, name: str, yes: bool, force: bool) -> None:
     """Delete a topic and all of its records permanently."""
     if not yes and sys.stdin.isatty():
         click.confirm(f"Delete topic {name} and all its records permanently?", abort=True, err=True)
-    with_client(context, lambda client: client.delete_topic(name))
+    with_client(context, lambda client: client.delete_topic(name, force=force))
     if context.json:
         print_json({"deleted": name})
     else:
@@ -360,13 +369,18 @@ def delete(context: CliContext, name: str, yes: bool) -> None:
     help=("Keep the records from this offset on. At most the END that `topic describe` shows."),
 )
 @topic_id_option
+@_force_option("Also delete the oldest events of an event store.")
 @client_options
 @pass_context
-def trim(context: CliContext, name: str, partition: int, before: int, topic_id: str | None) -> None:
+def trim(
+    context: CliContext, name: str, partition: int, before: int, topic_id: str | None, force: bool
+) -> None:
     """Delete the records of a partition before an offset permanently."""
     start = with_client(
         context,
-        lambda client: client.delete_before(name, partition, before, topic_id=topic_id),
+        lambda client: client.delete_before(
+            name, partition, before, topic_id=topic_id, force=force
+        ),
     )
     if context.json:
         print_json({"topic": name, "partition": partition, "log_start_offset": start})

@@ -155,12 +155,17 @@ class AdminClient:
         segment_bytes: int | None = None,
         cleanup: str | None = None,
         replicas: int | None = None,
+        force: bool = False,
     ) -> TopicInfo:
         """Change the settings that are given, and keep the others.
 
         The arguments are those of :meth:`create_topic`. A dict as ``config`` changes the fields
         that it names. Partitions can be added but not removed. After that, most keys belong to
         another partition. Replicas are created and deleted in the background.
+
+        Raises:
+            UnsafeChange: without ``force``, if the change adds partitions to a keyed or compacted
+                topic, or would harm an event store.
         """
         _check_partitions(partitions)
         settings = _config_message(
@@ -182,6 +187,7 @@ class AdminClient:
                     config=settings,
                     replicas=count_of(replicas or 0, "replicas"),
                     topic_id=topic_id,
+                    force=force,
                 ),
                 pb.Topic,
                 self._request_timeout_s,
@@ -192,18 +198,20 @@ class AdminClient:
         self._routes.forget(name)
         return topic_info(topic)
 
-    async def delete_topic(self, name: str) -> None:
+    async def delete_topic(self, name: str, *, force: bool = False) -> None:
         """Delete a topic and all of its records permanently.
 
         Raises:
             UnknownTopic.
+            UnsafeChange: without ``force``, if the topic is a table on which something depends,
+                such as a transaction with undelivered parts, or the holder of a lock.
         """
 
         async def work(topic_id: TopicId, doubt: Doubt) -> None:
             try:
                 await self._nodes.call(
                     ADMIN_SERVICE + "DeleteTopic",
-                    pb.DeleteTopicRequest(name=name, topic_id=topic_id),
+                    pb.DeleteTopicRequest(name=name, topic_id=topic_id, force=force),
                     pb.DeleteTopicResponse,
                     self._request_timeout_s,
                     doubt,
@@ -236,7 +244,13 @@ class AdminClient:
                         raise
 
     async def delete_before(
-        self, topic: str, partition: int, offset: int, *, topic_id: str | None = None
+        self,
+        topic: str,
+        partition: int,
+        offset: int,
+        *,
+        topic_id: str | None = None,
+        force: bool = False,
     ) -> int:
         """Delete the records of a partition before ``offset`` permanently, on all replicas.
 
@@ -246,6 +260,7 @@ class AdminClient:
         Raises:
             UnknownTopic, PartitionOutOfRange.
             OffsetOutOfRange: ``offset`` is beyond the last committed record. Nothing was deleted.
+            UnsafeChange: without ``force``, if the topic holds an event store.
             TopicRecreated: ``offset`` belongs to a topic that was deleted and created again.
             OutcomeUnknown: no answer within the time limit. The records may still be deleted.
         """
@@ -257,6 +272,7 @@ class AdminClient:
                 topic=topic,
                 partition=count_of(partition, "partition"),
                 offset=checked_offset(offset),
+                force=force,
             ),
             pb.DeleteBeforeResponse,
             self._request_timeout_s,

@@ -3,6 +3,7 @@
 import asyncio
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from copy import copy
 from dataclasses import replace
 from functools import partial
 from itertools import starmap
@@ -86,6 +87,13 @@ class KeyedCalls:
         self._doubts: dict[tuple[str, int, TopicId, bytes], Doubt] = {}
         """Of the appends that ended without a result, by partition and record id. The program may
         repeat them."""
+        self._partition: int | None = None
+
+    def in_partition(self, partition: int) -> "KeyedCalls":
+        """These calls, for a topic that has all keys in one partition, however many it has."""
+        calls = copy(self)
+        calls._partition = partition
+        return calls
 
     async def append(
         self,
@@ -355,6 +363,8 @@ class KeyedCalls:
     ) -> T:
         """Make ``call`` with the partition of ``keys``, and the id of the topic in which it is
         theirs. In a topic that was created again, they may belong to another one."""
+        if self._partition is not None:
+            return await call(self._partition, parse_topic_id(topic_id))
 
         def work(layout: TopicLayout) -> Awaitable[T]:
             return call(_partition_of(topic, layout, keys), layout.id)

@@ -188,12 +188,17 @@ class Client(Coordinator):
         segment_bytes: int | None = None,
         cleanup: str | None = None,
         replicas: int | None = None,
+        force: bool = False,
     ) -> TopicInfo:
         """Change the settings that are given, and keep the others.
 
         The arguments are those of :meth:`create_topic`. A dict as ``config`` changes the fields
         that it names. Partitions can be added but not removed. After that, most keys belong to
         another partition. Replicas are created and deleted in the background.
+
+        Raises:
+            UnsafeChange: without ``force``, if the change adds partitions to a keyed or compacted
+                topic, or would harm an event store.
         """
         return self._background.run(
             self._client.alter_topic(
@@ -207,19 +212,28 @@ class Client(Coordinator):
                 segment_bytes=segment_bytes,
                 cleanup=cleanup,
                 replicas=replicas,
+                force=force,
             )
         )
 
-    def delete_topic(self, name: str) -> None:
+    def delete_topic(self, name: str, *, force: bool = False) -> None:
         """Delete a topic and all of its records permanently.
 
         Raises:
             UnknownTopic.
+            UnsafeChange: without ``force``, if the topic is a table on which something depends,
+                such as a transaction with undelivered parts, or the holder of a lock.
         """
-        self._background.run(self._client.delete_topic(name))
+        self._background.run(self._client.delete_topic(name, force=force))
 
     def delete_before(
-        self, topic: str, partition: int, offset: int, *, topic_id: str | None = None
+        self,
+        topic: str,
+        partition: int,
+        offset: int,
+        *,
+        topic_id: str | None = None,
+        force: bool = False,
     ) -> int:
         """Delete the records of a partition before ``offset`` permanently, on all replicas.
 
@@ -229,11 +243,12 @@ class Client(Coordinator):
         Raises:
             UnknownTopic, PartitionOutOfRange.
             OffsetOutOfRange: ``offset`` is beyond the last committed record. Nothing was deleted.
+            UnsafeChange: without ``force``, if the topic holds an event store.
             TopicRecreated: ``offset`` belongs to a topic that was deleted and created again.
             OutcomeUnknown: no answer within the time limit. The records may still be deleted.
         """
         return self._background.run(
-            self._client.delete_before(topic, partition, offset, topic_id=topic_id)
+            self._client.delete_before(topic, partition, offset, topic_id=topic_id, force=force)
         )
 
     def describe_topic(self, name: str) -> TopicInfo:

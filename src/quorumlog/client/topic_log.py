@@ -15,6 +15,7 @@ from quorumlog.client.client_state import checked_token
 from quorumlog.client.consumer import DEFAULT_FETCH_BYTES
 from quorumlog.client.fetch_calls import Page, fetch_request
 from quorumlog.client.follower_reads import FollowerReads
+from quorumlog.client.models import TopicInfo
 from quorumlog.client.selection_feed import PARTITION, Slot
 from quorumlog.errors import Closed, InvalidArgument, UnknownTopic
 from quorumlog.log.key_index.reading import decode_versioned
@@ -46,6 +47,7 @@ class AsyncTopicLog:
 
     def __init__(self, client: "AsyncClient", topic: str, fencing_token: int | None = None) -> None:
         self._client = client
+        self._keyed = client.keyed_calls.in_partition(PARTITION)
         self._topic = topic
         self._fencing_token = None if fencing_token is None else checked_token(fencing_token)
         self._topic_id: str | None = None
@@ -68,15 +70,11 @@ class AsyncTopicLog:
         self, key: bytes, start_version: int | None = None, *, reverse: bool = False
     ) -> AsyncGenerator[VersionedRecord, None]:
         topic_id = await self._open()
-        records = self._client.read_key(
-            self._topic, key, start_version, reverse=reverse, topic_id=topic_id
-        )
-        async for record in records:
+        async for record in self._keyed.records(self._topic, key, start_version, reverse, topic_id):
             yield record
 
     async def version_at(self, key: bytes, offset: int) -> int:
-        calls, topic_id = self._client.keyed_calls, await self._open()
-        found = await calls.read(self._topic, key, 0, False, 1, offset, topic_id)
+        found = await self._keyed.read(self._topic, key, 0, False, 1, offset, await self._open())
         if found.records:
             return found.records[0].version
         newest = await self.newest(key)
@@ -84,7 +82,8 @@ class AsyncTopicLog:
 
     async def newest(self, key: bytes) -> VersionedRecord | None:
         """The newest record of ``key``."""
-        return await self._client.newest(self._topic, key, topic_id=await self._open())
+        page = await self._keyed.read(self._topic, key, None, True, 1, 0, await self._open())
+        return page.records[0] if page.records else None
 
     async def list_keys(self, prefix: bytes = b"") -> AsyncGenerator[bytes, None]:
         async for key in self._client.list_keys(self._topic, prefix, topic_id=await self._open()):
@@ -92,9 +91,7 @@ class AsyncTopicLog:
 
     async def truncate_key(self, key: bytes, before_version: int) -> None:
         topic_id = await self._open()
-        await self._client.truncate_key(
-            self._topic, key, before_version, fencing_token=self._fencing_token, topic_id=topic_id
-        )
+        await self._keyed.truncate(self._topic, key, before_version, self._fencing_token, topic_id)
 
     async def offset_for_time(self, timestamp_ms: int) -> Offset:
         topic_id = await self._open()
@@ -148,12 +145,22 @@ class AsyncTopicLog:
                 "keeps only the newest event of each stream; use a topic whose cleanup is delete "
                 "or scavenge"
             )
-        if not topic.config.key_index or len(topic.partitions) != 1:
+        if not topic.config.key_index or not await self._uses_one_partition(topic):
             raise InvalidArgument(
                 f"topic {self._topic} cannot hold an event store: it must have one partition and "
                 "a key index (`quorumlog topic alter --key-index on`)"
             )
         return topic.id
+
+    async def _uses_one_partition(self, topic: TopicInfo) -> bool:
+        """Also true for a store that got more partitions: it has never written to those."""
+        if len(topic.partitions) == 1:
+            return True
+        for partition in range(len(topic.partitions)):
+            end = await self._client.offset(self._topic, partition, "latest", topic_id=topic.id)
+            if (end > 0) != (partition == PARTITION):
+                return False
+        return True
 
 
 class _Place(NamedTuple):
@@ -314,7 +321,7 @@ class TopicReader:
     async def _read_key(
         self, key: bytes, place: _Place
     ) -> tuple[Sequence[VersionedRecord], _Place]:
-        page = await self._client.keyed_calls.read(
+        page = await self._client.keyed_calls.in_partition(PARTITION).read(
             self._topic, key, place.version, False, place.max_records, place.offset, self._topic_id
         )
         records = [record for record in page.records if record.offset < self.end_offset]

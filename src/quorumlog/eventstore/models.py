@@ -205,9 +205,13 @@ class LoadedStream:
 
     name: str
     events: Sequence[Event]
+    _newest: VersionedRecord | None = field(default=None, kw_only=True, repr=False, compare=False)
 
     @property
     def version(self) -> int | KeyState:
+        # A producer can append a record that is no event, and that takes a version too.
+        if self._newest is not None and self._newest.value is not None:
+            return self._newest.version
         return self.events[-1].version if self.events else ABSENT
 
     def __iter__(self) -> Iterator[Event]:

@@ -120,8 +120,9 @@ class EventStore:
 
     def load(self, stream: str) -> LoadedStream:
         """All events of a stream, and the version that an append which depends on them expects."""
-        records = [each for each in self._log.read_key(stream_key(stream)) if is_event(each)]
-        return LoadedStream(stream, self._events_of(records))
+        records = list(self._log.read_key(stream_key(stream)))
+        events = self._events_of(list(filter(is_event, records)))
+        return LoadedStream(stream, events, _newest=records[-1] if records else None)
 
     def read(
         self, stream: str, start: int | datetime | None = None, *, reverse: bool = False

@@ -190,6 +190,13 @@ def is_event(record: VersionedRecord) -> bool:
     return record.value is not None and TYPE in headers and RECORD_ID in headers
 
 
+def is_of_a_store(record: VersionedRecord) -> bool:
+    """Whether ``record`` has all headers of an event, or deletes a stream."""
+    headers = record.headers
+    is_typed = _CODEC in headers or headers.get(TYPE) == STREAM_DELETED.encode()
+    return is_typed and TYPE in headers and RECORD_ID in headers
+
+
 class EventFilter:
     """Chooses events by type and by the beginning of the stream's name."""
 

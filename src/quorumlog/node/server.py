@@ -31,6 +31,7 @@ from quorumlog.api.proglog_service import ProglogService
 from quorumlog.api.records_service import RecordsService, add_records_service
 from quorumlog.api.reflected_symbols import ReflectedSymbols
 from quorumlog.api.table_service import TABLES, TableService, add_table_service
+from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker.broker import Broker
 from quorumlog.channels import Endpoint, listen_at
 from quorumlog.metrics import RequestMetrics
@@ -103,7 +104,8 @@ class NodeServer:
             broker, broker.tables, relay, calls.call_tables, limits, self.requests
         )
         add_table_service(self.tables, registry)
-        quorumlog_pb2_grpc.add_AdminServicer_to_server(AdminService(broker, limits), registry)
+        admin = AdminService(broker, limits, TopicGuard(broker, relay, self.tables))
+        quorumlog_pb2_grpc.add_AdminServicer_to_server(admin, registry)
         permissions = permissions_service.PermissionsService(broker, gate, calls.await_change)
         permissions_pb2_grpc.add_PermissionsServicer_to_server(permissions, registry)
         proglog = ProglogService(broker, relay, limits, self.requests)

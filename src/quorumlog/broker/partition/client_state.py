@@ -57,7 +57,7 @@ class ClientState:
 
     @property
     def checkpoints_of_clients(self) -> dict[str, Offset]:
-        """Without those of :func:`delivery_checkpoint`."""
+        """Without those of :func:`delivery_checkpoint` and :func:`seal_checkpoint`."""
         return {name: each for name, each in self.checkpoints.items() if name.isprintable()}
 
     @property
@@ -106,6 +106,12 @@ def delivery_checkpoint(source: int) -> str:
     """The checkpoint with the revision of the last transaction of a table that has appended records
     here. Clients cannot name it, because it is not printable."""
     return f"\0table {source}"
+
+
+def seal_checkpoint(cluster_id: str) -> str:
+    """The checkpoint of a table that is being deleted. It names the cluster, so that a table that
+    is restored from a backup is not sealed."""
+    return f"\0sealed {cluster_id}"
 
 
 def check_fencing_token(token: int) -> None:

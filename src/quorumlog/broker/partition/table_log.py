@@ -4,22 +4,29 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from quorumlog.broker.partition.client_state import seal_checkpoint
+from quorumlog.broker.partition.client_state_commands import SetCheckpoint, client_state_draft
 from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.errors import Corrupt, NotLeader
 from quorumlog.log.batch import Batch, Draft
 from quorumlog.tables.rows import committed_batches
-from quorumlog.types import GroupId
+from quorumlog.tasks import shielded
+from quorumlog.types import GroupId, Offset
 
 
 class PartitionTableLog:
     """Implements :class:`~quorumlog.tables.ports.TableLog`."""
 
     def __init__(
-        self, partition: LedPartition, report_damage: Callable[[GroupId, Corrupt], bool]
+        self,
+        partition: LedPartition,
+        cluster_id: str,
+        report_damage: Callable[[GroupId, Corrupt], bool],
     ) -> None:
         """This node need not lead ``partition``."""
         self.replica = partition.replica
         self._partition = partition
+        self._seal = seal_checkpoint(cluster_id)
         self._report_damage = report_damage
 
     @property
@@ -47,7 +54,22 @@ class PartitionTableLog:
             raise NotLeader("this node's replica of the table is damaged") from error
 
     def append(self, draft: Draft) -> "asyncio.Future[Any]":
+        if self._seal in self._partition.machine.latest_client_state.checkpoints:
+            raise NotLeader("the table is being deleted")
         return self._partition.append(draft)
+
+    async def seal(self) -> None:
+        """Refuse all appends from now on, and return when that is committed."""
+        command = SetCheckpoint(self._seal, Offset(0))
+        # Deleting a table must work on a full disk.
+        outcome = self._partition.append(client_state_draft(command), uses_reserve=True)
+        self._partition.machine.command_appended(command)
+        await shielded(outcome)
+
+    @property
+    def is_sealed(self) -> bool:
+        """Whether a seal is committed."""
+        return self._seal in self._partition.machine.client_state.checkpoints
 
     async def confirm(self) -> None:
         if not self.replica.serving:

@@ -40,6 +40,7 @@ _SUMMARY: Final = object_of(
 )
 
 _IF_NOT_EXISTS: Final = flag("if_not_exists", "If the topic exists, return it unchanged.")
+_FORCE: Final = flag("force", "Also make a change that is refused because it can lose data.")
 _PARTITIONS: Final = optional("partitions", integer(1, MAX_PARTITIONS_PER_TOPIC), "Their number.")
 _REPLICAS: Final = optional("replicas", integer(1, 1000), "Their number for each partition.")
 _KINDS: Final[dict[object, Kind[Any]]] = {str: TEXT, int: integer(-1), bool: FLAG}
@@ -130,7 +131,7 @@ async def create_topic(call: Call) -> object:
     return json_response(await _encoded(call, topic))
 
 
-@route("PATCH", _PATH, TOPIC, members=_MEMBERS, needs=["Admin/AlterTopic"], returns=_INFO)
+@route("PATCH", _PATH, TOPIC, _FORCE, members=_MEMBERS, needs=["Admin/AlterTopic"], returns=_INFO)
 async def alter_topic(call: Call) -> object:
     """Change the settings of a topic, its number of partitions or of replicas."""
     if all(call[each] is None for each in _MEMBERS):
@@ -138,7 +139,11 @@ async def alter_topic(call: Call) -> object:
             "nothing to change: the body must have partitions, replicas or config"
         )
     topic = await call.client.alter_topic(
-        call[TOPIC], call[_PARTITIONS], replicas=call[_REPLICAS], config=_config(call)
+        call[TOPIC],
+        call[_PARTITIONS],
+        replicas=call[_REPLICAS],
+        config=_config(call),
+        force=call[_FORCE],
     )
     return json_response(await _encoded(call, topic))
 
@@ -147,8 +152,8 @@ def _config(call: Call) -> dict[str, Any]:
     return {name: call[each] for name, each in _SETTINGS.items() if call[each] is not None}
 
 
-@route("DELETE", _PATH, TOPIC, needs=["Admin/DeleteTopic"], returns=DELETED)
+@route("DELETE", _PATH, TOPIC, _FORCE, needs=["Admin/DeleteTopic"], returns=DELETED)
 async def delete_topic(call: Call) -> object:
     """Delete a topic or a table, and all of its records, permanently."""
-    await call.client.delete_topic(call[TOPIC])
+    await call.client.delete_topic(call[TOPIC], force=call[_FORCE])
     return {"deleted": call[TOPIC]}

@@ -545,3 +545,19 @@ class DeliverRequest(_message.Message):
 class DeliverResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class SealRequest(_message.Message):
+    __slots__ = ("table", "topic_id", "direct")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    topic_id: int
+    direct: bool
+    def __init__(self, table: _Optional[str] = ..., topic_id: _Optional[int] = ..., direct: bool = ...) -> None: ...
+
+class SealResponse(_message.Message):
+    __slots__ = ("topic_id",)
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    def __init__(self, topic_id: _Optional[int] = ...) -> None: ...

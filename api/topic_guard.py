@@ -1,0 +1,175 @@
+"""Refuses changes of topics that would harm what depends on them (docs/guides/topics.md).
+
+These checks run before a command is proposed, and not when it is applied: nodes of all releases
+must apply a command alike, and most checks need the records of a partition.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from quorumlog.api._pb import quorumlog_pb2 as pb
+from quorumlog.api.leader_relay import LeaderRelay
+from quorumlog.api.metadata_commands import apply_command
+from quorumlog.api.table_service import TableService
+from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.metadata.model import COMPACT, UNSET, Topic, TopicConfig
+from quorumlog.broker.port import BrokerPort, Earliest, Latest
+from quorumlog.broker.topic_id import TopicId
+from quorumlog.errors import NotFound, OffsetOutOfRange, OutcomeUnknown, Unavailable, UnsafeChange
+from quorumlog.eventstore.translation import is_of_a_store
+from quorumlog.log.batch import Kind, iterate_batches
+from quorumlog.log.key_index.reading import decode_versioned
+
+_FORCE: Final = "To do it nevertheless, use --force"
+_RETENTION_LIMITS: Final = ("retention_ms", "retention_bytes", "retention_records")
+_READ_BYTES: Final = 128 * 1024
+_SAMPLE_READS: Final = 8
+_NEWEST_RECORDS: Final = 100
+_PARTIAL_STREAMS: Final = (
+    "would delete the first events of its streams, which would then load without them: use "
+    "`truncate` or `delete` of the store, and cleanup scavenge"
+)
+
+
+class TopicGuard:
+    """Its methods raise UnsafeChange, and Unavailable if the change cannot be checked now."""
+
+    def __init__(self, broker: BrokerPort, relay: LeaderRelay, tables: TableService) -> None:
+        self._broker = broker
+        self._relay = relay
+        self._tables = tables
+
+    async def identify(self, name: str, topic_id: TopicId) -> TopicId:
+        """Bring this node's metadata up to date, and return the id of the topic. The checks hold
+        only for that one, so the command must name it.
+
+        Raises:
+            UnknownTopic, TopicRecreated
+        """
+        no_change = metadata_pb2.Command(alter_topic=metadata_pb2.AlterTopic(name=name))
+        try:
+            await apply_command(self._broker, no_change)
+        except OutcomeUnknown as error:
+            raise Unavailable("this node's metadata may not be up to date: try again") from error
+        self._broker.metadata.partition(name, 0, topic_id)
+        return self._broker.metadata.topic_id(name)
+
+    async def check_alteration(self, request: pb.AlterTopicRequest, topic_id: TopicId) -> None:
+        topic = self._broker.metadata.topic(request.name)
+        before, after = topic.config, topic.config.changed_by(request.config)
+        if before.table:
+            return  # the metadata refuses what would harm a table
+        if request.partitions > len(topic.partitions):
+            _check_growth(topic)
+        harm = _harm_to_events(before, after)
+        if harm is None or not _can_hold_events(before):
+            return
+        has_events = await self._has_events(topic, topic_id)
+        if has_events:
+            raise _harms_events(topic, harm)
+        if has_events is None and after.cleanup == COMPACT and len(topic.partitions) == 1:
+            raise UnsafeChange(
+                f"topic {topic.name!r} is empty, and an open event store may use it, whose streams "
+                f"compaction would cut: choose the cleanup when you create a topic. {_FORCE}"
+            )
+
+    async def check_trim(self, request: pb.DeleteBeforeRequest) -> None:
+        metadata = self._broker.metadata
+        topic = metadata.topic(request.topic)
+        if request.partition == 0 and _can_hold_events(topic.config):
+            topic_id = TopicId(request.topic_id) or metadata.topic_id(topic.name)
+            start = await self._broker.find_offset(topic.name, 0, Earliest(), topic_id)
+            if request.offset > start.offset and await self._has_events(topic, topic_id):
+                raise _harms_events(topic, f"trimming it {_PARTIAL_STREAMS}")
+
+    async def delete_table(self, topic: Topic, topic_id: TopicId) -> None:
+        """Delete a table if nothing depends on it. Also raises OutcomeUnknown."""
+        with self._asking_the_leader(topic):
+            await self._tables.prepare_deletion(topic.name, topic_id)
+        command = metadata_pb2.DeleteTopic(name=topic.name, first_group=topic.partitions[0].group)
+        try:
+            with suppress(NotFound):  # the replicas of a sealed table delete it too
+                await apply_command(self._broker, metadata_pb2.Command(delete_topic=command))
+        except Unavailable as error:
+            raise OutcomeUnknown(
+                f"table {topic.name!r} may be deleted when the metadata has a leader: {error}"
+            ) from error
+
+    async def _has_events(self, topic: Topic, topic_id: TopicId) -> bool | None:
+        """Whether an event store has written one of the oldest or the newest records. None: the
+        topic has no records.
+
+        The records decide, because stores of all releases use ordinary keyed topics.
+        """
+        relay, name = self._relay, topic.name
+        with self._asking_the_leader(topic):
+            start = await relay.find_offset(name, 0, Earliest(), topic_id)
+            end = await relay.find_offset(name, 0, Latest(), topic_id)
+            for offset in sorted({start, max(start, end - _NEWEST_RECORDS)}):
+                with suppress(OffsetOutOfRange):  # retention has just deleted these records
+                    if await self._has_events_from(name, topic_id, offset, end):
+                        return True
+        return None if start == end else False
+
+    async def _has_events_from(self, name: str, topic_id: TopicId, offset: int, end: int) -> bool:
+        for _ in range(_SAMPLE_READS):
+            if offset >= end:
+                break
+            found = await self._relay.fetch(name, 0, offset, _READ_BYTES, 0.0, topic_id)
+            for batch in iterate_batches(found.data):
+                if batch.header.kind is Kind.RECORDS and any(
+                    map(is_of_a_store, decode_versioned(batch.header, batch.body))
+                ):
+                    return True
+            offset = found.next_offset
+        return False
+
+    @contextmanager
+    def _asking_the_leader(self, topic: Topic) -> Iterator[None]:
+        """Say why the leader of partition 0 is needed, and do not wait if it cannot have one."""
+        needed = f"only the leader of {topic.name}/0 can tell whether this change loses data"
+        replicas, group = topic.partitions[0].replicas, topic.partitions[0].group
+        alive = len(set(replicas).intersection(self._broker.alive_nodes()))
+        if 2 * alive <= len(replicas) and not self._broker.partition_status(group).exact:
+            raise UnsafeChange(
+                f"{needed}, and {alive} of its {len(replicas)} replicas are up: start the others. "
+                f"{_FORCE}"
+            )
+        try:
+            yield
+        except Unavailable as error:
+            raise Unavailable(f"{needed}: {error}. {_FORCE}") from error
+
+
+def _check_growth(topic: Topic) -> None:
+    if topic.config.key_index:
+        harm = "has a key index: reads by key and event streams would not find their records"
+    elif topic.config.cleanup == COMPACT:
+        harm = "is compacted: new values and tombstones would not replace the older records"
+    else:
+        return
+    raise UnsafeChange(
+        f"most keys move to another partition when partitions are added, and topic {topic.name!r} "
+        f"{harm}. Copy the records to a topic with more partitions. {_FORCE}"
+    )
+
+
+def _can_hold_events(config: TopicConfig) -> bool:
+    return config.key_index and config.cleanup != COMPACT
+
+
+def _harm_to_events(before: TopicConfig, after: TopicConfig) -> str | None:
+    if after.cleanup == COMPACT:
+        return "cleanup compact would keep only the newest event of each stream: use scavenge"
+    if not after.key_index:
+        return "it cannot load or append without its key index"
+    for name in _RETENTION_LIMITS:
+        old, new = getattr(before, name), getattr(after, name)
+        if new != UNSET and (old == UNSET or new < old):
+            return f"{name} {new} {_PARTIAL_STREAMS}"
+    return None
+
+
+def _harms_events(topic: Topic, harm: str) -> UnsafeChange:
+    return UnsafeChange(f"topic {topic.name!r} holds an event store, and {harm}. {_FORCE}")

@@ -1,0 +1,101 @@
+"""Deletes a table only if nothing depends on it any more.
+
+The metadata deletes topics, but only the leader of a table knows its state. So that leader first
+*seals* the table: it checks the state and, in the same step, appends a command after which no
+leader appends rows. A committed seal cannot be undone. Every replica that sees it asks the metadata
+for the deletion, so a node that fails in between leaves no sealed table behind.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.partition.table_log import PartitionTableLog
+from quorumlog.errors import NotFound, QuorumlogError, UnsafeChange
+from quorumlog.groups import keys
+from quorumlog.groups.control import rows_of
+from quorumlog.names import GROUP_TABLE, OUTBOX_TABLE, QUEUE_TABLE
+from quorumlog.tables.replica import TableReplica
+from quorumlog.types import GroupId
+
+Propose = Callable[[metadata_pb2.Command], Awaitable[object]]
+
+_PARTS_WAIT_S: Final = 1.0
+_POLL_S: Final = 0.01
+_RETRY_S: Final = 1.0
+
+
+async def seal(name: str, replica: TableReplica, log: PartitionTableLog) -> None:
+    """Return when the seal of the table is committed.
+
+    Raises:
+        UnsafeChange: the deletion would do harm. Nothing was changed.
+        NotLeader, Unavailable, OutcomeUnknown
+    """
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + _PARTS_WAIT_S
+    await replica.lead()
+    if log.is_sealed:
+        return
+    # Most parts are delivered within milliseconds.
+    while _has_pending_parts(replica) and loop.time() < deadline_s:
+        await asyncio.sleep(_POLL_S)
+        await replica.lead()
+    if (obstacle := _obstacle(name, replica)) is not None:
+        raise refusal(name, obstacle)
+    await log.seal()
+
+
+def refusal(name: str, obstacle: str) -> UnsafeChange:
+    return UnsafeChange(
+        f"table {name!r} {obstacle}. To delete it nevertheless, use "
+        f"`quorumlog topic delete {name} --force`"
+    )
+
+
+def pending_parts(targets: str) -> str:
+    """The obstacle of a table whose transactions have not reached ``targets``."""
+    return (
+        f"has committed transactions that may not have reached {targets}, and their parts would be "
+        "lost: stop its writers, check that the targets have leaders, and try again"
+    )
+
+
+def _has_pending_parts(replica: TableReplica) -> bool:
+    return len(replica.state.parts) > len(replica.courier.delivered)
+
+
+def _obstacle(name: str, replica: TableReplica) -> str | None:
+    state = replica.state
+    if _has_pending_parts(replica):
+        oldest = state.parts[min(state.parts.keys() - replica.courier.delivered)]
+        targets = [f"{part.topic}/{part.partition}" for part in oldest.parts]
+        return pending_parts(", ".join(targets[:3]) + (" and others" if targets[3:] else ""))
+    if state.queues:
+        return (
+            f"has the lock {min(state.queues)!r}, and a second process could get it while it is "
+            "held: stop its holder first"
+        )
+    if name.startswith((GROUP_TABLE, QUEUE_TABLE)):
+        if any(rows_of(state, keys.MEMBER, 1)):
+            return "belongs to a group that has members: stop them first"
+        if any(rows_of(state, keys.DEAD, 1)):
+            return "has dead letters that have not reached their topic: check that it exists"
+    if name.startswith(OUTBOX_TABLE) and any(rows_of(state, "", 1)):
+        return "keeps an outbox from appending its last rows again: drop the outbox first"
+    return None
+
+
+async def delete_sealed(name: str, group: GroupId, propose: Propose) -> None:
+    """Propose the deletion of a table until it is gone."""
+    command = metadata_pb2.DeleteTopic(name=name, first_group=group)
+    while True:
+        try:
+            await propose(metadata_pb2.Command(delete_topic=command))
+        except NotFound:
+            return
+        except QuorumlogError:
+            await asyncio.sleep(_RETRY_S)
+        else:
+            return
