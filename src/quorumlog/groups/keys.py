@@ -6,6 +6,7 @@ key                                 value
 ``member/`` token                   :class:`Member`. It ends with the member's lease
 ``generation``                      empty. Each member puts it when it joins
 ``position/`` source                the next offset. In a queue: the first one without a state
+``starting/`` source                empty. A member is storing the first positions in the topic
 *consumer groups*
 ``seat/`` seat ``/owns/`` source    :class:`Owner`. Its revision is the epoch of the assignment
 ``seat/`` seat ``/gives/`` source   empty. The owner has to release the partition
@@ -30,6 +31,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 MEMBER: Final = "member/"
 GENERATION: Final = "generation"
 POSITION: Final = "position/"
+STARTING: Final = "starting/"
 SEAT: Final = "seat/"
 OWNS: Final = "owns"
 GIVES: Final = "gives"

@@ -3,7 +3,7 @@
 import asyncio
 import os
 import socket
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
@@ -20,6 +20,7 @@ from quorumlog.client.tables import ClusterTable, TableCalls
 from quorumlog.coordination import arguments
 from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.leases import AsyncLease
+from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import (
     AssignmentLost,
     ComparisonFailed,
@@ -49,6 +50,9 @@ RETRY_S: Final = 0.2
 """A member waits this long before it repeats a call or joins again."""
 
 _CLOSE_S: Final = 2.0
+_MAX_CLAIMS: Final = 2
+"""A member waits for this number of others to store the first positions. If they all fail, it tries
+itself, and so learns why."""
 
 _LEASE_SHARE: Final = 1 / 1.1
 """A lease expires up to 10 % late. A member's ``ttl_s`` includes that."""
@@ -142,49 +146,91 @@ async def check_kind(services: GroupServices, group: str, other_table: str, othe
         raise InvalidArgument(f"group {group!r} is {other}: use another name")
 
 
-async def store_start(
-    services: GroupServices, table: AsyncTable[bytes], topic: str, layout: TopicLayout, start: Start
-) -> None:
-    """Store ``start`` as the positions, unless the group has read the topic before.
-
-    Partitions without a position were added later, and are read from their first record. So the
-    position of partition 0 is stored last.
-    """
-    sources = sources_of(topic, layout)
-    while await table.get(position_key(sources[0])) is None:
-        with suppress(ComparisonFailed):  # another member has stored its start
-            for first in reversed(range(0, len(sources), PARTITIONS_PER_WRITE)):
-                some = sources[first : first + PARTITIONS_PER_WRITE]
-                places = (TopicPartition(topic, each.partition) for each in some)
-                offsets = await asyncio.gather(
-                    *(services.offset(place, layout.id, start) for place in places)
-                )
-                transaction = table.transaction().if_absent(position_key(sources[0]))
-                for source, offset in zip(some, offsets, strict=True):
-                    transaction.put(position_key(source), b"%d" % offset)
-                await transaction.commit()
-
-
 def can_join_again(error: QuorumlogError) -> bool:
     """Whether ``error`` ends only the present membership."""
     return can_retry(error) or isinstance(error, AssignmentLost | LeaseEnded | RevisionCompacted)
 
 
 async def join(
+    services: GroupServices,
     table: AsyncTable[bytes],
-    topics: Sequence[str],
+    layouts: Mapping[str, TopicLayout],
+    start: Start,
     ttl_s: float,
     instance: str | None = None,
     rejoin_ms: int = 0,
 ) -> tuple[AsyncLease, str, int]:
-    """Become a member. Returns its lease, its seat, and the revision at which it has joined."""
+    """Become a member. Returns its lease, its seat, and the revision at which it has joined.
+
+    Stores ``start`` as the positions in the topics that the group does not read yet. This comes
+    after joining, because a topic can be dropped from the group until then.
+    """
     lease = await table.lease(ttl_s * _LEASE_SHARE)
     try:
         seat = str(lease.id) if instance is None else f"@{instance}"
         client = f"{socket.gethostname()}:{os.getpid()}"
-        member = keys.encode(Member(seat, list(topics), client, rejoin_ms))
+        member = keys.encode(Member(seat, list(layouts), client, rejoin_ms))
         transaction = table.transaction().put(f"{keys.MEMBER}{lease.id}", member, lease=lease)
-        return lease, seat, (await transaction.put(keys.GENERATION, b"").commit()).revision
+        revision = (await transaction.put(keys.GENERATION, b"").commit()).revision
+        first_keys = {position_key(_first_source(*each)): each for each in layouts.items()}
+        stored = await table.get_many(first_keys)
+        for key, (topic, layout) in first_keys.items():
+            if key not in stored and await _claim_start(table, lease, topic, layout):
+                await _store_start(services, table, topic, layout, start)
+        return lease, seat, revision
     except BaseException:
         lease.abandon()
         raise
+
+
+def _first_source(topic: str, layout: TopicLayout) -> Source:
+    return Source(topic, first_group_of(layout.id), 0)
+
+
+async def _claim_start(
+    table: AsyncTable[bytes], lease: AsyncLease, topic: str, layout: TopicLayout
+) -> bool:
+    """Wait until the topic has positions, or return True when this member has to store them.
+
+    That takes a call for each partition. So one member does it, while the others wait.
+    """
+    source, waited_for = _first_source(topic, layout), set[int]()
+    position, claim = position_key(source), f"{keys.STARTING}{source}"
+    while position not in (found := await table.get_many([position, claim])):
+        if claim not in found:
+            transaction = table.transaction().if_absent(position).if_absent(claim)
+            try:
+                await transaction.put(claim, b"", lease=lease).commit()
+            except ComparisonFailed:
+                continue
+            except LeaseEnded:
+                pass  # the claim only saves work, and the member will join again
+            return True
+        waited_for.add(revision := found[claim].revision)
+        if len(waited_for) > _MAX_CLAIMS or found[claim].lease == lease.id:
+            return True
+        try:
+            await table.watch(key=claim, start_revision=revision + 1).poll(HOLD_S)
+        except RevisionCompacted:
+            await asyncio.sleep(RETRY_S)
+    return False
+
+
+async def _store_start(
+    services: GroupServices, table: AsyncTable[bytes], topic: str, layout: TopicLayout, start: Start
+) -> None:
+    """Partitions without a position were added later, and are read from their first record. So the
+    position of partition 0 is stored last."""
+    sources = sources_of(topic, layout)
+    with suppress(ComparisonFailed):  # a member without the claim has stored its start
+        for first in reversed(range(0, len(sources), PARTITIONS_PER_WRITE)):
+            some = sources[first : first + PARTITIONS_PER_WRITE]
+            places = (TopicPartition(topic, each.partition) for each in some)
+            offsets = await asyncio.gather(
+                *(services.offset(place, layout.id, start) for place in places)
+            )
+            transaction = table.transaction().if_absent(position_key(sources[0]))
+            for source, offset in zip(some, offsets, strict=True):
+                transaction.put(position_key(source), b"%d" % offset)
+            await transaction.commit()
+    await table.delete(f"{keys.STARTING}{sources[0]}")

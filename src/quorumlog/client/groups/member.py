@@ -12,7 +12,7 @@ from itertools import islice
 from math import inf
 from typing import Any, Final, Generic, Literal, NamedTuple
 
-from quorumlog.broker.topic_id import TopicId, first_group_of, text_of
+from quorumlog.broker.topic_id import first_group_of, text_of
 from quorumlog.client.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.groups import joining
 from quorumlog.client.groups.joining import (
@@ -26,6 +26,7 @@ from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.reader import PartitionReader, ReaderOptions
 from quorumlog.client.record_source import Wakeup
 from quorumlog.client.retry import can_retry
+from quorumlog.client.routes import TopicLayout
 from quorumlog.codec import Codec
 from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.leases import AsyncLease
@@ -140,7 +141,7 @@ class Member(Generic[V]):
         self.generation = self.known_generation = 0
         self._services = services
         self._topics = topics
-        self._topic_ids: dict[str, TopicId] = {}
+        self._layouts: dict[str, TopicLayout] = {}
         self._lease: AsyncLease | None = None
         self._offered: dict[TopicPartition, _Owned] = {}
         """Assigned, and not shown to the program yet."""
@@ -171,10 +172,7 @@ class Member(Generic[V]):
                 if not self._is_open:
                     await joining.check_kind(services, self.group, QUEUE_TABLE, "a queue")
                     for topic in self._topics:
-                        layout = await services.layout(topic)
-                        self._topic_ids[topic] = layout.id
-                        start = self.options.start
-                        await joining.store_start(services, self.table, topic, layout, start)
+                        self._layouts[topic] = await services.layout(topic)
                     await self._join()
                     self._is_open, services.members[self] = True, None
                     if self._is_closed:
@@ -185,7 +183,13 @@ class Member(Generic[V]):
     async def _join(self) -> None:
         options = self.options
         lease, seat, revision = await joining.join(
-            self.table, self._topics, options.ttl_s, options.instance, options.rejoin_ms
+            self._services,
+            self.table,
+            self._layouts,
+            options.start,
+            options.ttl_s,
+            options.instance,
+            options.rejoin_ms,
         )
         self._lease = lease
         self._following = self._tasks.start(self._follow(lease, seat, revision), self.group)
@@ -244,7 +248,7 @@ class Member(Generic[V]):
             if parsed is None or change.is_deleted:
                 continue
             _, what, source = parsed
-            if source.topic not in self._topic_ids:
+            if source.topic not in self._layouts:
                 continue
             if what == GIVES:
                 recalled.append(TopicPartition(source.topic, source.partition))
@@ -266,7 +270,7 @@ class Member(Generic[V]):
 
     async def _offer(self, source: Source, change: Change[bytes], position: int | None) -> None:
         place = TopicPartition(source.topic, source.partition)
-        topic_id = self._topic_ids[source.topic]
+        topic_id = self._layouts[source.topic].id
         if source.number < first_group_of(topic_id):
             return  # the group's leader does not know yet that this topic was deleted
         if source.number > first_group_of(topic_id):
@@ -395,7 +399,7 @@ class Member(Generic[V]):
         topic, partition = owned.place
         owned.reader = PartitionReader(
             topic,
-            self._topic_ids[topic],
+            self._layouts[topic].id,
             partition,
             owned.position,
             self._services.readers,
@@ -511,7 +515,7 @@ class Member(Generic[V]):
 
     async def seek(self, place: TopicPartition, start: Start) -> None:
         owned = self._of(place)
-        offset = await self._services.offset(place, self._topic_ids[place.topic], start)
+        offset = await self._services.offset(place, self._layouts[place.topic].id, start)
         if self._owned.get(place) is not owned:
             raise AssignmentLost(self.group)
         self._move(owned, offset)

@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Generic, Self
 
@@ -20,10 +21,11 @@ from quorumlog.client.groups.worker import (
     Worker,
     WorkOptions,
 )
+from quorumlog.client.routes import TopicLayout
 from quorumlog.codec import Codec
 from quorumlog.coordination import arguments
 from quorumlog.coordination.coordinator import AsyncTable
-from quorumlog.errors import Closed, InvalidArgument, QuorumlogError
+from quorumlog.errors import Closed, ComparisonFailed, InvalidArgument, QuorumlogError
 from quorumlog.groups import keys
 from quorumlog.groups.keys import QueueSettings
 from quorumlog.names import GROUP_TABLE, MAX_NAME_CHARACTERS, QUEUE_TABLE, dead_letter_topic
@@ -66,6 +68,7 @@ class Queue(Generic[V]):
         self._options = options
         self._port = services.port(QUEUE_TABLE + group)
         self._table: AsyncTable[bytes] = AsyncTable(self._port, None)
+        self._layouts: dict[str, TopicLayout] = {}
         self._session: Session | None = None
         self._waiters: deque[asyncio.Future[None]] = deque()
         self._waiting = 0
@@ -93,7 +96,7 @@ class Queue(Generic[V]):
         async with self._opening:
             if not (self._is_open or self._is_closed):
                 await joining.check_kind(services, self.group, GROUP_TABLE, "a consumer group")
-                layout = await services.layout(topic)
+                self._layouts = {topic: await services.layout(topic)}
                 dead_letters = dead_letter_topic(topic, self.group)
                 if len(dead_letters) > MAX_NAME_CHARACTERS:
                     raise InvalidArgument(
@@ -102,10 +105,6 @@ class Queue(Generic[V]):
                     )
                 if await services.find(dead_letters) is None:
                     await services.create_topic(dead_letters)
-                await joining.store_start(services, self._table, topic, layout, self._options.start)
-                await self._table.put(
-                    f"{keys.SETTINGS}{topic}", keys.encode(self._options.settings)
-                )
                 await self._join()
                 self._is_open, services.members[self] = True, None
         if self._is_closed:
@@ -113,7 +112,18 @@ class Queue(Generic[V]):
             raise Closed("this queue is closed")
 
     async def _join(self) -> None:
-        lease, _, _ = await joining.join(self._table, [self.topic], self._options.ttl_s)
+        table, options = self._table, self._options
+        lease, _, _ = await joining.join(
+            self._services, table, self._layouts, options.start, options.ttl_s
+        )
+        try:
+            # A worker that joins again stores its settings only if the topic was dropped meanwhile.
+            with suppress(ComparisonFailed):
+                key = f"{keys.SETTINGS}{self.topic}"
+                await table.put(key, keys.encode(options.settings), if_absent=self._is_open)
+        except BaseException:
+            lease.abandon()
+            raise
         self._session = Session(
             self._port,
             self.group,
