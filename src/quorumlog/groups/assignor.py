@@ -5,7 +5,9 @@ position and deletes both keys, and the leader writes a key ``owns`` for the nex
 is valid by itself, so a large change can take several batches.
 """
 
+import asyncio
 from collections.abc import Iterator
+from functools import cache, partial
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -20,6 +22,9 @@ from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.state import TableState
 
 _LAYOUT_CHECK_S: Final = 1.0
+_REST_PER_KEY_S: Final = 0.0002
+"""Each step looks at all keys, and then rests for about ten times as long. So in a large group one
+step covers the changes of many members, and the node has time to renew their leases."""
 
 
 class Write(NamedTuple):
@@ -48,8 +53,10 @@ class Assignor:
         replica, state = self._replica, self._replica.state
         # Commits only replace values. Joining, leaving and releasing create or delete keys.
         if self._settled != (replica.courier, state.keys.version, self._layouts()):
+            topics = {topic for _, each in _seated(state).values() for topic in each.topics}
+            # Until a topic has positions, its members are still joining and cannot read it.
             self._subscribed = sorted(
-                {t for _, each in _seated(state).values() for t in each.topics}
+                topic for topic in topics if any(rows_of(state, f"{keys.POSITION}{topic}/", 1))
             )
             layouts = self._layouts()
             writes = list(islice(needed_writes(state, layouts), MAX_OPERATIONS))
@@ -60,6 +67,7 @@ class Assignor:
                 changes.write(key.encode(), value, expires_at_ms=expires_at_ms)
             replica.append(changes)
             self._settled = None if writes else (replica.courier, state.keys.version, layouts)
+            await asyncio.sleep(min(state.keys.count() * _REST_PER_KEY_S, _LAYOUT_CHECK_S))
         return _LAYOUT_CHECK_S if state.leases else IDLE_S
 
     def _layouts(self) -> dict[str, Layout]:
@@ -91,8 +99,9 @@ def needed_writes(state: TableState, layouts: dict[str, Layout]) -> Iterator[Wri
     taken: set[Source] = set()
     reserved: set[Source] = set()
     recalled: set[Source] = set()
+    owner_in = cache(partial(keys.decode, Owner))  # all keys of a member have one value
     for key, row in rows_of(state, keys.SEAT):
-        parsed, owner = keys.parse_seat_key(key), keys.decode(Owner, row.value)
+        parsed, owner = keys.parse_seat_key(key), owner_in(row.value)
         if parsed is None:
             continue
         seat, what, source = parsed
@@ -100,7 +109,7 @@ def needed_writes(state: TableState, layouts: dict[str, Layout]) -> Iterator[Wri
         if what == GIVES:
             # These keys are sorted before those of OWNS. So none outlives its assignment.
             owned = state.rows.get(keys.seat_key(seat, OWNS, source).encode())
-            owner = None if owned is None else keys.decode(Owner, owned.value)
+            owner = None if owned is None else owner_in(owned.value)
             if owner is None or not token or owner.token != token:
                 yield Write(key, None)
             else:
