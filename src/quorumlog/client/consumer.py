@@ -97,7 +97,8 @@ class Consumer(RecordSource[V]):
 
     Iterate over it for single records, or over :meth:`batches`, which is faster. Partitions take
     turns, batch by batch. A partition without a leader does not delay the others. Only one task can
-    iterate at a time.
+    iterate at a time. With a checkpoint, or with a start for each partition, the turns begin in a
+    random order, so that short runs get to all partitions.
 
     A consumer that follows all partitions of a topic, without ``end``, also reads partitions that
     are added later, from their first record. Any other consumer reads the partitions that exist
@@ -142,6 +143,8 @@ class Consumer(RecordSource[V]):
         self._readers: dict[int, PartitionReader] = {}
         self._reading: dict[int, asyncio.Task[None]] = {}
         self._rotation: list[int] = []
+        self._behind: set[int] = set()
+        """The partitions that had records after the offsets that were found in them."""
         self._positions: dict[int, int] = {}
         self._ends: dict[int, int] = {}
         self._wakeup = wakeup or Wakeup()
@@ -241,6 +244,15 @@ class Consumer(RecordSource[V]):
         # An earlier attempt may have read the checkpoint of a topic that was deleted since.
         self._committed = {}
         await self._begin_at(starts)
+        if self._committed or isinstance(self._start, Mapping):
+            self._draw_turns()
+
+    def _draw_turns(self) -> None:
+        """Each run of a program that continues the one before begins with another partition."""
+        ranks = {each: self._services.rng.random() for each in self._rotation}
+        self._rotation.sort(key=ranks.__getitem__)
+        for partition in self._behind.intersection(ranks):
+            self._wakeup.head_start.offer(self._readers[partition], ranks[partition])
 
     async def _begin_at(self, starts: dict[int, Start]) -> None:
         """Begin to read at ``starts``, or at the checkpoint in partitions that have it."""
@@ -365,6 +377,7 @@ class Consumer(RecordSource[V]):
         offset = await self._find(partition, start)
         reading = self._reading.pop(partition)
         reading.cancel()
+        self._wakeup.head_start.end()
         if self._current is not None and self._current.batch.partition == partition:
             self._current = None
         self._begin(partition, offset)
@@ -456,6 +469,7 @@ class Consumer(RecordSource[V]):
             return
         self._services.nodes.affinity.check_loop(asyncio.get_running_loop())
         self._closed = True
+        self._wakeup.head_start.end()
         self._wakeup.notify()
         await self._tasks.close()
         self._on_closed(self)
@@ -476,6 +490,8 @@ class Consumer(RecordSource[V]):
         for at, partition in enumerate(self._rotation):
             reader = self._readers[partition]
             if reader.has_batch:
+                if not self._wakeup.head_start.admits(reader):
+                    continue
                 self._rotation.append(self._rotation.pop(at))
                 batch, start = reader.take()
                 # Earlier batches are confirmed, so only removed offsets can be before this one.
@@ -557,6 +573,8 @@ class Consumer(RecordSource[V]):
         except OffsetOutOfRange as error:
             self._add_location(error, partition)
             raise
+        if response.offset < response.high_watermark:
+            self._behind.add(partition)
         return response.offset
 
 

@@ -101,7 +101,7 @@ class MultiTopicConsumer(RecordSource[V]):
             for at, consumer in enumerate(self._rotation):
                 batch = consumer.ready_batch()
                 if batch is not None:
-                    self._rotation.append(self._rotation.pop(at))
+                    self._rotation = self._rotation[at + 1 :] + self._rotation[: at + 1]
                     return batch
             if all(consumer.has_ended for consumer in self._rotation):
                 return None

@@ -7,6 +7,7 @@ from typing import Generic
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consumed import BatchCursor, ConsumedBatch
+from quorumlog.client.head_start import HeadStart
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import UndecodableValue, WrongContext
 from quorumlog.types import V
@@ -84,9 +85,14 @@ class RecordSource(ABC, Generic[V]):
 
 
 class Wakeup:
-    """Lets one task wait until a reader has a batch, an error or its end."""
+    """Lets one task wait until a reader has a batch, an error or its end.
+
+    Attributes:
+        head_start: among all readers that this task waits for.
+    """
 
     def __init__(self) -> None:
+        self.head_start = HeadStart(self.notify)
         self._waiting: asyncio.Future[None] | None = None
 
     async def wait(self) -> None:

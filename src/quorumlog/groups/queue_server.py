@@ -34,6 +34,7 @@ _LOST: Final = "the worker ended, or lost its lease, without settling the record
 _LOST_AT_ONCE: Final = 500
 _LOAD_WAIT_S: Final = 2.0
 """Less than the time after which a client repeats its call."""
+_FIRST_READ_S: Final = 0.2
 _WARNING_INTERVAL_S: Final = 60.0
 
 
@@ -294,15 +295,26 @@ class QueueServer:
         self, queue: _Open, ends: dict[Source, Callable[[], int] | None], tasks: asyncio.TaskGroup
     ) -> None:
         replica, state = self._replica, queue.state
-        for source in ends:
+        # Partitions that have waited longest get the first turns, and have time to be read for them.
+        # Otherwise workers that take a few jobs and end would always get those of one partition.
+        for source in sorted(ends, key=self._last_moved):
             for _ in state.add_lane(replica.state, source):
                 await asyncio.sleep(0)  # other tasks run between two steps
         for source, end in ends.items():
             reader = LaneReader(state.lanes[source], self._topics, end, queue.wake)
             queue.readers.append(reader)
             queue.tasks.append(tasks.create_task(reader.run()))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_FIRST_READ_S):
+                for reader in queue.readers:
+                    await reader.has_begun.wait()
         state.pass_time(replica.now_ms(), self._clock.wall_ms())
         queue.loading = None
+        queue.wake()
+
+    def _last_moved(self, source: Source) -> int:
+        row = self._replica.state.rows.get(f"{keys.POSITION}{source}".encode())
+        return 0 if row is None else row.offset
 
     def _set_limit(self, state: QueueState) -> None:
         is_upgraded = self._topics.every_node_runs((0, 3))

@@ -42,6 +42,8 @@ class LaneReader:
         self, lane: Lane, topics: Topics, end: Callable[[], int] | None, on_read: Callable[[], None]
     ) -> None:
         """``end`` is for dead letters: it returns the offset up to which they are redriven."""
+        self.has_begun = asyncio.Event()
+        """Set when the first fetch, which does not wait for new records, has ended."""
         self._lane = lane
         self._topics = topics
         self._end = end
@@ -63,16 +65,20 @@ class LaneReader:
         source, warnings = self._lane.source, RateLimit(10.0)
         while True:
             while not self._wants_more():
+                self.has_begun.set()
                 self._may_read.clear()
                 await self._may_read.wait()
             try:
-                data = await self._topics.fetch(source, self._offset, _FETCH_BYTES, _WAIT_S)
+                wait_s = _WAIT_S if self.has_begun.is_set() else 0.0
+                data = await self._topics.fetch(source, self._offset, _FETCH_BYTES, wait_s)
                 await self._accept(data)
+                self.has_begun.set()
             except QuorumlogError as error:
                 if isinstance(error, OffsetOutOfRange) and error.start > self._offset:
                     warn_of_deletion(source, error.start - self._offset)
                     self._skip_to(error.start)
                     continue
+                self.has_begun.set()
                 now_s = asyncio.get_running_loop().time()
                 if not isinstance(error, Unavailable) and warnings.allows(now_s):
                     _log.warning("queue_not_read", partition=str(source), error=str(error))

@@ -30,7 +30,7 @@ from quorumlog.client.routes import TopicLayout
 from quorumlog.codec import Codec
 from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.leases import AsyncLease
-from quorumlog.coordination.models import Change
+from quorumlog.coordination.models import Change, Entry
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.coordination.watches import AsyncWatch
 from quorumlog.errors import (
@@ -98,6 +98,7 @@ class _Owned:
     """
     Attributes:
         key: the key that assigns the partition. ``epoch`` is its revision.
+        served: the revision at which the group's position has last moved.
         committed: the position that the group has, or the first offset if it has none.
         position: after the last record that was returned, without the present batch.
         processed: ``position`` when the program last asked for more, and so had finished.
@@ -107,6 +108,7 @@ class _Owned:
     source: Source
     key: str
     epoch: int
+    served: int
     committed: int
     position: int
     processed: int
@@ -259,16 +261,16 @@ class Member(Generic[V]):
         for some in _chunks(list(assigned)):
             stored = await self.table.get_many(map(position_key, some))
             for source in some:
-                entry = stored.get(position_key(source))
-                position = None if entry is None else keys.number_of(entry.value)
-                await self._offer(source, assigned[source], position)
+                await self._offer(source, assigned[source], stored.get(position_key(source)))
         unseen = [self._offered.pop(each) for each in recalled if each in self._offered]
         self._recalled.update(dict.fromkeys(each for each in recalled if each in self._owned))
         if assigned or recalled:
             self._notify()
         await self._store({}, unseen)
 
-    async def _offer(self, source: Source, change: Change[bytes], position: int | None) -> None:
+    async def _offer(
+        self, source: Source, change: Change[bytes], stored: Entry[bytes] | None
+    ) -> None:
         place = TopicPartition(source.topic, source.partition)
         topic_id = self._layouts[source.topic].id
         if source.number < first_group_of(topic_id):
@@ -276,10 +278,12 @@ class Member(Generic[V]):
         if source.number > first_group_of(topic_id):
             current = await self._services.layout(source.topic)
             raise TopicRecreated(source.topic, text_of(topic_id), text_of(current.id))
+        position = None if stored is None else keys.number_of(stored.value)
         if position is None:
             position = await self._services.offset(place, topic_id, "earliest")
+        served = 0 if stored is None else stored.revision
         self._offered[place] = _Owned(
-            place, source, change.key, change.revision, position, position, position
+            place, source, change.key, change.revision, served, position, position, position
         )
 
     def _fail(self, error: QuorumlogError) -> None:
@@ -313,6 +317,7 @@ class Member(Generic[V]):
         if self._services.readers.nodes.affinity.is_unusable:
             return
         self._is_closed = True
+        self._wakeup.head_start.end()
         self._notify()
         if has_finished:
             self.mark_processed()
@@ -377,9 +382,13 @@ class Member(Generic[V]):
         if not self._offered:
             return None
         offered, self._offered = self._offered, {}
-        self._owned.update(offered)
-        for owned in offered.values():
+        # Those that have waited longest come first, so that short runs get to all partitions.
+        turns = sorted(offered.values(), key=lambda each: each.served)
+        for owned in turns:
+            self._owned[owned.place] = owned
             self._read(owned)
+        if turns[0].served < turns[-1].served and turns[0].reader is not None:
+            self._wakeup.head_start.offer(turns[0].reader, turns[0].served)
         return Rebalance("assigned", sorted(offered))
 
     async def finish(self, rebalance: Rebalance) -> None:
@@ -422,6 +431,7 @@ class Member(Generic[V]):
     def _stop_reading(self, owned: _Owned) -> None:
         if owned.reading is not None:
             owned.reading.cancel()
+            self._wakeup.head_start.end()
         if self.current is not None and self.current.is_of(*owned.place):
             self.current = None
 
@@ -433,6 +443,8 @@ class Member(Generic[V]):
         for place, owned in self._owned.items():
             reader = owned.reader
             if reader is not None and reader.has_batch:
+                if not self._wakeup.head_start.admits(reader):
+                    continue
                 self._owned[place] = self._owned.pop(place)
                 batch, start = reader.take()
                 taken = ConsumedBatch(*place, start, batch, None, self.options.codec)

@@ -1,0 +1,56 @@
+"""Decides which partition gets the first turn of a consumer that continues an earlier one."""
+
+import asyncio
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from quorumlog.client.reader import PartitionReader
+
+HEAD_START_S: Final = 0.2
+"""The other partitions wait at most this long for the first batch of the chosen one."""
+
+
+class HeadStart:
+    """Without it, the partition that is asked first, or whose leader is nearest, would come first
+    in each run. A program that takes a few records and ends would never get to the others.
+
+    It ends when the consumer takes its first batch.
+    """
+
+    def __init__(self, on_timeout: Callable[[], None]) -> None:
+        self._on_timeout = on_timeout
+        self._chosen: PartitionReader | None = None
+        self._rank = inf
+        self._timer: asyncio.TimerHandle | None = None
+
+    def offer(self, reader: PartitionReader, rank: float) -> None:
+        """The reader with the lowest rank is chosen."""
+        if rank < self._rank:
+            self._stop_waiting()
+            self._chosen, self._rank = reader, rank
+            self._timer = asyncio.get_running_loop().call_later(HEAD_START_S, self._time_out)
+
+    def admits(self, reader: PartitionReader) -> bool:
+        """Whether the consumer may take the batch of ``reader``. If so, it has to."""
+        chosen = self._chosen
+        if chosen is not None and chosen is not reader:
+            is_coming = self._timer is not None and not chosen.ended and chosen.error is None
+            if chosen.has_batch or is_coming:
+                return False
+        self.end()
+        return True
+
+    def end(self) -> None:
+        """Also call this when a reader is replaced or stopped."""
+        self._stop_waiting()
+        self._chosen, self._rank = None, -inf
+
+    def _time_out(self) -> None:
+        self._timer = None
+        self._on_timeout()
+
+    def _stop_waiting(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
