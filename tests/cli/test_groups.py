@@ -179,7 +179,8 @@ def test_a_group_is_reset_and_deleted_only_without_members(cli: Cli, client: Cli
     with client.group_consumer("c", "moved", start="latest", instance="one") as consumer:
         wait_for("the assignment", lambda: consumer.getmany() or consumer.assignment)
         assert rows(cli("group describe moved"))[-1][2:] == ["c", "one"]
-        for line in ("group reset moved --topic c --to 0", "group delete moved"):
+        drop = "group drop-topic moved --topic c"
+        for line in ("group reset moved --topic c --to 0", drop, "group delete moved"):
             assert json.loads(cli(f"{line} --json").err)["error"] == "UNSAFE_CHANGE"
         shown = rows(cli("group reset moved --topic c --to 2020-01-01T00:00Z --dry-run"))
     assert shown[1:] == [["0", "2", "0"], ["1", "2", "0"], ["nothing", "was", "changed"]]
@@ -188,8 +189,20 @@ def test_a_group_is_reset_and_deleted_only_without_members(cli: Cli, client: Cli
     assert [each.position for each in client.group("moved").describe().partitions] == [2, 1]
     for line in ("queue describe moved", "dead-letters list moved --topic c"):
         assert "is not a queue" in cli(line).err
+    assert cli(drop) == Outcome(0, "topic c is dropped from group moved\n", "")
+    assert "does not have topic 'c'" in cli(drop).err
     assert cli("group delete moved") == Outcome(0, "group moved is deleted\n", "")
     assert json.loads(cli("group describe moved --json").err)["error"] == "UNKNOWN_GROUP"
+
+
+def test_describe_names_a_blocked_partition(cli: Cli, client: Client) -> None:
+    fill(client, "full", [b"1", b"2"])
+    with client.queue("full", "stuck"):
+        pass
+    table = client.table("quorumlog-queue.stuck")
+    table.put(table.list("position/")[0].key.replace("position/", "blocked/"), b"")
+    assert "full/0 is blocked" in cli("queue describe stuck").out
+    assert json.loads(cli("queue describe stuck --json").out)["partitions"][0]["is_blocked"]
 
 
 def test_dead_letters_are_listed_safely_and_redriven(cli: Cli, client: Client) -> None:

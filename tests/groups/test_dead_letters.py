@@ -50,7 +50,7 @@ async def test_a_redrive_of_some_begins_at_the_oldest_letter_that_is_left(cluste
     assert (info.lag, info.dead_letters) == (2, {"in": 1})
     async with client.queue("in", "g") as queue:
         assert await drain(queue) == [(1, 1), (2, 1)]
-    with pytest.raises(InvalidArgument, match="never read"):
+    with pytest.raises(InvalidArgument, match="does not read"):
         await client.group("g").redrive("t")
 
 

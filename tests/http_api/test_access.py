@@ -81,6 +81,7 @@ NEEDS = {
     "list_dead_letters": ("GET /groups/g/dead-letters?topic=t", b"", READ_G, ("read", DEAD)),
     "redrive": ("POST /groups/g/redrive", {"topic": "t"}, READ_G, WRITE_G, ("describe", DEAD)),
     "reset_group": ("POST /groups/g/reset", {"topic": "t", "to": 0}, READ_G, WRITE_G, DESCRIBE_T),
+    "drop_topic": ("DELETE /groups/g/topics/t", b"", READ_G, WRITE_G),
     "delete_group": ("DELETE /groups/g", b"", READ_G, WRITE_G, ("manage", "group:g")),
     "cluster_status": ("GET /cluster", b"", ("describe", "cluster")),
     "list_members": ("GET /cluster/members", b"", ("describe", "cluster")),

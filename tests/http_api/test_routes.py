@@ -670,6 +670,7 @@ async def test_a_queue_is_described_redriven_reset_and_deleted(api, client, topi
         for _ in range(2):
             await (await anext(aiter(queue))).reject("bad")
         assert (await api.error(f"POST {url}/reset", reset))[1].startswith("UNSAFE_CHANGE")
+        assert (await api.error(f"DELETE {url}/topics/{topic}"))[1].startswith("UNSAFE_CHANGE")
         assert len((await api(f"GET {url}"))["members"]) == 1
     while (info := await api(f"GET {url}"))["dead_letters"] != {topic: 2} or info["members"]:
         pass
@@ -684,5 +685,7 @@ async def test_a_queue_is_described_redriven_reset_and_deleted(api, client, topi
     for dry_run, to, lag in [(True, 0, 2), (False, 0, 4)]:
         result = await api(f"POST {url}/reset", reset | {"to": to, "dry_run": dry_run})
         assert (result["partitions"][0]["after"], (await api(f"GET {url}"))["lag"]) == (to, lag)
+    assert await api(f"DELETE {url}/topics/{topic}") == {"group": topic, "dropped": topic}
+    assert (await api(f"GET {url}"))["partitions"] == []
     assert await api(f"DELETE {url}") == {"deleted": topic}
     assert (await api.error(f"GET {url}"))[1].startswith("UNKNOWN_GROUP")

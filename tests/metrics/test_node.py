@@ -190,6 +190,8 @@ async def test_groups_and_queues_agree_with_describe(node, client, monkeypatch):
     found = await check("q")
     assert found("queue_dead_letters") == 0
     assert found("group_lag_records", topic="t.q.dead-letters") == 1
+    await client.group("q").drop_topic("t")
+    assert (await scrape(node))("group_lag_records", group="q") is None
 
 
 async def test_tables_leases_and_locks(node, client):

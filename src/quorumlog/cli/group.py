@@ -141,6 +141,28 @@ def reset(
     print("nothing was changed" if dry_run else f"group {name} is reset in topic {topic}")
 
 
+@group.command("drop-topic")
+@_group_argument
+@_topic_option
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@client_options
+@pass_context
+def drop_topic(context: CliContext, name: str, topic: str, yes: bool) -> None:
+    """Make GROUP forget a topic that it no longer reads, with its positions and its lag there.
+
+    Stop the members that read the topic first. A queue also forgets its unfinished records there.
+    The topic and its dead letters remain.
+    """
+    if not yes and sys.stdin.isatty():
+        question = f"Delete the positions of group {escaped(name)} in topic {escaped(topic)}?"
+        click.confirm(question, abort=True, err=True)
+    with_client(context, lambda client: client.group(name).drop_topic(topic))
+    if context.json:
+        print_json({"group": name, "dropped": topic})
+    else:
+        print(f"topic {topic} is dropped from group {name}")
+
+
 @group.command()
 @_group_argument
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")

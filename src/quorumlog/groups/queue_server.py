@@ -25,6 +25,7 @@ from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.commands import keep_time
 from quorumlog.tables.replica import TableReplica
+from quorumlog.tables.rows import Row
 
 _log = get_logger(__name__)
 
@@ -42,10 +43,12 @@ class _Open:
     """A queue while this node leads: its state, the readers of its partitions, and the requests
     that wait for records."""
 
-    def __init__(self, state: QueueState, number: int, stamp: object) -> None:
+    def __init__(self, state: QueueState, number: int, stamp: object, reset: Row | None) -> None:
         self.state = state
         self.number = number
         self.stamp = stamp
+        self.reset = reset
+        """The row of the key ``reset`` when the queue was opened."""
         self.readers: list[LaneReader] = []
         self.tasks: list[asyncio.Task[None]] = []
         self.loading: asyncio.Task[None] | None = None
@@ -264,17 +267,19 @@ class QueueServer:
             raise UnknownTopic(topic)
         if self._tasks is None:
             raise Unavailable(f"table {self._table!r} is not open on this node")
-        rows, settings_key = replica.state.rows, f"{keys.SETTINGS}{topic}"
-        settings = value_of(replica.state, settings_key)
-        dead, reset = self._topics.layout(self._dead_letter_topic(topic)), keys.RESET.encode()
-        stamp = replica.courier, layout.number, dead and dead.number, settings, rows.get(reset)
+        settings = value_of(replica.state, f"{keys.SETTINGS}{topic}")
+        dead, reset = self._topics.layout(self._dead_letter_topic(topic)), self._last_reset()
+        stamp = replica.courier, layout.number, dead and dead.number, settings, reset
         queue = self._open.get(topic)
         if queue is None or queue.stamp != stamp:
             self._close(topic)
             state = QueueState(topic, keys.decode(QueueSettings, settings) or QueueSettings())
-            queue = self._open[topic] = _Open(state, layout.number, stamp)
+            queue = self._open[topic] = _Open(state, layout.number, stamp, reset)
             self._add_lanes(topic, queue, self._tasks)
         return queue
+
+    def _last_reset(self) -> Row | None:
+        return self._replica.state.rows.get(keys.RESET.encode())
 
     def _add_lanes(self, topic: str, queue: _Open, tasks: asyncio.TaskGroup) -> None:
         """Read the partitions that are new, and the dead letters once they are redriven."""
@@ -295,7 +300,7 @@ class QueueServer:
         self, queue: _Open, ends: dict[Source, Callable[[], int] | None], tasks: asyncio.TaskGroup
     ) -> None:
         replica, state = self._replica, queue.state
-        # Partitions that have waited longest get the first turns, and have time to be read for them.
+        # Partitions that have waited longest get the first turns, and time to be read for them.
         # Otherwise workers that take a few jobs and end would always get those of one partition.
         for source in sorted(ends, key=self._last_moved):
             for _ in state.add_lane(replica.state, source):
@@ -353,7 +358,9 @@ class QueueServer:
             return IDLE_S
         due_s = POLL_S
         for topic in list(self._open):
-            if self._topics.layout(topic) is None or self._tasks is None:
+            # The topic may have been dropped, so only the call of a worker opens it again.
+            is_reset = self._open[topic].reset != self._last_reset()
+            if is_reset or self._topics.layout(topic) is None or self._tasks is None:
                 self._close(topic)
                 continue
             queue = self._current(topic)

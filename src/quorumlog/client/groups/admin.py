@@ -1,4 +1,4 @@
-"""Describes, resets and deletes a group, and reads and redrives the dead letters of a queue."""
+"""Describes, changes and deletes a group, and reads and redrives the dead letters of a queue."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterator, Sequence
@@ -48,6 +48,8 @@ Kind = Literal["consumer", "queue"]
 _TABLES: Final[dict[Kind, str]] = {"consumer": GROUP_TABLE, "queue": QUEUE_TABLE}
 _FETCH_BYTES: Final = 1024 * 1024
 _PARALLEL: Final = 32
+_DROP_ATTEMPTS: Final = 10
+"""Each member that joins makes an attempt fail, whichever topics it reads."""
 
 
 class _DeadRange(NamedTuple):
@@ -189,8 +191,53 @@ class Group:
         changes |= {key: None for source in wanted for key in stored.unfinished_keys(source)}
         if not dry_run:
             self._check_empty(stored)
-            await self._write(table, stored.generation, list(changes.items()), kind)
+            if not await self._write(table, stored.generation, list(changes.items()), kind):
+                raise UnsafeChange(
+                    f"a member has joined group {self.name!r} during the reset: stop it, and reset "
+                    "the group again"
+                )
         return resets
+
+    async def drop_topic(self, topic: str) -> None:
+        """Make the group forget a topic that it no longer reads: its positions and its lag there.
+        A queue also forgets its unfinished records. The topic and its dead letters remain.
+
+        A member that reads the topic later begins at its ``start``.
+
+        Raises:
+            UnsafeChange: a member reads the topic. Members of other topics can continue.
+            InvalidArgument: the group does not have the topic.
+        """
+        kind, table = await self._table()
+        topics = {topic, dead_letter_topic(topic, self.name)} if kind == "queue" else {topic}
+        for attempt in range(_DROP_ATTEMPTS):
+            stored = await StoredGroup.read(table)
+            self._check_unread(stored, topic)
+            if not (found := stored.keys_of(topics)) and not attempt:
+                raise InvalidArgument(
+                    f"group {self.name!r} does not have topic {topic!r}: see its topics with "
+                    f"`quorumlog group describe {self.name}`"
+                )
+            if await self._write(table, stored.generation, [(key, None) for key in found], kind):
+                return
+        raise UnsafeChange(
+            f"members keep joining group {self.name!r}: drop topic {topic!r} again when they have"
+            " started"
+        )
+
+    def _check_unread(self, stored: StoredGroup, topic: str) -> None:
+        for member in stored.members:
+            if topic in member.topics:
+                raise UnsafeChange(
+                    f"members of group {self.name!r} read topic {topic!r}, for example "
+                    f"{member.client}: stop them first"
+                )
+        for each in stored.settings:
+            if topic == dead_letter_topic(each, self.name) and topic not in stored.settings:
+                raise InvalidArgument(
+                    f"queue {self.name!r} reads topic {topic!r} for the dead letters of {each!r}: "
+                    f"drop {each!r} instead"
+                )
 
     async def _write(
         self,
@@ -198,7 +245,8 @@ class Group:
         generation: int,
         changes: Sequence[tuple[str, bytes | None]],
         kind: Kind,
-    ) -> None:
+    ) -> bool:
+        """Returns False if a member has joined since ``generation``. Some changes may be made."""
         for first in range(0, len(changes), 3 * PARTITIONS_PER_WRITE):
             transaction = table.transaction().if_revision(keys.GENERATION, generation)
             for key, value in changes[first : first + 3 * PARTITIONS_PER_WRITE]:
@@ -211,10 +259,8 @@ class Group:
             try:
                 await transaction.commit()
             except ComparisonFailed:
-                raise UnsafeChange(
-                    f"a member has joined group {self.name!r} during the reset: stop it, and reset "
-                    "the group again"
-                ) from None
+                return False
+        return True
 
     def _check_empty(self, stored: StoredGroup) -> None:
         if stored.members:
@@ -260,7 +306,7 @@ class Group:
         if kind != "queue":
             raise InvalidArgument(f"group {self.name!r} is not a queue, so it has no dead letters")
         if await table.get(f"{keys.SETTINGS}{topic}") is None:
-            raise InvalidArgument(f"queue {self.name!r} has never read topic {topic!r}")
+            raise InvalidArgument(f"queue {self.name!r} does not read topic {topic!r}")
         return table
 
     async def dead_letters(self, topic: str, start: int = 0) -> AsyncGenerator[DeadLetter, None]:
@@ -343,6 +389,18 @@ class SyncGroup:
         return self._background.run(
             self._group.reset(topic, to, partitions=partitions, dry_run=dry_run)
         )
+
+    def drop_topic(self, topic: str) -> None:
+        """Make the group forget a topic that it no longer reads: its positions and its lag there.
+        A queue also forgets its unfinished records. The topic and its dead letters remain.
+
+        A member that reads the topic later begins at its ``start``.
+
+        Raises:
+            UnsafeChange: a member reads the topic. Members of other topics can continue.
+            InvalidArgument: the group does not have the topic.
+        """
+        self._background.run(self._group.drop_topic(topic))
 
     def delete(self) -> None:
         """Delete the group with its positions. Dead-letter topics remain.

@@ -1,6 +1,6 @@
 """Reads the table of a group for operators."""
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Final, Self
 
 from quorumlog.client.groups.models import GroupMember
@@ -27,6 +27,8 @@ class StoredGroup:
         self.redriven: dict[Source, int] = {}
         self.owners: dict[Source, int] = {}
         self.progress: dict[Source, Progress] = {}
+        self.settings: set[str] = set()
+        """The topics for which a queue has settings."""
         self.generation = self.deaths = 0
         self._tokens: set[int] = set()
         self._chunks: dict[Source, list[int]] = {}
@@ -68,6 +70,8 @@ class StoredGroup:
             # The leader deletes the assignments of a member a moment after it has left.
             if (owner := keys.decode(Owner, entry.value)) and owner.token in self._tokens:
                 self.owners[seat[2]] = owner.token
+        elif prefix == keys.SETTINGS:
+            self.settings.add(rest)
         elif prefix == keys.DEAD:
             self.deaths += 1
         elif entry.key == keys.GENERATION:
@@ -83,3 +87,18 @@ class StoredGroup:
         yield from (f"{keys.PENDING}{source}/{chunk}" for chunk in self._chunks.get(source, ()))
         if source in self.progress and self.progress[source].is_blocked:
             yield f"{keys.BLOCKED}{source}"
+
+    def keys_of(self, topics: Container[str]) -> list[str]:
+        """The keys of these topics, also of earlier ones with their names.
+
+        The positions of partition 0 come first: without them, the next member stores all positions
+        again. So a deletion that ends early skips no record.
+        """
+        sources = [each for each in self.progress if each.topic in topics]
+        sources.sort(key=lambda each: each.partition)
+        return [
+            *(f"{keys.POSITION}{each}" for each in sources if each in self.positions),
+            *(f"{keys.REDRIVE}{each}" for each in self.redriven if each.topic in topics),
+            *(key for each in sources for key in self.unfinished_keys(each)),
+            *(f"{keys.SETTINGS}{each}" for each in sorted(self.settings) if each in topics),
+        ]

@@ -1,4 +1,4 @@
-"""Describes, resets and deletes groups, and lists and redrives dead letters."""
+"""Describes, changes and deletes groups, and lists and redrives dead letters."""
 
 from contextlib import aclosing
 from typing import Final
@@ -82,6 +82,19 @@ async def delete_group(call: Call) -> object:
     """Delete a group without members, and its positions. Dead-letter topics remain."""
     await call.client.group(call[_GROUP]).delete()
     return {"deleted": call[_GROUP]}
+
+
+@route(
+    "DELETE",
+    f"{_PATH}/topics/{{topic}}",
+    *(_GROUP, TOPIC),
+    needs=["Tables/List", "Tables/Write"],
+    returns=object_of("DroppedTopic", group=STRING, dropped=STRING),
+)
+async def drop_topic(call: Call) -> object:
+    """Make a group forget a topic that none of its members reads. The topic remains."""
+    await call.client.group(call[_GROUP]).drop_topic(call[TOPIC])
+    return {"group": call[_GROUP], "dropped": call[TOPIC]}
 
 
 @route(
