@@ -9,6 +9,7 @@ import pytest
 import quorumlog
 from quorumlog import (
     ABSENT,
+    AssignmentLost,
     ComparisonFailed,
     ConditionFailed,
     LockBusy,
@@ -26,6 +27,7 @@ from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.client.transport import TABLES_SERVICE
 from quorumlog.doubt import EPOCH_AGE_S
 from quorumlog.eventstore import NewEvent
+from quorumlog.names import QUEUE_TABLE
 from quorumlog.tables import limits, state
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.replica import TableReplica
@@ -399,6 +401,23 @@ async def test_administrative_calls_do_not_deny_an_attempt_without_a_result(clus
             calls.lose_response(method)
             with pytest.raises(OutcomeUnknown):
                 await call()
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_a_job_that_was_accepted_before_its_lease_ended_is_not_reported_as_only_lost(is_stored):
+    async def test(cluster, client):
+        async with client.queue(TOPIC, group="g", ttl_s=60) as queue:
+            job = await anext(queue)
+            revoke = partial(client.table(QUEUE_TABLE + "g").revoke, job._session.lease.id)
+            if is_stored:
+                LossyCalls(client).lose_response("Settle", revoke)
+            else:
+                await revoke()
+            with pytest.raises(AssignmentLost) as raised:
+                await job.accept()
+            assert isinstance(raised.value, OutcomeUnknown) == is_stored
+
+    in_cluster(test, 1)
 
 
 def test_a_write_that_got_no_connection_has_a_known_outcome():

@@ -109,8 +109,6 @@ class ConditionalAppends:
                         state, topic, number, offset, body, len(records), token
                     )
                 except TopicRecreated:
-                    # The topic that may have received the records is deleted, so this is no
-                    # duplicate.
                     if expected_id or loop.time() >= deadline_s:
                         raise
 
@@ -154,6 +152,7 @@ class ConditionalAppends:
                 "may be among them"
             ) from error
         except Unavailable as error:
+            # Also without doubt: programs expect this type when no leader answers in time.
             state.identity = None
             raise OutcomeUnknown(
                 f"the records may or may not have been appended: {error}"

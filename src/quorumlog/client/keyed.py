@@ -148,6 +148,7 @@ class KeyedCalls:
             with doubt:
                 return await self._decided(place[:3], request, doubt, has_id=bool(record_id))
         except Unavailable as error:
+            # Also without doubt: programs expect this type when no leader answers in time.
             raise OutcomeUnknown(
                 f"the records may or may not have been appended: {error}"
             ) from error

@@ -206,6 +206,7 @@ class ClusterTable:
             try:
                 topic_id, result = await self._creating(lambda: self._send(command, doubt))
             except Unavailable as error:
+                # Also without doubt: programs expect this type when no leader answers in time.
                 raise OutcomeUnknown(
                     f"the table may or may not have been changed: {error}"
                 ) from error
@@ -246,11 +247,13 @@ class ClusterTable:
     def now_s(self) -> float:
         return self._calls.clock.monotonic_s()
 
-    async def call(self, method: str, request: Any, kind: type[MessageT]) -> MessageT:
+    async def call(
+        self, method: str, request: Any, kind: type[MessageT], doubt: Doubt | None = None
+    ) -> MessageT:
         """Make any call of ``table.proto``, also those that only the tables of a cluster have."""
         local, wait_ms = getattr(request, "local", False), getattr(request, "wait_ms", 0)
         target = self.name, self._topic_id
-        response = await self._calls.call(target, method, request, kind, None, local, wait_ms)
+        response = await self._calls.call(target, method, request, kind, doubt, local, wait_ms)
         self._topic_id = self._topic_id or TopicId(cast(Any, response).topic_id)
         return response
 

@@ -249,7 +249,7 @@ class AsyncTransaction(TransactionBuilder[V]):
             ComparisonFailed: lists all comparisons that are not met. Nothing was changed.
             LockLost, LeaseEnded, StaleFencingToken, TableFull, UnknownTopic, InvalidArgument:
                 nothing was changed.
-            OutcomeUnknown: no answer within the time limit. Call ``commit`` again to find out: the
+            OutcomeUnknown: an attempt got no result. Call ``commit`` again soon to find out: the
                 transaction takes effect once.
         """
         return await self._commit()
@@ -278,7 +278,7 @@ class Transaction(TransactionBuilder[V]):
             ComparisonFailed: lists all comparisons that are not met. Nothing was changed.
             LockLost, LeaseEnded, StaleFencingToken, TableFull, UnknownTopic, InvalidArgument:
                 nothing was changed.
-            OutcomeUnknown: no answer within the time limit. Call ``commit`` again to find out: the
+            OutcomeUnknown: an attempt got no result. Call ``commit`` again soon to find out: the
                 transaction takes effect once.
         """
         return self._background.run(self._commit())

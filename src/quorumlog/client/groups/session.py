@@ -13,7 +13,8 @@ from quorumlog.client.tables import ClusterTable
 from quorumlog.client.transport import MessageT
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.watches import HOLD_S
-from quorumlog.errors import AssignmentLost, QuorumlogError
+from quorumlog.doubt import Doubt
+from quorumlog.errors import AssignmentLost, OutcomeUnknown, QuorumlogError
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.limits import MAX_OPERATIONS
 from quorumlog.tasks import Tasks
@@ -35,6 +36,10 @@ class Outcome(NamedTuple):
 
 ACCEPTED: Final = Outcome(pb.Settlement.ACCEPT)
 GIVEN_BACK: Final = Outcome(pb.Settlement.GIVE_BACK)
+
+
+class _LostInDoubt(AssignmentLost, OutcomeUnknown):
+    """Both are true: the lease has ended, and the outcomes may have been stored before."""
 
 
 class Settlements:
@@ -170,9 +175,13 @@ class Session:
                 )
                 settled += 0 if outcome is GIVEN_BACK else len(offsets)
             self._settled.append((self._port.now_s(), settled))
+            doubt = Doubt()
             try:
-                await self._call("Settle", request, pb.SettleResponse)
+                await self._call("Settle", request, pb.SettleResponse, doubt)
             except QuorumlogError as error:
+                if not doubt.exists:
+                    self._unsent.appendleft(call)
+                    self._sending = None
                 return self._end(error)
             if self._metrics is not None:
                 for each in request.settlements:
@@ -181,11 +190,13 @@ class Session:
             self._sending = None
             call.done.set()
 
-    async def _call(self, method: str, request: Any, kind: type[MessageT]) -> MessageT:
+    async def _call(
+        self, method: str, request: Any, kind: type[MessageT], doubt: Doubt | None = None
+    ) -> MessageT:
         """Both calls can be repeated. So only the lease decides when the records are lost."""
         while True:
             try:
-                return await self._port.call(method, request, kind)
+                return await self._port.call(method, request, kind, doubt)
             except QuorumlogError as error:
                 if not can_retry(error):
                     raise
@@ -201,7 +212,7 @@ class Session:
         self._settling.cancel()
         for call in (*self._unsent, self._sending):
             if call is not None:
-                call.error = AssignmentLost(self.group)
+                call.error = (_LostInDoubt if call is self._sending else AssignmentLost)(self.group)
                 call.done.set()
         self._unsent.clear()
         self._on_end(error)
