@@ -116,7 +116,9 @@ def _compare(written: Any, read: Any, may_convert: bool) -> None:
 
 
 def _field(instance: Any, name: str) -> Any:
-    value = getattr(instance, name, _UNSET)
+    # Not as an attribute if possible: that warns for a deprecated field of pydantic.
+    stored = getattr(instance, "__dict__", {})
+    value = stored[name] if name in stored else getattr(instance, name, _UNSET)
     # Such a model replaces members by their values, but not in its defaults.
     if isinstance(value, Enum) and getattr(instance, "model_config", {}).get("use_enum_values"):
         return value.value
@@ -192,6 +194,8 @@ def _lacks_equality(value: Any) -> bool:
 
 @lru_cache(maxsize=1024)
 def _getter_of_fields(cls: type) -> Callable[[Any], Any] | None:
+    if hasattr(cls, "model_fields") and hasattr(cls, "model_extra"):
+        return attrgetter("__dict__", "__pydantic_extra__")
     names = _names_of_fields(cls)
     return attrgetter(*names) if names else None
 

@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.eventstore.models import AppendedEvents, Event
+from quorumlog.scalars import argument
 
 RunnerState = Literal["starting", "waiting", "building", "live", "stopped"]
 """``waiting``: another runner works on the version. ``building``: readers see an earlier version.
@@ -60,8 +61,8 @@ def end_of(events: AppendedEvents | Event | int) -> int:
         return events.next_position
     if isinstance(events, Event):
         return events.position + 1
-    if type(events) is int:
-        return events + 1
+    if type(position := argument(events)) is int:
+        return position + 1
     raise InvalidArgument(
         "wait_for needs the result of an append, an event or its position, not "
         f"{type(events).__name__}"

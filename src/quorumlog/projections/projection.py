@@ -8,6 +8,7 @@ from quorumlog.callables import check_plain, ran
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
+from quorumlog.scalars import argument
 from quorumlog.tracing import hooks
 
 Handler = Callable[[Event, Any], object]
@@ -70,6 +71,7 @@ class Projection:
                 "the name of a projection must have 1 to 100 letters, digits, '-', '_' and '.', "
                 f"and begin with a letter or digit, not {name!r}"
             )
+        version = argument(version)
         if type(version) is not int or not 0 < version < 2**31:
             raise ConfigError(f"version must be a number from 1 on, not {version!r}")
         self.name: Final = name

@@ -15,6 +15,7 @@ from quorumlog.projections.stored_state import (
     StoredVersion,
     create_tables,
 )
+from quorumlog.scalars import argument
 
 
 class ReadModel:
@@ -50,7 +51,7 @@ class ReadModel:
             NotFound: it is not stored.
         """
         with transaction(self._database):
-            found = self._state.version(version, lock=True)
+            found = self._state.version(argument(version), lock=True)
             if found is None:
                 raise NotFound(f"the database has no version {version} of {self._projection.name}")
             self._state.drop_version(found)
@@ -92,7 +93,7 @@ class ReadModel:
             NotFound: it is not one of them.
         """
         with transaction(self._database):
-            self._delete(position)
+            self._delete(argument(position))
 
     def close(self) -> None:
         self._database.close()

@@ -10,6 +10,7 @@ from quorumlog.eventstore.subscription import Subscription
 from quorumlog.projections.runner_base import Applied, RunnerBase
 from quorumlog.projections.session import Session
 from quorumlog.projections.worker import Reopen
+from quorumlog.scalars import argument
 
 
 class ProjectionRunner(RunnerBase[EventStore]):
@@ -85,7 +86,7 @@ class ProjectionRunner(RunnerBase[EventStore]):
         """
         future = self._when_applied(events)
         try:
-            future.result(timeout_s)
+            future.result(argument(timeout_s))
         except TimeoutError:
             if future.done():
                 raise

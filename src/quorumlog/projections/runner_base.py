@@ -12,6 +12,7 @@ from quorumlog.projections.databases import database_source
 from quorumlog.projections.progress import Progress, end_of
 from quorumlog.projections.projection import Projection
 from quorumlog.projections.worker import Options, Worker
+from quorumlog.scalars import argument
 from quorumlog.system import SystemClock
 
 Store = TypeVar("Store")
@@ -85,7 +86,7 @@ class RunnerBase(Generic[Store]):
     async def _wait_in_task(self, events: Applied, timeout_s: float | None) -> None:
         future = self._when_applied(events)
         try:
-            async with asyncio.timeout(timeout_s):
+            async with asyncio.timeout(argument(timeout_s)):
                 await asyncio.wrap_future(future)
         except TimeoutError:
             raise self._timeout(events, timeout_s) from None

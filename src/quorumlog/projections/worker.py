@@ -23,6 +23,7 @@ from quorumlog.projections.projection import Projection
 from quorumlog.projections.running_lock import LockLost, new_owner
 from quorumlog.projections.session import PositionMoved, Session
 from quorumlog.projections.watchdog import MAX_TIMEOUT_S, Watchdog
+from quorumlog.scalars import convert_fields
 
 _log = get_logger(__name__)
 
@@ -86,6 +87,7 @@ class Options:
     timeout_s: float = 30.0
 
     def __post_init__(self) -> None:
+        convert_fields(self)
         if type(self.attempts) is not int or self.attempts < 1:
             raise ConfigError(f"attempts must be a number from 1 on, not {self.attempts!r}")
         if not isinstance(self.timeout_s, int | float) or not 0 < self.timeout_s <= MAX_TIMEOUT_S:
