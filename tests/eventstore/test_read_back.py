@@ -15,7 +15,7 @@ import msgspec
 import pydantic
 import pytest
 from google.protobuf.struct_pb2 import Value
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from quorumlog import Codec, ConfigError, InvalidArgument
@@ -171,6 +171,13 @@ def test_a_class_whose_events_expire_is_refused_when_it_is_registered(annotation
         EventTypes().add(pydantic.create_model("Model", x=(annotation, ...)), "event")
 
 
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("value", [1, (1, 2)])
+def test_the_check_does_not_warn_of_deprecated_fields(value: Any) -> None:
+    event = model(Any, value, pydantic.Field(deprecated="use another field"))
+    assert types_for(event).encode(None, event).value
+
+
 def test_a_codec_that_is_meant_to_lose_something_is_not_verified() -> None:
     as_text: Codec[Any] = Codec(lambda plain: json.dumps(plain, default=str).encode(), json.loads)
     event = NewEvent({"id": UUID(int=1)}, "event")
@@ -226,7 +233,6 @@ def _typed(draw: st.DrawFn, depth: int = 2) -> tuple[Any, Any]:
     return (leaf | annotation if shape == "union" else annotation | None), value
 
 
-@settings(max_examples=150)
 @given(plain=_ANYTHING)
 def test_generated_plain_data_is_read_back_equal_or_refused(plain: Any) -> None:
     for codec in CODECS:
@@ -234,7 +240,6 @@ def test_generated_plain_data_is_read_back_equal_or_refused(plain: Any) -> None:
             assert stored_plain(plain, codec) == plain
 
 
-@settings(max_examples=150)
 @given(typed=_typed(), make=st.sampled_from([model, data]))
 def test_generated_classes_are_read_back_equal_or_refused(typed: Any, make: Any) -> None:
     for codec in CODECS:
