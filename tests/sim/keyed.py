@@ -97,7 +97,8 @@ class KeyedWriters:
             # A repeated append is recognised only while its records exist.
             end = min([len(self._history().records), *self._pending.values()])
             await client.delete_before(KEYED_TOPIC, 0, rng.randint(0, end))
-        newest = await client.newest(KEYED_TOPIC, key)
+        # Some appends claim a key without reading it. A late attempt may find it absent again.
+        newest = await client.newest(KEYED_TOPIC, key) if rng.random() < 0.7 else None
         records = [RecordData(record_id, key, {RECORD_ID: record_id})]
         if rng.random() < 0.3:
             records += [RecordData(record_id + b" too", other), RecordData(None, key)]

@@ -1,14 +1,15 @@
 """Known bugs of tables, leases, locks and transactions, which the simulator must find."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
+from quorumlog.api.table_service import TableService
 from quorumlog.broker.tables import NodeTables
 from quorumlog.coordination import leases
 from quorumlog.coordination.locks import AsyncHeldLock
+from quorumlog.doubt import KnownEpochs
 from quorumlog.errors import QuorumlogError, RevisionCompacted
-from quorumlog.leader_epochs import LeaderEpochs
 from quorumlog.tables import commands
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
@@ -19,6 +20,7 @@ from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.server import TableServer
 from sim.coordination.workload import with_clients
 from sim.mutant import Mutant
+from sim.mutants_of_keys import without_epoch
 from sim.network import LinkQuality
 from sim.swarm import Swarm
 from sim.worker import WorkerSpeed
@@ -60,17 +62,17 @@ def _token_does_not_grow(token: Any) -> Any:
     return property(lambda self: self.id % 32 + 1)
 
 
-def _renewed_in_memory(write: Any) -> Any:
-    async def mutant(self: Any, requested: Sequence[pb.Command], admission: Any) -> Any:
+def _renewed_in_memory(serve_write: Any) -> Any:
+    async def mutant(self: Any, request: pb.WriteRequest) -> pb.WriteResponse:
         """A node that has led the table confirms renewals that it cannot commit."""
         try:
-            outcomes = await write(self, requested, admission)
+            response = await serve_write(self, request)
         except QuorumlogError:
-            if hasattr(self, "has_led") and all(command.renew for command in requested):
-                return [pb.Result(revision=1) for _ in requested]
+            if hasattr(self, "has_led") and all(command.renew for command in request.commands):
+                return pb.WriteResponse(results=[pb.Result(revision=1) for _ in request.commands])
             raise
         self.has_led = True
-        return outcomes
+        return response
 
     return mutant
 
@@ -132,6 +134,10 @@ def _request_id_forgotten(begin: Any) -> Any:
     return lambda self, request_id=b"": begin(self)
 
 
+def _does_nothing(right: Any) -> Any:
+    return lambda *arguments: None
+
+
 def _one_holder_too_many(holders: Any) -> Any:
     def mutant(self: LockQueue) -> int:
         """The comparison with the permits of a semaphore is off by one."""
@@ -187,8 +193,8 @@ COORDINATION_MUTANTS: Final = (
     ),
     Mutant(
         "lease kept by a deposed leader",
-        TableServer,
-        "write",
+        TableService,
+        "_serve_write",
         _renewed_in_memory,
         _WITHIN,
         shape=_with(_LOCKERS, "isolate", "pause_leader"),
@@ -251,11 +257,12 @@ COORDINATION_MUTANTS: Final = (
     ),
     Mutant(
         "refused write stored by its late attempt",
-        LeaderEpochs,
-        "current",
-        lambda right: lambda self, term: 1 + self._ended,
+        KnownEpochs,
+        "attempt",
+        without_epoch,
         _WITHIN,
-        shape=_with(_REGISTERS, "transfer", stream_break=0.15),
+        shape=_with(_REGISTERS, "reset", stream_break=0.15),
+        also=Mutant("no refusal kept", TableServer, "_remember_refusal", _does_nothing, 0),
     ),
     Mutant(
         "watch skips compacted changes",

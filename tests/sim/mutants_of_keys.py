@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.leader_epochs import LeaderEpochs
+from quorumlog.doubt import Doubt, KnownEpochs
 from quorumlog.log.key_index.appends import KeyedAppends
 from sim.mutant import Mutant
 from sim.swarm import Swarm
@@ -44,13 +44,24 @@ def _ids_not_compared(check_record_ids: Any) -> Any:
     return mutant
 
 
+def without_epoch(attempt: Any) -> Any:
+    async def mutant(
+        self: KnownEpochs, request: Any, partition: int, doubt: Doubt, send: Any
+    ) -> Any:
+        """An attempt is valid for ever, but the client takes each refusal for final."""
+        doubt.is_fenced = True
+        return await send()
+
+    return mutant
+
+
 KEY_MUTANTS: Final = (
     Mutant(
         "refused append stored by its late attempt",
-        LeaderEpochs,
-        "end",
-        lambda right: lambda self: None,
-        30,
+        KnownEpochs,
+        "attempt",
+        without_epoch,
+        10,
         shape=_with_keys,
     ),
     Mutant(
