@@ -49,7 +49,9 @@ async def _on_nodes(directory: Path, count: int, clients: int, scale: Scale) -> 
     async with AsyncExitStack() as stack:
 
         async def store_at(node: NodeProcess) -> AsyncEventStore:
-            client = await stack.enter_async_context(quorumlog.AsyncClient(node.listen))
+            client = await stack.enter_async_context(
+                quorumlog.AsyncClient(node.listen, request_timeout_s=60)
+            )
             return client.event_store("orders")
 
         stores = []
@@ -67,19 +69,22 @@ async def _on_nodes(directory: Path, count: int, clients: int, scale: Scale) -> 
 
 @asynccontextmanager
 async def _idle(stores: Sequence[AsyncEventStore], count: int) -> AsyncIterator[None]:
-    """All subscriptions begin at once. At the end, some of them must get an event."""
+    """The subscriptions of each store begin at once. At the end, some must get an event."""
 
-    async def wait(number: int) -> object:
-        subscription = stores[number % len(stores)].subscribe(stream=f"quiet-{number}")
+    async def wait(store: AsyncEventStore, number: int) -> object:
+        subscription = store.subscribe(stream=f"quiet-{number}")
         await anext(subscription)
         caught_up.release()
         return await anext(subscription)
 
-    caught_up = asyncio.Semaphore(0)
+    caught_up, each = asyncio.Semaphore(0), count // len(stores)
+    tasks: list[asyncio.Task[object]] = []
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(wait(number)) for number in range(count)]
-        for _ in tasks:
-            await caught_up.acquire()
+        for store in stores:
+            for _ in range(each):
+                tasks.append(group.create_task(wait(store, len(tasks))))
+            for _ in range(each):
+                await caught_up.acquire()
         yield
         for number in (0, count // 2, count - 1):
             await stores[0].append(f"quiet-{number}", NewEvent({}, "changed"))

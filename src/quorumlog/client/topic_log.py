@@ -293,6 +293,7 @@ class TopicReader:
                 place = next_place
                 if records := selected(self._selectors, records):
                     return records, place
+                self._place = place  # a program that cancels every wait has to get on too
                 continue
             if slot.start is not None:
                 records, offset = slot.read(place.offset)
