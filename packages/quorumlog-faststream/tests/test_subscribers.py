@@ -1,6 +1,8 @@
 """Groups, queues and their acknowledgements, on a node in memory."""
 
 import asyncio
+import functools
+from contextvars import ContextVar
 
 import pytest
 from faststream import AckPolicy
@@ -255,3 +257,75 @@ async def test_a_subscriber_needs_its_topic_and_follows_a_new_one(kind, monkeypa
 def test_options_that_do_not_fit_are_refused(broker, options) -> None:
     with pytest.raises(SetupError):
         broker.subscriber("t", **options)
+
+
+def decorated(function, then=lambda result: result):
+    return functools.wraps(function)(lambda body: then(function(body)))
+
+
+async def test_variables_and_unusual_errors_of_a_handler_do_not_reach_the_next(broker) -> None:
+    class Panic(BaseException):
+        pass
+
+    seen, tenant = [], ContextVar("tenant", default=None)
+
+    @broker.subscriber("t", queue="q", max_attempts=1)
+    async def handle(body: "int") -> None:
+        seen.append(tenant.get())
+        tenant.set(body)
+        if body == 0:
+            raise Panic("index out of range")
+        if body == 1:
+            asyncio.current_task().cancel()
+            await asyncio.sleep(0)
+
+    async with TestQuorumlogBroker(broker):
+        await broker.publish_batch(0, 1, 2, topic="t")
+        reasons = [each.reason for each in await dead_letters(broker, 2)]
+    assert (seen, reasons) == ([None] * 3, ["Panic: index out of range", "CancelledError"])
+
+
+async def test_an_attempt_that_a_stop_cuts_off_does_not_count(broker) -> None:
+    attempts, subscriber = [], broker.subscriber("t", queue="q")
+
+    @subscriber
+    async def handle(body: str, message: QuorumlogMessage) -> None:
+        attempts.append(message.attempt)
+        await asyncio.Event().wait()
+
+    async with TestQuorumlogBroker(broker, wait_s=None):
+        await broker.publish("a", "t")
+        await until(lambda: attempts)
+        await subscriber.stop()
+        await subscriber.start()
+        await until(lambda: attempts[1:])
+    assert attempts == [1, 1]
+
+
+@pytest.mark.parametrize("then", [lambda result: result, asyncio.run], ids=["returns", "runs"])
+async def test_a_handler_behind_a_plain_decorator_runs(broker, then) -> None:
+    async def handle(body: "int") -> None:
+        seen.append(body)
+
+    seen = []
+    broker.subscriber("t", queue="q")(decorated(handle, then))
+    async with TestQuorumlogBroker(broker):
+        await broker.publish("1", "t")
+    assert seen == [1]
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+async def test_a_handler_that_does_not_run_is_refused_and_its_record_remains(broker, kind) -> None:
+    def generator(body):
+        yield
+
+    subscriber = broker.subscriber("t", ack_policy=AckPolicy.ACK, **{kind: "g"})
+    subscriber(decorated(generator))
+    async with TestQuorumlogBroker(broker):
+        await broker.publish(1, "t")
+        assert not subscriber.running
+        await subscriber.stop()
+        assert await lag(broker, "g") == 1
+        (other := broker.subscriber("t"))(generator)
+        with pytest.raises(SetupError, match="the handler generator is a generator"):
+            await other.start()

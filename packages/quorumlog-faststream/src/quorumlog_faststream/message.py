@@ -8,6 +8,7 @@ from faststream.message import StreamMessage, decode_message
 
 from quorumlog import ConsumedRecord
 from quorumlog.groups.headers import delay_ms
+from quorumlog.logger import text_of
 from quorumlog.scalars import argument
 from quorumlog_faststream.sources import Delivery
 
@@ -68,7 +69,7 @@ def _reason(given: str | None) -> str:
     error = sys.exception()
     if error is None or isinstance(error, HandlerException):
         return "refused by the handler"
-    return f"{type(error).__name__}: {error}"
+    return f"{type(error).__name__}: {text_of(error)}"
 
 
 async def parse(delivery: Delivery) -> QuorumlogMessage:

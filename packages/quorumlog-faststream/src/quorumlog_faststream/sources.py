@@ -5,10 +5,11 @@ from abc import ABC, abstractmethod
 from contextlib import suppress
 from typing import Final
 
-from quorumlog import AssignmentLost, ConsumedRecord, InvalidArgument
+from quorumlog import AssignmentLost, ConfigError, ConsumedRecord, InvalidArgument
 from quorumlog.client.groups.consumer import GroupConsumer
 from quorumlog.client.groups.jobs import Job
 from quorumlog.client.groups.queue import Queue
+from quorumlog.client.groups.session import GIVEN_BACK
 from quorumlog.client.multi_topic import MultiTopicConsumer
 
 MAX_RETRY_DELAY_S: Final = 300.0
@@ -20,12 +21,14 @@ class Delivery(ABC):
     Attributes:
         attempt: how often the record was delivered, including this time.
         is_settled: whether it was accepted, released or rejected.
+        refusal: why its handler cannot run at all.
     """
 
     def __init__(self, record: ConsumedRecord, attempt: int, retry_delay_s: float) -> None:
         self.record = record
         self.attempt = attempt
         self.is_settled = False
+        self.refusal: ConfigError | None = None
         doubled_s = retry_delay_s * 2.0 ** min(attempt - 1, 40)
         self.retry_delay_s = max(min(doubled_s, MAX_RETRY_DELAY_S), retry_delay_s)
 
@@ -41,6 +44,10 @@ class Delivery(ABC):
     @abstractmethod
     async def skip(self) -> None:
         """The handler has ended without an outcome, as after ``SkipMessage``."""
+
+    @abstractmethod
+    def give_back(self) -> None:
+        """The subscriber stops. The record is delivered again, and this attempt does not count."""
 
 
 class Source(ABC):
@@ -89,6 +96,10 @@ class _JobDelivery(Delivery):
 
     async def skip(self) -> None:
         await self._job.release(self.retry_delay_s, "the handler has not acknowledged the message")
+
+    def give_back(self) -> None:
+        if not self._job.is_settled:
+            self._job.settle_soon(GIVEN_BACK)
 
 
 class LogSource(Source):
@@ -162,3 +173,6 @@ class _LogDelivery(Delivery):
 
     async def skip(self) -> None:
         self.is_finished = True
+
+    def give_back(self) -> None:
+        """Closing the source commits no record that is not finished."""

@@ -19,8 +19,9 @@ from faststream.message import StreamMessage
 
 from quorumlog import QuorumlogError
 from quorumlog.groups.headers import delay_ms
+from quorumlog.logger import text_of
 from quorumlog.scalars import argument
-from quorumlog_faststream import message
+from quorumlog_faststream import handlers, message
 from quorumlog_faststream.config import Connection, QuorumlogConfig
 from quorumlog_faststream.message import QuorumlogMessage
 from quorumlog_faststream.publisher import ReplyPublisher
@@ -84,8 +85,10 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
         self._source: Source | None = None
         self._task: asyncio.Task[None] | None = None
         self._workers: list[asyncio.Task[None]] = []
-        self._busy: set[asyncio.Task[Any] | None] = set()
+        self._busy: set[asyncio.Task[None]] = set()
+        self._handling: set[asyncio.Task[None]] = set()
         self._stopping = asyncio.Event()
+        self._call_decorators = (handlers.checked,)
 
     @property
     def topic(self) -> str:
@@ -128,7 +131,7 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
         for worker in self._workers:
             if worker not in self._busy:
                 worker.cancel()
-        if asyncio.current_task() in self._workers:
+        if asyncio.current_task() in self._handling:
             return  # after StopConsume, the worker cannot wait for itself
         if (task := self._task) is not None:
             await asyncio.wait([task], timeout=self._outer_config.graceful_timeout or 0)
@@ -214,27 +217,41 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
                 raise outcome
 
     async def _work(self, source: Source) -> None:
-        task = asyncio.current_task()
+        task = cast("asyncio.Task[None]", asyncio.current_task())
         while not self._stopping.is_set():
             delivery = await source.get()
             self._busy.add(task)
+            # In a task of its own, so that its context variables do not reach the next record.
+            handling = asyncio.create_task(self._handle(delivery))
+            self._handling.add(handling)
             try:
-                await self._handle(delivery)
+                await handling
+            except asyncio.CancelledError:
+                if task.cancelling():
+                    delivery.give_back()
+                    raise
+                await self._release(delivery, "CancelledError")  # the handler has caused it
             finally:
                 self._busy.discard(task)
+                self._handling.discard(handling)
                 self._connection.hooks.handled(self.reader, delivery.record)
 
     async def _handle(self, delivery: Delivery) -> None:
         if not self.running:
-            return await self._release(delivery, "the subscriber was stopped")
+            return delivery.give_back()
+        handlers.DELIVERY.set(delivery)
         try:
             await self.consume(delivery)
-        except asyncio.CancelledError:
-            if (task := asyncio.current_task()) is not None and task.cancelling():
-                raise
-            # The handler has awaited something that was cancelled.
-            await self._release(delivery, "CancelledError")
-        if not delivery.is_settled and self.ack_policy is not AckPolicy.MANUAL:
+        except (asyncio.CancelledError, KeyboardInterrupt):
+            raise
+        except BaseException as error:  # FastStream has caught all others
+            self._report("The handler has failed", error)
+            await self._release(delivery, type(error).__name__)
+        if delivery.refusal is not None:
+            self._report("The subscriber stops", delivery.refusal)
+            delivery.give_back()
+            await self.stop()
+        elif not delivery.is_settled and self.ack_policy is not AckPolicy.MANUAL:
             delivery.is_settled = True
             with suppress(QuorumlogError):  # the record is delivered again then, too
                 await delivery.skip()
@@ -243,8 +260,9 @@ class QuorumlogSubscriber(SubscriberUsecase[Delivery]):
         with suppress(QuorumlogError):  # the record is delivered again then, too
             await (await message.parse(delivery)).nack(reason=reason)
 
-    def _report(self, what: str, error: Exception) -> None:
-        self._log(logging.ERROR, f"{what}: {error}", self.get_log_context(None), error)
+    def _report(self, what: str, error: BaseException) -> None:
+        context = self.get_log_context(None)
+        self._log(logging.ERROR, f"{what}: {text_of(error)}", context, cast(Exception, error))
 
     async def get_one(
         self,
