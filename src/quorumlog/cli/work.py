@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from quorumlog.client.groups.worker import WorkOptions
 
 _EXIT_S: Final = 2.0
+_SWITCH_S: Final = 0.001
 _CLEAN_UP_S: Final = 2.0
 """The part of ``LEAVE_S`` that a cancelled handler gets. Its job is then given back anyway."""
 
@@ -221,6 +222,8 @@ class _Worker:
         limit_s = self.of_work.grace_s + LEAVE_S
 
         def on_signal() -> None:
+            # Otherwise threads that compute can delay the last outcomes beyond the limit.
+            sys.setswitchinterval(min(sys.getswitchinterval(), _SWITCH_S))
             with suppress(RuntimeError):  # the event loop was closed just now
                 stop()
             self._log("worker_stopping")

@@ -58,6 +58,7 @@ from quorumlog.client.producer import (
 )
 from quorumlog.client.reader import ReaderOptions, ReaderServices
 from quorumlog.client.record_source import Wakeup
+from quorumlog.client.renewer import Renewer
 from quorumlog.client.routes import Routes
 from quorumlog.client.selection_feed import Feeds
 from quorumlog.client.tables import ClusterTable, TableCalls
@@ -146,8 +147,11 @@ class AsyncClient(AdminClient, AsyncCoordinator):
             )
         if tls is not None and not isinstance(tls, Tls):
             raise InvalidArgument(f"tls must be a quorumlog.Tls or None, not {type(tls).__name__}")
+        # Another process has neither the connector nor the clock of this one.
+        has_renewer = connector is None and clock is None
         if connector is None:
-            connector = GrpcConnector(tls, partial(bearer, chosen_token(token)))
+            token = chosen_token(token)
+            connector = GrpcConnector(tls, partial(bearer, token))
         elif tls is not None or token:
             name = "token" if tls is None else "tls"
             raise InvalidArgument(f"{name} has no effect on a connector: pass only one of them")
@@ -181,6 +185,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
             rng,
             partial(self.create_topic, exist_ok=True, config={"table": True}),
             request_timeout_s,
+            Renewer(self._nodes, tls, token or "") if has_renewer else None,
         )
         self._links = ProduceLinks(self._nodes, self._tasks)
         self._sender_services = SenderServices(
@@ -239,6 +244,8 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         for consumer in list(self._consumers):
             await consumer.close()
         await self._groups.close()
+        if self._table_calls.renewer is not None:
+            self._table_calls.renewer.close()
         await self._tasks.clean_up()
         self._links.close()
         await self._tasks.close()

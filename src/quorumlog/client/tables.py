@@ -12,6 +12,7 @@ from quorumlog.call_groups import CallGroups
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
 from quorumlog.client.producer import LAYOUT_AGE_S
+from quorumlog.client.renewer import Renewals, Renewer
 from quorumlog.client.routes import Routes
 from quorumlog.client.shared_writes import SharedWrites
 from quorumlog.client.transport import TABLES_SERVICE, MessageT
@@ -55,6 +56,7 @@ class TableCalls:
     rng: random.Random
     create: Callable[[str], Awaitable[object]]
     timeout_s: float
+    renewer: Renewer | None = None
 
     def __post_init__(self) -> None:
         self.gets = CallGroups(self._get_all, MAX_OPERATIONS)
@@ -243,6 +245,10 @@ class ClusterTable:
 
     def start(self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> "asyncio.Task[T]":
         return self._calls.tasks.start(work, f"lease of {self.name}", is_cleanup=is_cleanup)
+
+    def renew_externally(self, lease: int, ttl_s: float) -> Renewals | None:
+        renewer = self._calls.renewer
+        return None if renewer is None else renewer.add(self.name, self._topic_id, lease, ttl_s)
 
     def now_s(self) -> float:
         return self._calls.clock.monotonic_s()

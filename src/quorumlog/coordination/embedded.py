@@ -307,5 +307,8 @@ class _Port:
     def start(self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> "asyncio.Task[T]":
         return self._store.tasks.start(work, f"lease of {self.name}", is_cleanup=is_cleanup)
 
+    def renew_externally(self, lease: int, ttl_s: float) -> None:
+        """No other process can reach this table."""
+
     def now_s(self) -> float:
         return self._store.clock.monotonic_s()

@@ -48,7 +48,8 @@ class AsyncLease:
         """Whether a loss cancels the ``async with`` block."""
         self.port = port
         self._renewed_s = sent_s
-        self._is_revoked = False
+        self._external = port.renew_externally(id, self.ttl_s)
+        self._is_revoked = self._has_lapsed = False
         self._on_loss: list[Callable[[], object]] = []
         self._block: asyncio.Task[Any] | None = None
         self._cancelling = 0
@@ -60,7 +61,13 @@ class AsyncLease:
     def is_valid(self) -> bool:
         """Whether the lease is neither lost nor revoked. This reads the clock, so it is also right
         directly after a pause of the process, when ``lost`` is not set yet."""
-        return not (self._is_revoked or self.lost.is_set()) and self._until_s(LOST_AFTER) > 0
+        if self._is_revoked or self._has_lapsed or self.lost.is_set():
+            return False
+        if self._renewed_s + LOST_AFTER * self.ttl_s > self.port.now_s():
+            return True
+        if self._until_s(LOST_AFTER) <= 0:
+            self._has_lapsed = True  # for good, even if an external renewal is confirmed later
+        return not self._has_lapsed
 
     @property
     def remaining_s(self) -> float:
@@ -68,7 +75,14 @@ class AsyncLease:
         return 0.0 if self._is_revoked else max(self._until_s(1.0), 0.0)
 
     def _until_s(self, fraction: float) -> float:
-        return self._renewed_s + fraction * self.ttl_s - self.port.now_s()
+        external = self._external
+        renewed_s = self._renewed_s if external is None else max(self._renewed_s, external.sent_s())
+        return renewed_s + fraction * self.ttl_s - self.port.now_s()
+
+    def _end_external(self) -> None:
+        if (external := self._external) is not None:
+            self._renewed_s, self._external = max(self._renewed_s, external.sent_s()), None
+            external.end()
 
     def on_loss(self, callback: Callable[[], object]) -> None:
         """Call ``callback`` in the event loop when ``lost`` is set, or now if it is.
@@ -91,9 +105,13 @@ class AsyncLease:
                 async with asyncio.timeout(self._until_s(LOST_AFTER)):
                     await self.port.write(pb.Command(renew=self.id))
             except LeaseEnded:
+                self._end_external()
                 self._renewed_s = min(self._renewed_s, sent_s - self.ttl_s)
                 return
-            except (TimeoutError, NotFound, Closed):
+            except TimeoutError:
+                if self._until_s(LOST_AFTER) <= _RETRY_S:
+                    return
+            except (NotFound, Closed):
                 return
             except QuorumlogError:
                 if self._until_s(LOST_AFTER) <= _RETRY_S:
@@ -105,6 +123,7 @@ class AsyncLease:
                 self._renewed_s = sent_s
 
     def _lose(self, _: object) -> None:
+        self._end_external()
         if self._is_revoked:
             return
         self.lost.set()

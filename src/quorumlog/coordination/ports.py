@@ -10,6 +10,18 @@ from quorumlog.tables._pb import table_pb2 as pb
 T = TypeVar("T")
 
 
+class ExternalRenewals(Protocol):
+    """The renewals of one lease by another process, which begin when they are needed."""
+
+    def sent_s(self) -> float:
+        """When the last confirmed one was sent, or 0. Any thread can call this."""
+        ...
+
+    def end(self) -> None:
+        """Can be called again."""
+        ...
+
+
 class TablePort(Protocol):
     """The calls of ``table.proto`` for one table. The port sets the fields that name the table.
 
@@ -59,6 +71,10 @@ class TablePort(Protocol):
     def start(self, work: Coroutine[Any, Any, T], *, is_cleanup: bool = False) -> "asyncio.Task[T]":
         """Run ``work`` in a task that is cancelled when the table's client is closed. Closing
         first waits a moment for tasks with ``is_cleanup``."""
+        ...
+
+    def renew_externally(self, lease: int, ttl_s: float) -> ExternalRenewals | None:
+        """None: only this process can renew the lease."""
         ...
 
     def now_s(self) -> float:

@@ -185,6 +185,8 @@ def work_in_threads(
         return threads.call(copy_context(), call, job)
 
     inner, background, stopping = queue._queue, queue._background, asyncio.Event()
+    if (renewer := inner._services.tables.renewer) is not None:
+        background.run(renewer.prepare(options.concurrency))
     worker = Worker(queue._take, handle, callables.ran, options, inner.rng, inner.job_durations)
     with closing(HandlerThreads(options.concurrency)) as threads:
         running = background.start(worker.run(stopping))

@@ -1,0 +1,253 @@
+"""Lets a second process renew the leases of a client whose threads compute.
+
+A thread that has released the GIL gets it back after about 5 ms for each thread that computes, and
+Python has no priorities for it. A renewal waits for the GIL about ten times, so with 40 such
+threads it takes seconds. The renewer (:mod:`quorumlog.client.renewer_process`) needs no GIL of this
+process. It reads JSON lines from its input, and writes to memory that both processes share:
+
+- ``["open", client, servers, tls, token]`` and ``["close", client]``
+- ``["renew", slot, serial, client, table, topic id, lease, ttl_s]`` and ``["end", slot]``
+- a slot has two 64-bit integers: the serial, and when the last confirmed renewal was sent, in ms
+"""
+
+import asyncio
+import itertools
+import json
+import mmap
+import os
+import signal
+import sys
+import threading
+from contextlib import ExitStack, suppress
+from dataclasses import asdict, dataclass
+from typing import ClassVar, Final
+
+from quorumlog.client.nodes import Nodes
+from quorumlog.logger import get_logger
+from quorumlog.tls.settings import Tls
+
+_log = get_logger(__name__)
+
+MANY_THREADS: Final = 16
+"""A process with this number of threads gets a renewer, whatever they do: once they compute, it is
+too late to start one."""
+SLOTS: Final = 65_536
+MEMORY_BYTES: Final = SLOTS * 16
+MEMORY_DESCRIPTOR: Final = 3
+
+_CHECK_S: Final = 0.25
+_READY_S: Final = 5.0
+_POLL_S: Final = 0.02
+_STARTS: Final = 3
+
+
+@dataclass(eq=False, slots=True)
+class Renewals:
+    """Implements :class:`~quorumlog.coordination.ports.ExternalRenewals`."""
+
+    renewer: "Renewer"
+    table: str
+    topic_id: int
+    lease: int
+    ttl_s: float
+    slot: int | None = None
+    serial: int = 0
+
+    def sent_s(self) -> float:
+        return (self.shared_ms() or 0) / 1000
+
+    def shared_ms(self) -> int | None:
+        """None: the process does not know this lease."""
+        slot, process = self.slot, self.renewer.process
+        if slot is None or process is None or process.memory[2 * slot] != self.serial:
+            return None
+        sent_ms = process.memory[2 * slot + 1]
+        # Another thread may have ended this lease, and given its slot to the next one.
+        return sent_ms if self.slot == slot else None
+
+    def end(self) -> None:
+        self.renewer.remove(self)
+
+
+class Renewer:
+    """Gives the leases of one client to the process, once they need it. The client continues to
+    renew them too."""
+
+    def __init__(self, nodes: Nodes, tls: Tls | None, token: str) -> None:
+        self.process: _Process | None = None
+        self._nodes = nodes
+        self._credentials = tls and asdict(tls), token
+        self._leases: dict[Renewals, None] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._starts = _STARTS
+
+    def add(self, table: str, topic_id: int, lease: int, ttl_s: float) -> Renewals:
+        renewals = Renewals(self, table, topic_id, lease, ttl_s)
+        self._leases[renewals] = None
+        if self.process is not None:
+            self.process.add(renewals)
+        if self._timer is None:
+            self._check()
+        else:
+            self._start_for(threading.active_count())
+        return renewals
+
+    def remove(self, renewals: Renewals) -> None:
+        self._leases.pop(renewals, None)
+        if self.process is not None:
+            self.process.remove(renewals)
+
+    async def prepare(self, more_threads: int) -> None:
+        """Return when the leases are safe from this number of further threads."""
+        self._start_for(threading.active_count() + more_threads)
+        for _ in range(int(_READY_S / _POLL_S)):
+            if self.process is None or all(each.shared_ms() is not None for each in self._leases):
+                return
+            await asyncio.sleep(_POLL_S)
+
+    def _check(self) -> None:
+        self._timer = None
+        if self.process is not None and not self.process.flush():
+            _log.warning("lease_renewer_failed", error="its process has ended")
+            self.process.leave(self)
+            self.process = None
+        if self._leases:
+            self._start_for(threading.active_count())
+            self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._check)
+
+    def _start_for(self, threads: int) -> None:
+        if self.process is not None or threads < MANY_THREADS or not self._starts:
+            return
+        self._starts -= 1
+        try:
+            self.process = _Process.join(self, self._nodes.candidates(), *self._credentials)
+        except OSError as error:
+            _log.warning("lease_renewer_failed", error=str(error))
+            return
+        for renewals in self._leases:
+            self.process.add(renewals)
+
+    def close(self) -> None:
+        self._starts = 0
+        if self._timer is not None:
+            self._timer.cancel()
+        process, self.process = self.process, None
+        if process is not None:
+            for renewals in self._leases:
+                process.remove(renewals)
+            process.leave(self)
+
+
+class _Process:
+    """All clients of a program share one, as they share the GIL. It ends with the last of them."""
+
+    _lock: ClassVar = threading.RLock()
+    _shared: ClassVar["_Process | None"] = None
+
+    @classmethod
+    def join(cls, client: Renewer, servers: list[str], tls: object, token: str) -> "_Process":
+        """Raises OSError."""
+        with cls._lock:
+            if cls._shared is None or not cls._shared._is_running():
+                cls._shared = cls()
+            cls._shared._clients.add(client)
+            cls._shared._send("open", id(client), servers, tls, token)
+            return cls._shared
+
+    @classmethod
+    def forget(cls) -> None:
+        cls._lock, cls._shared = threading.RLock(), None
+
+    def __init__(self) -> None:
+        name = os.path.basename(sys.executable or "")
+        # In a frozen program or in uWSGI, this would start the program a second time.
+        if sys.platform != "linux" or hasattr(sys, "frozen") or not name.startswith("python"):
+            raise OSError(f"it needs the command python on Linux, not {name!r} on {sys.platform}")
+        with ExitStack() as descriptors:
+            descriptors.callback(os.close, memory := os.memfd_create("quorumlog-leases"))
+            os.ftruncate(memory, MEMORY_BYTES)
+            self.memory = memoryview(mmap.mmap(memory, MEMORY_BYTES)).cast("q")
+            reader, self._input = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+            descriptors.callback(os.close, reader)
+            try:
+                # Not `subprocess`, which waits for the GIL many times.
+                self.pid = os.posix_spawn(
+                    sys.executable,
+                    [
+                        sys.executable,
+                        "-P",
+                        "-m",
+                        "quorumlog.client.renewer_process",
+                        str(os.getpid()),
+                    ],
+                    os.environ | {"PYTHONPATH": os.pathsep.join(map(str, sys.path))},
+                    file_actions=[
+                        (os.POSIX_SPAWN_DUP2, reader, 0),
+                        (os.POSIX_SPAWN_DUP2, memory, MEMORY_DESCRIPTOR),
+                        (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
+                    ],
+                    # Terminals and systemd send these to all processes, and the program may still
+                    # finish its work.
+                    setsigmask=[signal.SIGINT, signal.SIGTERM, signal.SIGHUP],
+                )
+            except OSError:
+                os.close(self._input)
+                raise
+        self._has_ended = False
+        self._serials = itertools.count(1)
+        self._free = list(range(SLOTS))
+        self._unsent = bytearray()
+        self._clients: set[Renewer] = set()
+        _log.info("lease_renewer_started", pid=self.pid)
+
+    def add(self, it: Renewals) -> None:
+        with self._lock:
+            it.slot = self._free.pop() if self._free else None
+            if it.slot is not None:
+                it.serial = next(self._serials)
+                lease = it.table, it.topic_id, it.lease, it.ttl_s
+                self._send("renew", it.slot, it.serial, id(it.renewer), *lease)
+
+    def remove(self, renewals: Renewals) -> None:
+        with self._lock:
+            slot, renewals.slot = renewals.slot, None
+            if slot is not None:
+                self._free.append(slot)
+                self._send("end", slot)
+
+    def _send(self, *line: object) -> None:
+        self._unsent += json.dumps(line).encode() + b"\n"
+        self._write()
+
+    def _write(self) -> None:
+        with suppress(OSError):  # the pipe is full, or the process has ended
+            del self._unsent[: os.write(self._input, self._unsent)]
+
+    def flush(self) -> bool:
+        """Send what did not fit into the pipe. Returns whether the process runs."""
+        with self._lock:
+            if self._unsent:
+                self._write()
+            return self._is_running()
+
+    def _is_running(self) -> bool:
+        try:
+            self._has_ended = self._has_ended or os.waitpid(self.pid, os.WNOHANG)[0] != 0
+        except ChildProcessError:  # the program has waited for it
+            self._has_ended = True
+        return not self._has_ended
+
+    def leave(self, client: Renewer) -> None:
+        with self._lock:
+            self._clients.remove(client)
+            if self._clients:
+                return self._send("close", id(client))
+            if self._is_running():
+                with suppress(ProcessLookupError, ChildProcessError):
+                    os.kill(self.pid, signal.SIGKILL)
+                    os.waitpid(self.pid, 0)
+            self._has_ended = True
+            os.close(self._input)
+
+
+os.register_at_fork(after_in_child=_Process.forget)

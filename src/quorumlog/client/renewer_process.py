@@ -1,0 +1,93 @@
+"""The process that :mod:`quorumlog.client.renewer` starts, which also describes its input.
+
+It renews a lease only while its parent uses the processor. An idle parent renews its leases itself,
+and one that has ended, is suspended or hangs must lose them.
+"""
+
+import asyncio
+import json
+import mmap
+import os
+import sys
+import time
+from contextlib import suppress
+from typing import Final
+
+from quorumlog.broker.topic_id import TopicId
+from quorumlog.client.client import AsyncClient
+from quorumlog.client.renewer import MEMORY_BYTES, MEMORY_DESCRIPTOR
+from quorumlog.client.tables import ClusterTable
+from quorumlog.coordination.leases import RENEW_AFTER
+from quorumlog.errors import QuorumlogError
+from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tls.settings import Tls
+
+_BUSY: Final = 0.02
+"""The share of one processor. It is low, because the machine may be overloaded."""
+_SAMPLE: Final = 0.02
+"""A fraction of the time to live. A suspended parent keeps its lease this much longer at most."""
+_MAX_SAMPLE_S: Final = 0.2
+_LINE_BYTES: Final = 1024 * 1024
+
+
+async def main(parent: int) -> None:
+    lines = asyncio.StreamReader(_LINE_BYTES)
+    protocol = asyncio.StreamReaderProtocol(lines)
+    await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
+    memory = memoryview(mmap.mmap(MEMORY_DESCRIPTOR, MEMORY_BYTES)).cast("q")
+    clients: dict[int, AsyncClient] = {}
+    renewing: dict[int, asyncio.Task[None]] = {}
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(_exit_with(parent))
+        async for line in lines:
+            match json.loads(line):
+                case "open", client, servers, tls, token:
+                    clients[client] = AsyncClient(*servers, tls=tls and Tls(**tls), token=token)
+                case "close", client:
+                    tasks.create_task(clients.pop(client).close())
+                case "renew", slot, serial, client, name, topic_id, lease, ttl_s:
+                    table = ClusterTable(clients[client]._table_calls, name)
+                    table.bind(TopicId(topic_id))
+                    shared = memory[2 * slot : 2 * slot + 2]
+                    shared[1] = 0  # first, because it is the time of another lease
+                    shared[0] = serial
+                    renewing[slot] = tasks.create_task(_renew(table, lease, ttl_s, shared, parent))
+                case "end", slot:
+                    renewing.pop(slot).cancel()
+        os._exit(0)
+
+
+async def _renew(
+    table: ClusterTable, lease: int, ttl_s: float, shared: "memoryview[int]", parent: int
+) -> None:
+    while True:
+        if await _is_busy(parent, min(_SAMPLE * ttl_s, _MAX_SAMPLE_S)):
+            sent_s = table.now_s()
+            # The parent finds out by itself if the lease has ended.
+            with suppress(QuorumlogError, TimeoutError):
+                async with asyncio.timeout(2 * RENEW_AFTER * ttl_s):
+                    await table.write(pb.Command(renew=lease))
+                shared[1] = int(sent_s * 1000)
+                await asyncio.sleep(sent_s + RENEW_AFTER * ttl_s - table.now_s())
+
+
+async def _is_busy(process: int, sample_s: float) -> bool:
+    clock = ~process << 3 | 2  # clock_getcpuclockid(3), which Python lacks
+    try:
+        used_s = time.clock_gettime(clock)
+        await asyncio.sleep(sample_s)
+        return time.clock_gettime(clock) - used_s > _BUSY * sample_s
+    except OSError:
+        os._exit(0)  # the process has ended
+
+
+async def _exit_with(parent: int) -> None:
+    """The end of the input is not enough: a child of the parent may keep the pipe open."""
+    while os.getppid() == parent:  # noqa: ASYNC110  # there is no event for this
+        await asyncio.sleep(1)
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    os.closerange(MEMORY_DESCRIPTOR + 1, os.sysconf("SC_OPEN_MAX"))  # such as inherited sockets
+    asyncio.run(main(int(sys.argv[1])))
