@@ -10,6 +10,7 @@ import pytest
 
 from quorumlog import (
     ABSENT,
+    DiskFull,
     InvalidArgument,
     OffsetOutOfRange,
     OutcomeUnknown,
@@ -514,4 +515,21 @@ async def test_a_sealed_table_takes_no_write_and_is_deleted_although_its_nodes_f
         cluster.restart(node, 0.5)
     with pytest.raises((UnknownTopic, OutcomeUnknown)):
         await writing
+    assert not cluster.metadata.has_topic("table")
+
+
+@on_nodes(1)
+async def test_a_table_is_deleted_while_the_disk_is_full(cluster, client):
+    table, disk = client.table("table"), cluster.nodes["n1"].disk
+    await table.put("k", b"")
+    disk.capacity_bytes = 1 << 40
+    disk.capacity_bytes -= disk.space("/").free_bytes - 300_000
+
+    async def fill_the_disk():
+        while True:
+            await table.put("k", bytes(50_000))
+
+    with pytest.raises((DiskFull, OutcomeUnknown)):
+        await fill_the_disk()
+    await client.delete_topic("table")
     assert not cluster.metadata.has_topic("table")

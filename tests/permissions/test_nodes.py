@@ -272,3 +272,33 @@ async def test_only_a_node_can_call_on_behalf_of_another_caller(tmp_path):
             forged = NodeTokens().on_behalf_of(claimed)
             connector = GrpcConnector(issuer.client, lambda forged=forged: forged)
             assert await principal(connector) == "anonymous"
+
+
+@pytest.mark.slow
+async def test_parts_outlive_the_permission_of_their_writer_and_each_node_guards_them(tmp_path):
+    async def refuse(request):
+        raise Unavailable("the target has no leader")
+
+    async with AsyncExitStack() as stack:
+        nodes = await started(stack, tmp_path, *[token_settings(tmp_path)] * 3)
+        async with AsyncClient(nodes[0].address) as first:
+            secret = await turn_on(first)
+        await until(lambda: all(node.gate.is_on for node in nodes))
+        operator = await stack.enter_async_context(AsyncClient(nodes[0].address, token=secret))
+        await operator.create_topic("orders")
+        await operator.table("t").put("k", b"")
+        shop = await token_for(operator, "shop", ("write", "topic:orders"), ("write", "table:t"))
+        for node in nodes:
+            node.broker.tables.deliver = refuse
+        async with AsyncClient(nodes[0].address, token=shop, request_timeout_s=3) as client:
+            committed = await client.table("t").transaction().append("orders", b"1").commit()
+        assert not committed.is_delivered
+        await operator.permissions.revoke_token("shop")
+        for node in nodes:
+            async with AsyncClient(node.address, token=secret) as client:
+                with pytest.raises(UnsafeChange, match="orders/0"):
+                    await client.delete_topic("t")
+        for node in nodes:
+            del node.broker.tables.deliver
+        await until(lambda: operator.fetch("orders", 0, 0))
+        await operator.delete_topic("t")
