@@ -21,7 +21,7 @@ from quorumlog.eventstore.translation import is_of_a_store
 from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
 
-_FORCE: Final = "To do it nevertheless, use --force"
+_FORCE: Final = "To do it nevertheless, use --force, or force=True in Python"
 _RETENTION_LIMITS: Final = ("retention_ms", "retention_bytes", "retention_records")
 _READ_BYTES: Final = 128 * 1024
 _SAMPLE_READS: Final = 8

@@ -13,6 +13,7 @@ from examples.local_cluster import NodeProcess, free_address
 from quorumlog import AsyncClient, Client, __version__
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api._pb.quorumlog_pb2_grpc import AdminStub
+from quorumlog.channels import open_channel
 from quorumlog.cli.main import run
 from quorumlog.eventstore import NewEvent
 from support.http_calls import Api
@@ -105,11 +106,16 @@ def test_a_cluster_of_both_releases_expires_keys_and_guards_topics(tmp_path):
         wait_for("the expiry", lambda: table.get("k") is None)
         client.event_store("store").append("s", NewEvent(1, "e"))
         client.transfer_leadership("store", 0, releases_of(client)["0.2"])
-        # Not the client, which may ask the node of release 0.2.
-        admin = AdminStub(stack.enter_context(grpc.insecure_channel(new.listen)))
+        asyncio.run(change_at(new.listen))
+
+
+async def change_at(address):
+    """Not with a client, which may ask the node of release 0.2."""
+    async with open_channel(address) as channel:
+        admin = AdminStub(channel)
         with pytest.raises(grpc.RpcError, match="event store"):
-            admin.AlterTopic(pb.AlterTopicRequest(name="store", config={"retention_ms": 1000}))
-        admin.DeleteTopic(pb.DeleteTopicRequest(name="t"))
+            await admin.AlterTopic(pb.AlterTopicRequest(name="store", config={"retention_ms": 1}))
+        await admin.DeleteTopic(pb.DeleteTopicRequest(name="t"))
 
 
 def releases_of(client):

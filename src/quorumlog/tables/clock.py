@@ -95,9 +95,9 @@ class TableClock:
         """Those of a batch that the leader begins now."""
         if self._stamp:
             self._recover_lost_time()  # a reading may have arrived since the election
-        now_ms = self.now_ms()
-        own = ClockReading.of(self._clock)
-        return now_ms, _STAMP.pack(self._writers.own, own.monotonic_ms, own.wall_ms)
+        now_ms, clock = self.now_ms(), self._clock
+        monotonic_ms = int(clock.monotonic_s() * 1000)
+        return now_ms, _STAMP.pack(self._writers.own, monotonic_ms, clock.wall_ms())
 
     def appended(self, time_ms: int) -> None:
         """Note a batch of this replica. The clock must not jump after it: its deadlines would come
