@@ -105,7 +105,9 @@ _OPTIONS: Final[dict[str, Any]] = {
 }
 _PLAIN: Final = json.JSONEncoder(ensure_ascii=False, **_OPTIONS)
 _ESCAPED: Final = json.JSONEncoder(**_OPTIONS)
-_find_converted_key: Final = re.compile(rb'":(?:(?<=\d":)|(?<=true":|alse":|null":))').search
+_find_converted_key: Final = re.compile(
+    rb'":(?<=[\del]":)(?:(?<=\d":)|(?<=true":|alse":|null":))'
+).search
 """Finds keys that ``json`` may have made of a number, a bool or None. This is faster than looking
 at each key of the value."""
 
