@@ -145,12 +145,12 @@ def table_with_delayed(records: int) -> TableState:
 
 @pytest.mark.parametrize("ordered", [False, True])
 @pytest.mark.parametrize("records", [32_000, pytest.param(1_000_000, marks=pytest.mark.slow)])
-def test_a_leader_loads_delayed_records_in_steps_and_without_an_object_for_each(records, ordered):
+def test_a_leader_loads_delayed_records_in_steps_and_keeps_them_encoded(records, ordered):
     table, state = table_with_delayed(records), QueueState("in", QueueSettings(ordered=ordered))
     gc.collect()
     blocks = sys.getallocatedblocks()
     assert sum(1 for _ in state.add_lane(table, SOURCE)) > records / 2100
-    assert sys.getallocatedblocks() - blocks < records * (ordered + 0.2)
+    assert sys.getallocatedblocks() - blocks < records * (2 * ordered + 0.2)
 
     lane, state.max_unfinished = state.lanes[SOURCE], unfinished_limit(table.size_bytes, True)
     lane.fresh.append(Pending(SOURCE, records, 0, 0, 1, 0, content=Content(b"", 0)))

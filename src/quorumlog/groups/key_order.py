@@ -10,20 +10,34 @@ _OFFSET_BITS: Final = 64
 class KeyOrder:
     """Keys are known by their hashes. Only the first record of a key can be delivered.
 
-    A record takes one number in a sorted set, so that millions of delayed ones fit.
+    It holds only numbers, and no container for each key, so that millions of delayed records fit.
+
+    Attributes:
+        first: the offset of the oldest record of each key.
     """
 
     def __init__(self) -> None:
-        self._records: SortedSet[int] = SortedSet()
+        self.first: dict[int, int] = {}
+        self._later: SortedSet[int] = SortedSet()
+        """Each number has a key and an offset."""
 
     def add(self, key_hash: int, offset: int) -> None:
-        self._records.add(key_hash << _OFFSET_BITS | offset)
+        first = self.first.setdefault(key_hash, offset)
+        if offset < first:
+            self.first[key_hash] = offset
+        if offset != first:
+            self._later.add(key_hash << _OFFSET_BITS | max(offset, first))
 
-    def remove(self, key_hash: int, offset: int) -> None:
-        self._records.remove(key_hash << _OFFSET_BITS | offset)
-
-    def first(self, key_hash: int) -> int | None:
-        """The offset of the oldest record with this key."""
+    def remove(self, key_hash: int, offset: int) -> int | None:
+        """Returns the offset of the record that becomes the first of the key by this, if any."""
         lowest = key_hash << _OFFSET_BITS
-        found = self._records.first_from(lowest)
-        return found - lowest if found is not None and found >> _OFFSET_BITS == key_hash else None
+        if self.first[key_hash] != offset:
+            self._later.remove(lowest | offset)
+            return None
+        following = self._later.first_from(lowest)
+        if following is None or following >> _OFFSET_BITS != key_hash:
+            del self.first[key_hash]
+            return None
+        self._later.remove(following)
+        self.first[key_hash] = following - lowest
+        return following - lowest

@@ -107,7 +107,7 @@ class Lane:
 
     def is_first(self, key_hash: int, offset: int) -> bool:
         """Whether no earlier record of its key has to be finished before this one."""
-        return self.order is None or not key_hash or self.order.first(key_hash) == offset
+        return self.order is None or not key_hash or self.order.first[key_hash] == offset
 
     def waits_for_key(self, chunk: int, state: State) -> bool:
         return not self.is_first(state[KEY_HASH], chunk * CHUNK + state[PLACE])
@@ -322,9 +322,7 @@ class QueueState:
         self._remove(lane, record)
         record.content = None
         if lane.order is not None and record.key_hash:
-            lane.order.remove(record.key_hash, record.offset)
-            offset = lane.order.first(record.key_hash)
-            if offset is None or offset < record.offset:
+            if (offset := lane.order.remove(record.key_hash, record.offset)) is None:
                 return
             if (following := lane.find(offset)) is None:
                 lane.delayed.unblock(offset)
