@@ -539,11 +539,14 @@ async def test_another_runner_replaces_one_that_is_frozen_in_a_transaction(
 
 
 @pytest.mark.slow
-def test_an_event_that_needs_longer_than_the_timeout_is_applied_at_last(
-    store: EventStore, server: DatabaseServer
+@pytest.mark.parametrize("form", ["function", "pg8000"])
+def test_a_setup_and_an_event_that_need_longer_than_the_timeout_finish_at_last(
+    store: EventStore, server: DatabaseServer, form: str
 ) -> None:
     statement = "SELECT pg_sleep(0.5)" if server.is_postgresql else "DO SLEEP(0.5)"
     projection = counting_orders(after=lambda _, db: run(db, statement))
+    projection.setup(lambda db: run(db, statement.replace("0.5", "0.3")))
     place_orders(store, "Ada")
-    ProjectionRunner(projection, store, server.connect, timeout_s=0.2, **STRICT).catch_up()
+    with database_as(form, server) as database:
+        ProjectionRunner(projection, store, database, timeout_s=0.2, **STRICT).catch_up()
     assert orders_in(server) == {"Ada": 1}

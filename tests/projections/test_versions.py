@@ -1,6 +1,7 @@
 """A new version is built beside the present one, and replaces it at one moment."""
 
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -110,6 +111,26 @@ def test_the_tables_of_the_earlier_version_can_be_kept_and_dropped_later(
     # An older version is refused, also if nothing is stored about it.
     with pytest.raises(ProjectionReplaced):
         ProjectionRunner(counting_orders(), store, path).start()
+
+
+@pytest.mark.parametrize("is_needed", [False, True])
+def test_tables_with_foreign_keys_are_deleted_unless_the_program_refers_to_them(
+    store: EventStore, path: Path, is_needed: bool
+) -> None:
+    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+        connection.execute("PRAGMA foreign_keys = ON")
+        for version in (1, 2):
+            projection = Projection("shop", version=version)
+            parent = projection.table("parent", "id INTEGER PRIMARY KEY")
+            child = projection.table("child", f"id INTEGER REFERENCES {parent}")
+            ProjectionRunner(projection, store, connection).catch_up()
+            tables = [parent, child]
+            if is_needed and version == 1:
+                connection.execute("CREATE TABLE notes (id INTEGER REFERENCES Parent_v1)")
+                tables.append("notes")
+            for table in tables:
+                connection.execute(f"INSERT INTO {table} VALUES (1)")
+    assert ("parent_v1" in tables_in(path)) == is_needed
 
 
 def test_a_dropped_version_is_built_again_by_its_runner(store: EventStore, path: Path) -> None:

@@ -90,9 +90,10 @@ def _code(error: BaseException) -> str | None:
     if is_of(error, "psycopg", "psycopg2", "pg8000"):
         if state := sqlstate(error):
             return state if state.startswith(_POSTGRESQL) else None
-        # libpq has no codes for its own errors. All but one concern the connection.
-        is_lost = kind in ("OperationalError", "ConnectionTimeout")
-        return kind if is_lost and "number of parameters" not in text_of(error) else None
+        # Drivers have no codes for their own errors. These concern the connection, except one.
+        text = text_of(error)
+        is_lost = kind in ("OperationalError", "ConnectionTimeout") or text == "network error"
+        return kind if is_lost and "number of parameters" not in text else None
     if is_of(error, "pymysql", "MySQLdb", "mysql", "mariadb"):
         number = getattr(error, "errno", None) or next(iter(error.args), None)
         return str(number) if isinstance(number, int) and number in _MYSQL else None

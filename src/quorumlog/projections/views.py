@@ -64,6 +64,9 @@ def drop_tables_if_unused(database: Database, tables: Sequence[str]) -> bool:
     """False: a view or foreign key of the program needs one of ``tables``, so some remain."""
     if tables and database.dialect == "postgresql":
         return postgresql_views.drop_tables_if_unused(database, ", ".join(tables))
+    if database.dialect == "sqlite" and _is_referred_to(database, tables):
+        # SQLite would only object at the commit, or delete the rows that refer to them.
+        return False
     try:
         drop_tables(database, tables)
     except Exception as error:
@@ -71,6 +74,16 @@ def drop_tables_if_unused(database: Database, tables: Sequence[str]) -> bool:
             raise
         return False
     return True
+
+
+def _is_referred_to(database: Database, tables: Sequence[str]) -> bool:
+    """Whether another table of SQLite has a foreign key to one of ``tables``."""
+    own = {table.lower() for table in tables}
+    keys = database.execute(
+        'SELECT lower(name), lower("table") FROM sqlite_master, pragma_foreign_key_list(name) '
+        "WHERE type = 'table'"
+    )
+    return any(target in own and source not in own for source, target in keys)
 
 
 def _quoted(database: Database, name: str) -> str:
