@@ -71,6 +71,7 @@ def test_the_reference_has_the_largest_response_of_every_call():
     assert sorted(listed) == sorted(RULES)
 
 
+@pytest.mark.slow
 def test_a_stream_above_the_size_of_a_message_is_loaded_and_followed(client, topic):
     store, text = client.event_store(topic), "x" * 20_000
     with store.subscribe(stream="a") as live:

@@ -47,7 +47,7 @@ def reads(monkeypatch):
     return counts
 
 
-@pytest.mark.parametrize("allow_follower", [False, True])
+@pytest.mark.parametrize("allow_follower", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_idle_subscriptions_cause_no_work_for_an_append(reads, allow_follower):
     async def scenario(cluster, client):
         store = client.event_store("s")
@@ -192,6 +192,7 @@ async def test_the_subscriptions_of_a_deleted_topic_fail(cluster, client):
             await task
 
 
+@pytest.mark.slow
 @on_nodes(3)
 async def test_subscriptions_that_wait_for_their_turn_fail_with_the_first(cluster, client):
     store = client.event_store("s")
