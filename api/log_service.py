@@ -358,7 +358,6 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             # Not as a status: its details have a limit of 8 KiB.
             return failed_response(error)
         except MayBeForgotten:
-            # Not as a status: the caller would repeat the call.
             return quorumlog_pb2.AppendKeyedResponse(may_be_forgotten=True)
         return quorumlog_pb2.AppendKeyedResponse(
             base_offset=ack.base_offset,

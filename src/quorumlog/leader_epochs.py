@@ -13,15 +13,17 @@ RELEASE: Final = (0, 3)
 """Nodes of earlier releases ignore epochs."""
 
 
-class MayBeForgotten(OutcomeUnknown):
+class MayBeForgotten(Exception):
     """The leader cannot tell whether an earlier attempt has taken effect, so it has not carried out
-    this one. Further attempts do not help."""
+    this one. It reports that in its response, because callers repeat a call that fails."""
 
-    def __init__(self) -> None:
-        super().__init__(
-            "an earlier attempt got no result, and the leader no longer knows all writes of that "
-            "time: read the data to find out whether it has taken effect"
-        )
+
+def forgotten_outcome() -> OutcomeUnknown:
+    """The error that a program gets after :class:`MayBeForgotten`."""
+    return OutcomeUnknown(
+        "an earlier attempt got no result, and the leader no longer knows all writes of that time: "
+        "read the data to find out whether it has taken effect"
+    )
 
 
 class LeaderEpochs:

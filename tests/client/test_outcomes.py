@@ -388,7 +388,7 @@ async def test_administrative_calls_do_not_deny_an_attempt_without_a_result(clus
         calls.delay_request("CreateTopic")
         with pytest.raises(TopicExists) as raised:
             await impatient.create_topic(TOPIC, partitions=2)
-        assert isinstance(raised.value, OutcomeUnknown)
+        assert isinstance(raised.value.__cause__, OutcomeUnknown)
         calls.is_down = True
         for method, call in {
             "CreateTopic": partial(impatient.create_topic, "new"),
@@ -415,7 +415,7 @@ def test_a_job_that_was_accepted_before_its_lease_ended_is_not_reported_as_only_
                 await revoke()
             with pytest.raises(AssignmentLost) as raised:
                 await job.accept()
-            assert isinstance(raised.value, OutcomeUnknown) == is_stored
+            assert isinstance(raised.value.__cause__, OutcomeUnknown) == is_stored
 
     in_cluster(test, 1)
 

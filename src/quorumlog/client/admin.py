@@ -52,10 +52,6 @@ TRANSFER_S: Final = 5.0
 time."""
 
 
-class _ExistsInDoubt(TopicExists, OutcomeUnknown):
-    """Both are true: the topic exists, and a late attempt would create it if it were deleted."""
-
-
 @checks_arguments
 class AdminClient:
     """Base of :class:`~quorumlog.client.client.AsyncClient`; not for use alone."""
@@ -136,7 +132,10 @@ class AdminClient:
                 if exist_ok or (doubt.exists and is_as_requested):
                     return existing
                 if doubt.exists:
-                    raise _ExistsInDoubt(name) from None
+                    doubt.resolve()  # an attempt has no effect while the topic exists
+                    raise TopicExists(name) from OutcomeUnknown(
+                        "an attempt got no result, and may create the topic after its deletion"
+                    )
                 raise
         self._routes.forget(name)
         self._routes.was_used(name, TopicId(topic.id))

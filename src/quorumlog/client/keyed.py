@@ -33,7 +33,7 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedOffset,
 )
-from quorumlog.leader_epochs import MayBeForgotten
+from quorumlog.leader_epochs import forgotten_outcome
 from quorumlog.log._pb.record_pb2 import Record
 from quorumlog.log.batch import Draft
 from quorumlog.log.key_index.reading import versioned_record
@@ -177,7 +177,7 @@ class KeyedCalls:
                 doubt.refused()
             raise
         if response.may_be_forgotten:
-            raise MayBeForgotten
+            raise forgotten_outcome()
         if doubt.exists and _is_refusal(response) and not (has_id and doubt.is_fenced):
             raise unconfirmed_refusal()
         return response

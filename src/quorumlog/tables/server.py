@@ -20,7 +20,7 @@ from quorumlog.errors import (
     TableFull,
     Unavailable,
 )
-from quorumlog.leader_epochs import Admission, MayBeForgotten
+from quorumlog.leader_epochs import Admission, MayBeForgotten, forgotten_outcome
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.logger import get_logger
 from quorumlog.ports import Clock
@@ -345,8 +345,10 @@ class TableServer:
                 for part in command.transaction.parts[:]:
                     self._resolve(part)
             return self._commands.execute(changes, command)
+        except MayBeForgotten:
+            return forgotten_outcome()
         except Exception as error:
-            if isinstance(error, (*_REFUSALS, MayBeForgotten)):
+            if isinstance(error, _REFUSALS):
                 return error
             # The whole call fails. The state must not keep rows that the log does not get.
             changes.undo()

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from functools import lru_cache
 
 from quorumlog.broker.metadata.events import (
     Change,
@@ -150,6 +151,7 @@ class NodeTable:
         self.voters_index = index
 
 
+@lru_cache(maxsize=64)  # each write to a table asks for the releases of all nodes
 def release_of(version: str) -> tuple[int, int]:
     """The major and minor number of ``version``; (0, 0) if it does not begin with them."""
     found = re.match(r"(\d{1,9})\.(\d{1,9})", version, re.ASCII)

@@ -38,10 +38,6 @@ ACCEPTED: Final = Outcome(pb.Settlement.ACCEPT)
 GIVEN_BACK: Final = Outcome(pb.Settlement.GIVE_BACK)
 
 
-class _LostInDoubt(AssignmentLost, OutcomeUnknown):
-    """Both are true: the lease has ended, and the outcomes may have been stored before."""
-
-
 class Settlements:
     """The outcomes of one call. ``error`` is valid when ``done`` is set."""
 
@@ -212,7 +208,11 @@ class Session:
         self._settling.cancel()
         for call in (*self._unsent, self._sending):
             if call is not None:
-                call.error = (_LostInDoubt if call is self._sending else AssignmentLost)(self.group)
+                call.error = AssignmentLost(self.group)
+                if call is self._sending:
+                    call.error.__cause__ = OutcomeUnknown(
+                        "the outcome of the job may have been stored before its lease ended"
+                    )
                 call.done.set()
         self._unsent.clear()
         self._on_end(error)
