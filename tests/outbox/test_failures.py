@@ -1,15 +1,19 @@
 """A relay that crashes or pauses at each of its steps, while another one continues."""
 
 import asyncio
+import dataclasses
 import itertools
 import threading
 
 import pytest
 import sqlalchemy as sql
+from sqlalchemy.ext.asyncio import create_async_engine
+from structlog.testing import capture_logs
 
 from quorumlog import OutcomeUnknown
 from quorumlog.coordination import AsyncTable, AsyncTransaction
 from quorumlog.outbox.rows import Rows
+from quorumlog.testing import Cluster
 from support.waiting import until
 
 
@@ -127,3 +131,64 @@ async def test_drain_ends_while_rows_keep_arriving(shop, monkeypatch) -> None:
     monkeypatch.setattr(Rows, "delete", delete_and_add)
     shop.add(b"1")
     assert await shop.relay().drain() == 1
+
+
+@pytest.mark.parametrize("driver", ["pysqlite", "aiosqlite"])
+async def test_the_relay_waits_for_a_locked_sqlite_file(shop, monkeypatch, driver) -> None:
+    monkeypatch.setattr("quorumlog.outbox.relay._RETRY_S", 0.01)
+    url, options = shop.engine.url.set(drivername=f"sqlite+{driver}"), {"timeout": 0}
+    create = sql.create_engine if driver == "pysqlite" else create_async_engine
+    engine = create(url, connect_args=options, poolclass=sql.NullPool)
+    shop.add(b"1")
+    with capture_logs() as logs, shop.engine.connect() as locking:
+        locking.exec_driver_sql("BEGIN EXCLUSIVE")
+        async with shop.relay(engine):
+            await until(lambda: "database is locked" in str(logs))
+            locking.commit()
+            await shop.until_empty()
+    assert await shop.values() == [b"1"]
+
+
+async def test_calls_that_never_end_are_limited(shop, monkeypatch) -> None:
+    monkeypatch.setattr("quorumlog.outbox.relay._RETRY_S", 0.0)
+    monkeypatch.setattr("quorumlog.outbox.database._CLOSE_S", 0.0)
+    monkeypatch.setattr("quorumlog.outbox.database._MAX_ABANDONED", 2)
+    threads, may_connect = set(), threading.Event()
+
+    def connect():
+        threads.add(threading.current_thread())
+        may_connect.wait()
+        raise OSError("connection reset")
+
+    engine = sql.create_engine("sqlite://", creator=connect, poolclass=sql.NullPool)
+    with capture_logs() as logs:
+        async with shop.relay(engine, database_timeout_s=0.01):
+            await until(lambda: "2 calls still wait" in str(logs) and len(threads) >= 2)
+            assert [thread.daemon for thread in threads] == [True, True]
+            may_connect.set()
+            await until(lambda: "connection reset" in str(logs))
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+async def test_a_relay_outlasts_its_cluster_and_ends_while_it_is_silent(shop) -> None:
+    """The lock would not expire within the time limit of the test."""
+    async with Cluster(1) as cluster, cluster.async_client() as client:
+        shop, node = dataclasses.replace(shop, client=client), cluster.nodes[0]
+        await client.create_topic(shop.topic)
+        with capture_logs() as logs:
+            async with (
+                cluster.async_client(request_timeout_s=1) as hasty,
+                shop.relay(client=hasty, ttl_s=2),
+            ):
+                node.kill()
+                shop.add(b"1")
+                await until(lambda: "outbox_relay_interrupted" in str(logs))
+                await asyncio.to_thread(node.restart)
+                await shop.until_empty()
+        async with shop.relay(ttl_s=600):
+            shop.add(b"2")
+            await shop.until_empty()
+            node.pause()
+        node.resume()
+        assert await shop.values() == [b"1", b"2"]

@@ -46,6 +46,15 @@ async def test_sessions_and_relays_work_with_asyncio(shop) -> None:
     assert await shop.values() == [b"session", b"connection"]
 
 
+async def test_drain_works_with_one_shared_connection_in_memory(shop) -> None:
+    options = {"poolclass": sql.StaticPool, "connect_args": {"check_same_thread": False}}
+    shop.engine = sql.create_engine("sqlite://", **options)
+    shop.outbox.table.metadata.create_all(shop.engine)
+    shop.add(b"1")
+    assert (await shop.relay().drain(), shop.row_count()) == (1, 0)
+    shop.engine.dispose()
+
+
 async def test_many_and_large_rows_keep_their_order(shop) -> None:
     values = [b"%d" % n for n in range(410)] + [bytes([n]) * 550_000 for n in range(4)]
     shop.add(*values)

@@ -10,6 +10,7 @@ import math
 import os
 import socket
 import threading
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import sqlalchemy as sql
 from sqlalchemy.exc import DBAPIError, OperationalError, SQLAlchemyError
+from sqlalchemy.pool import ConnectionPoolEntry
 from sqlalchemy.util import greenlet_spawn
 
 from quorumlog.logger import error_text, text_of
@@ -29,7 +31,8 @@ T = TypeVar("T")
 
 _CLOSE_S: Final = 1.0
 """The time that a call gets to end by itself, before it is interrupted."""
-_CANCEL_AGAIN_S: Final = 0.2
+_CANCEL_S: Final = 0.5
+_NAME: Final = "quorumlog-outbox"
 _MAX_ABANDONED: Final = 16
 """Of calls that do not end. A thread cannot be interrupted while its driver connects."""
 
@@ -46,11 +49,11 @@ class Database:
         plain = engine if isinstance(engine, sql.Engine) else engine.sync_engine
         # Behind PgBouncer, asyncpg works only in transactions, and so do settings. Elsewhere, each
         # statement commits by itself, so that a paused relay holds no lock.
-        self._has_transactions = plain.dialect.name == "postgresql"
-        level = "READ COMMITTED" if self._has_transactions else "AUTOCOMMIT"
+        self.has_transactions = plain.dialect.name == "postgresql"
+        level = "READ COMMITTED" if self.has_transactions else "AUTOCOMMIT"
         self._engine = plain.execution_options(isolation_level=level)
         self._timeout_s = timeout_s
-        self._link: _InThread | _InTasks | None = None
+        self._link: _Link | None = None
         self._abandoned: list[asyncio.Future[Any]] = []
 
     async def run(self, work: Callable[[sql.Connection], T]) -> T:
@@ -85,7 +88,7 @@ class Database:
                 link.interrupt()
                 self._abandoned.append(closed)
 
-    def _new_link(self) -> "_InThread | _InTasks":
+    def _new_link(self) -> "_Link":
         self._abandoned = [each for each in self._abandoned if not each.done()]
         if len(self._abandoned) >= _MAX_ABANDONED:
             problem = (
@@ -100,16 +103,17 @@ class Database:
     def _outcome(self, pool: sql.Pool | None, work: Callable[[sql.Connection], T]) -> T | Exception:
         engine = self._engine
         try:
-            if getattr(engine.dialect, "server_version_info", None) is None:
+            if pool is not None and not getattr(engine.dialect, "server_version_info", None):
                 # The first connection initializes the dialect. Only the pool of the engine keeps
                 # the program from using it meanwhile.
-                engine.connect().close()
+                with engine.connect() as first:
+                    first.invalidate()
             with (
                 closing((pool or engine.pool).connect()) as pooled,
                 sql.Connection(engine, pooled) as connection,
                 connection.begin(),
             ):
-                if self._has_transactions:
+                if self.has_transactions:
                     self._limit_transaction(connection)
                 return work(connection)
         except Exception as error:
@@ -124,18 +128,61 @@ class Database:
         ).close()
 
 
-class _InThread:
-    """Calls a driver without asyncio. The thread is a daemon, so it keeps no process alive."""
+class _Link(ABC):
+    """A connection, and what runs the calls of its driver.
+
+    Attributes:
+        pool: has only this connection. None: the calls use the pool of the engine.
+    """
 
     def __init__(self, pool: sql.Pool | None) -> None:
         self.pool = pool
-        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._lock = threading.Lock()
         self._socket: int | None = None
         """A copy of the descriptor, because the driver may close its own at any time."""
         if pool is not None:
-            sql.event.listen(pool, "connect", lambda driver, _: self._keep(_socket_of(driver)))
-        threading.Thread(target=self._work, name="quorumlog-outbox", daemon=True).start()
+            sql.event.listen(pool, "connect", self._note_connection)
+
+    @abstractmethod
+    def start(self, function: Callable[[], object]) -> "asyncio.Future[Any]":
+        """Call ``function``, which raises no errors."""
+
+    @abstractmethod
+    def close(self) -> "asyncio.Future[Any]":
+        """Close the connection after the present call."""
+
+    def interrupt(self) -> None:
+        """Shut the socket down after :meth:`close`, so that the driver returns with an error."""
+        with self._lock, suppress(OSError):
+            if self._socket is not None:
+                with socket.socket(fileno=os.dup(self._socket)) as copy:
+                    copy.shutdown(socket.SHUT_RDWR)
+
+    def _note_connection(self, _: object, entry: ConnectionPoolEntry) -> None:
+        self._keep(_socket_of(entry.driver_connection))
+
+    def _keep(self, descriptor: int | None) -> None:
+        with self._lock:
+            if self._socket is not None:
+                os.close(self._socket)
+            self._socket = descriptor
+
+    def _dispose(self) -> None:
+        try:
+            if self.pool is not None:
+                with suppress(Exception):  # the connection is not needed any more
+                    self.pool.dispose()
+        finally:
+            self._keep(None)
+
+
+class _InThread(_Link):
+    """For a driver without asyncio. The thread is a daemon, so it keeps no process alive."""
+
+    def __init__(self, pool: sql.Pool | None) -> None:
+        super().__init__(pool)
+        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        threading.Thread(target=self._work, name=_NAME, daemon=True).start()
 
     def start(self, function: Callable[[], object]) -> "asyncio.Future[Any]":
         loop, context = asyncio.get_running_loop(), contextvars.copy_context()
@@ -154,55 +201,39 @@ class _InThread:
         self._calls.put(None)
         return closed
 
-    def interrupt(self) -> None:
-        """Shut the socket down, so that the driver returns with an error."""
-        with self._lock, suppress(OSError):
-            if self._socket is not None:
-                with socket.socket(fileno=os.dup(self._socket)) as copy:
-                    copy.shutdown(socket.SHUT_RDWR)
-
     def _work(self) -> None:
         while (call := self._calls.get()) is not None:
             call()
             del call  # its result may be large
 
-    def _keep(self, descriptor: int | None) -> None:
-        with self._lock:
-            if self._socket is not None:
-                os.close(self._socket)
-            self._socket = descriptor
 
-    def _dispose(self) -> None:
-        _dispose(self.pool)
-        self._keep(None)
-
-
-class _InTasks:
-    """Calls a driver for asyncio."""
+class _InTasks(_Link):
+    """For a driver with asyncio."""
 
     _call: "asyncio.Task[Any]"
     _closed: "asyncio.Task[None]"
 
-    def __init__(self, pool: sql.Pool | None) -> None:
-        self.pool = pool
-
     def start(self, function: Callable[[], object]) -> "asyncio.Future[Any]":
-        self._call = asyncio.create_task(greenlet_spawn(function), name="quorumlog-outbox")
+        self._call = asyncio.create_task(greenlet_spawn(function), name=_NAME)
         return self._call
 
     def close(self) -> "asyncio.Future[Any]":
         async def dispose() -> None:
             await asyncio.wait([self._call])
-            await asyncio.wait([self.start(partial(_dispose, self.pool))])
+            await asyncio.wait([self.start(self._dispose)])
 
         self._closed = asyncio.create_task(dispose())
         return self._closed
 
     def interrupt(self) -> None:
-        """Cancel the call until it ends. After one cancellation, drivers wait for the server."""
+        super().interrupt()
+        asyncio.get_running_loop().call_later(_CANCEL_S, self._cancel)
+
+    def _cancel(self) -> None:
+        """End a call that still connects. After one cancellation, drivers wait for the server."""
         if not (self._call.done() and self._closed.done()):
             self._call.cancel()
-            asyncio.get_running_loop().call_later(_CANCEL_AGAIN_S, self.interrupt)
+            asyncio.get_running_loop().call_later(_CANCEL_S, self._cancel)
 
 
 def failure(error: Exception) -> OperationalError:
@@ -217,14 +248,12 @@ def describe(error: BaseException) -> str:
     return error_text(error)
 
 
-def _dispose(pool: sql.Pool | None) -> None:
-    if pool is not None:
-        with suppress(Exception):  # the connection is not needed any more
-            pool.dispose()
-
-
 def _socket_of(driver: Any) -> int | None:
-    """Return a new descriptor for the socket of psycopg, psycopg2, mysqlclient or PyMySQL."""
+    """Return a new descriptor for the socket of a connection. None: the driver does not show it."""
     with suppress(AttributeError, OSError):
+        # These are of asyncpg and aiomysql.
+        if stream := getattr(driver, "_transport", None) or getattr(driver, "_writer", None):
+            return os.dup(stream.get_extra_info("socket").fileno())
+        # PyMySQL has a socket. psycopg, psycopg2 and mysqlclient have the method.
         return os.dup(getattr(driver, "_sock", driver).fileno())
     return None

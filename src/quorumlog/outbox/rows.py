@@ -57,6 +57,7 @@ class Rows:
         self._table = outbox.table
         self._identity = outbox.identity
         self._run = database.run
+        self._has_transactions = database.has_transactions
         self._may_lock = True
 
     async def identity(self) -> str:
@@ -125,7 +126,7 @@ class Rows:
             for each in (columns.record_key, columns.record_value, columns.record_headers)
         )
         ids = [id for id, _ in rows]
-        sizes = sql.select(columns.id, key + value + headers).where(columns.id.in_(ids))
+        sizes = sql.select(columns.id, key + value + headers).where(self._has_id_in(ids))
 
         def work(connection: sql.Connection) -> Batch:
             size_of = {id: size_bytes for id, size_bytes in connection.execute(sizes).all()}
@@ -136,12 +137,18 @@ class Rows:
                     break
                 covered += 1
             query = sql.select(*(columns[name] for name in Row._fields)).order_by(columns.id)
-            query = query.where(columns.id.in_(ids[:covered]), ~columns.is_refused)
+            query = query.where(self._has_id_in(ids[:covered]), ~columns.is_refused)
             wanted = set(rows)
             found = [Row(*row) for row in connection.execute(query).all() if row[:2] in wanted]
             return Batch(found, covered, self._identity_in(connection))
 
         return await self._run(work)
+
+    def _has_id_in(self, ids: Sequence[int]) -> sql.ColumnElement[bool]:
+        """``ids`` increase. A range is cheaper for the driver than a parameter for each row."""
+        if ids and ids[-1] - ids[0] == len(ids) - 1:
+            return self._table.c.id.between(ids[0], ids[-1])
+        return self._table.c.id.in_(ids)
 
     async def delete(self, rows: Sequence[RowId]) -> list[RowId]:
         """Delete ``rows``, and return those that remain because they are locked."""
@@ -182,8 +189,11 @@ class Rows:
             free = present(connection, query.with_for_update(skip_locked=True) if skips else query)
             if free:
                 ids, names = zip(*free, strict=True)
-                # A table can be emptied between two statements, and use the ids again.
-                connection.execute(change(ids).where(self._table.c.uuid.in_(names))).close()
+                statement = change(ids)
+                if not (skips and self._has_transactions):
+                    # The rows are not locked, so the table can be emptied and use the ids again.
+                    statement = statement.where(self._table.c.uuid.in_(names))
+                connection.execute(statement).close()
             wanted.difference_update(free)
             return present(connection, query) if wanted and skips else []
 
