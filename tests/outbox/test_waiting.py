@@ -152,7 +152,7 @@ async def test_a_row_for_an_event_store_holds_up_no_other(shop) -> None:
     shop.add(b"good")
     await shop.relay().drain()
     assert await shop.values() == [b"good"]
-    print(shop.failed(), [e async for e in store.read_all()])
+    assert [event.type async for event in store.read_all()] == ["happened"]
 
 
 async def test_a_fenced_partition_accepts_rows(shop) -> None:

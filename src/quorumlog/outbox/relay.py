@@ -171,4 +171,7 @@ class AsyncRelay:
         try:
             yield work
         finally:
-            await asyncio.gather(work.close(), database.close())
+            try:
+                await database.close()
+            finally:
+                await work.close()
