@@ -5,7 +5,6 @@ what a function is, so its definition decides only what is refused early. The re
 decides the rest. In all functions, ``what`` names the function in the error, as in "the handler".
 """
 
-import asyncio
 import functools
 import inspect
 from collections.abc import Callable
@@ -55,7 +54,7 @@ def ran(what: str, result: T) -> T:
     has not run. A task or future is accepted: it runs without being awaited."""
     if result is not None:
         refuse_generator(what, result)
-        if inspect.isawaitable(result) and not asyncio.isfuture(result):
+        if inspect.isawaitable(result) and not hasattr(result, "add_done_callback"):
             if inspect.iscoroutine(result):
                 result.close()  # otherwise Python warns that it was never awaited
             raise ConfigError(_IS_ASYNC.format(what))
@@ -85,7 +84,9 @@ def refuse_generator(what: str, result: object) -> None:
     """Raise ConfigError if ``result`` is what the call of a generator returns."""
     if isinstance(result, AbstractContextManager | AbstractAsyncContextManager):
         result = getattr(result, "gen", None)  # of `contextmanager` and `asynccontextmanager`
-    if inspect.isasyncgen(result) or inspect.isgenerator(result):
+    # A generator expression is a value: the function that has returned it has run.
+    is_generator = inspect.isgenerator(result) and result.__name__ != "<genexpr>"
+    if is_generator or inspect.isasyncgen(result):
         raise ConfigError(_IS_GENERATOR.format(what))
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final, Generic
 
+from quorumlog import callables
 from quorumlog.errors import InvalidArgument
 from quorumlog.read_back import Misfit, cause_of, check_read_back, field_name
 from quorumlog.scalars import builtin
@@ -29,6 +30,12 @@ class Codec(Generic[V]):
     encode: Callable[[V], bytes]
     decode: Callable[[bytes], V]
     verify: bool = field(default=True, kw_only=True)
+
+    def __post_init__(self) -> None:
+        # A `decode` that is a generator yields the parts of its value.
+        for name, function in (("encode", self.encode), ("decode", self.decode)):
+            if callables.is_async(function):
+                callables.check_plain(f"the codec's `{name}`", function)
 
 
 def encoded(codec: Codec[V], value: V | None) -> bytes | None:

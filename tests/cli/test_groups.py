@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -26,7 +27,7 @@ pytestmark = pytest.mark.cluster
 Cli = Callable[[str], Outcome]
 
 TASKS = """
-import asyncio, os, signal, sys, time
+import asyncio, multiprocessing, os, signal, sys, time
 from quorumlog import Codec, Reject
 
 TEXT = Codec(str.encode, bytes.decode)
@@ -54,6 +55,50 @@ async def blocking(job):
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
     print("blocked")
     time.sleep(1000)
+
+class Panic(BaseException): ...
+
+def misbehaving(job):
+    if job.value == b"children":
+        context = multiprocessing.get_context("fork")
+        with context.Pool(2) as pool:
+            pool.map(abs, [1])
+        for _ in range(10):
+            (child := context.Process(target=time.sleep, args=[1000])).start()
+            child.terminate()
+            child.join()
+        (child := context.Process(target=int)).start()
+        child.join()
+        if not (forked := os.fork()):
+            sys.exit(7)
+        raise Reject(f"{child.exitcode} {os.waitstatus_to_exitcode(os.waitpid(forked, 0)[1])}")
+    if job.value == b"panic":
+        raise Panic("in " + job.value.decode())
+    if job.value == b"interrupt":
+        raise KeyboardInterrupt
+    if job.value == b"exit":
+        sys.exit(0)
+    print("endless")
+    time.sleep(1000)
+
+async def misbehaving_in_loop(job):
+    async def in_task():
+        misbehaving(job)
+
+    if job.value == b"exit":
+        asyncio.get_running_loop().stop()
+        await asyncio.create_task(in_task())
+    if job.value != b"endless":
+        misbehaving(job)
+    print("endless")
+    while True:
+        try:
+            await asyncio.sleep(1000)
+        except asyncio.CancelledError:
+            pass
+
+def crashing(job):
+    os._exit(9)
 
 def without_argument(): ...
 
@@ -305,3 +350,36 @@ def test_workers_retry_and_end_although_their_handlers_hang(client: Client, star
     assert "job_failed" in {json.loads(line)["event"] for line in retrying.stderr}
     stopped = client.group("f").describe()
     assert (stopped.members, stopped.lag, stopped.partitions[0].waiting) == ((), 1, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["misbehaving", "misbehaving_in_loop"])
+def test_only_a_signal_ends_a_worker_and_that_costs_no_attempt(client: Client, start, name) -> None:
+    fill(client, name, [b"children", b"panic", b"interrupt", b"exit", b"endless"])
+    options = "--max-attempts 1 --grace 0 --log-messages --ttl 120"  # forks block the event loop
+    working = start(f"work tasks:{name} --topic {name} --group {name} {options}")
+    assert working.stdout.readline() == "endless\n"
+    group = client.group(name)
+    wait_for("dead letters", lambda: group.describe().dead_letters == {name: 4})
+    working.terminate()
+    assert working.wait(30) == 0
+    assert "Panic: in panic" in working.stderr.read()
+    assert [each.reason for each in group.dead_letters(name)] == [
+        "0 7",
+        "Panic: in panic",
+        "KeyboardInterrupt",
+        "RuntimeError: the handler has called sys.exit(0)",
+    ]
+    with client.queue(name, name, max_attempts=1) as queue:
+        job = queue.get(20)
+        assert (job.value, job.attempt) == (b"endless", 1)
+
+
+@pytest.mark.slow
+def test_a_job_that_crashes_its_worker_becomes_a_dead_letter(client: Client, start) -> None:
+    fill(client, "h", [b"1"])
+    assert start("work tasks:crashing --topic h --group h --max-attempts 1 --ttl 3").wait(60) == 9
+    with client.queue("h", "h", max_attempts=1) as queue, ThreadPoolExecutor() as pool:
+        pool.submit(queue.get)
+        wait_for("the dead letter", lambda: client.group("h").describe().dead_letters == {"h": 1})
+        queue.close()

@@ -3,6 +3,7 @@
 import asyncio
 import os
 from itertools import count
+from unittest.mock import patch
 
 import pytest
 
@@ -286,3 +287,32 @@ async def test_a_loop_of_reads_lets_other_tasks_run(client):
     for _ in range(10):
         await table.get("a")
     assert other.done()
+
+
+@in_virtual_time
+async def test_each_callback_of_a_loss_runs_to_its_end(client):
+    async def note():
+        await asyncio.sleep(0)
+        calls.append("async")
+
+    calls, errors = [], []
+    held = await client.lock("a").acquire()
+    for callback in (lambda: 1 / 0, note, lambda: calls.append("plain")):
+        held.on_loss(callback)
+    with patch.object(asyncio.get_running_loop(), "call_exception_handler", errors.append):
+        await revoke(client, held)
+        await held.lost.wait()
+        await asyncio.sleep(1)
+    assert calls == ["plain", "async"]
+    assert [type(each["exception"]) for each in errors] == [ZeroDivisionError]
+
+
+@in_virtual_time
+async def test_run_awaits_the_coroutine_that_an_async_decorator_returns(client):
+    async def work(leadership):
+        return leadership.is_valid
+
+    async def wrapper(leadership):
+        return work(leadership)
+
+    assert await client.election("e").run(wrapper) is True

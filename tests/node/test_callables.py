@@ -4,9 +4,12 @@ import asyncio
 
 import pytest
 
-from quorumlog import ConfigError, callables
+from quorumlog import Codec, ConfigError, InMemoryGroup, callables, open_tables
+from quorumlog.errors import InvariantViolation
+from quorumlog.eventstore import EventTypes
 from support import function_kinds as kinds
 from support.function_kinds import KINDS
+from support.replicated_group import Ledger
 
 
 @pytest.mark.parametrize("kind", kinds.PLAIN | kinds.WITH_OWN_LOOP)
@@ -48,3 +51,35 @@ def test_awaited_generator_is_refused(kind: str) -> None:
 def test_value_that_is_not_callable_is_refused() -> None:
     with pytest.raises(ConfigError, match="the handler must be a function, not 'send'"):
         callables.check_function("the handler", "send")
+
+
+def test_generator_expression_is_a_result() -> None:
+    assert list(callables.ran("work", (each for each in "ab"))) == ["a", "b"]
+
+
+@pytest.mark.parametrize("method", ["apply", "snapshot", "restore"])
+def test_state_machine_with_async_method_is_refused(method: str) -> None:
+    machine = Ledger()
+    setattr(machine, method, KINDS["async function"](print))
+    with pytest.raises(ConfigError, match=rf"{method}\(\) of the state machine .* `async`"):
+        InMemoryGroup(machine)
+
+
+def test_restore_that_has_not_run_stops_the_replica() -> None:
+    machine = Ledger()
+    machine.restore = KINDS["decorated async function"](print)
+    with pytest.raises(InvariantViolation, match=r"failed in restore\(\).*`async`"):
+        InMemoryGroup(Ledger()).restart(machine)
+
+
+def test_codec_and_upgrade_that_would_not_run_are_refused() -> None:
+    with pytest.raises(ConfigError, match="the codec's `decode` must be a plain function"):
+        Codec(str.encode, KINDS["async function"](bytes.decode))
+    with pytest.raises(ConfigError, match="the upgrade of 'paid' is a generator"):
+        EventTypes().upgrade("paid", 1)(KINDS["generator"](dict))
+
+
+@pytest.mark.parametrize("kind", ["async function", "decorated async function", "generator"])
+def test_work_of_a_leader_in_a_thread_that_does_not_run_is_refused(kind: str, tmp_path) -> None:
+    with open_tables(tmp_path) as tables, pytest.raises(ConfigError, match=r"^work "):
+        tables.election("e").run(KINDS[kind](print))

@@ -4,8 +4,9 @@ import asyncio
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
+from quorumlog import callables
 from quorumlog.coordination import arguments
 from quorumlog.coordination.leases import Granting
 from quorumlog.coordination.locks import AsyncHeldLock, acquired, grant_of, holders_of
@@ -86,12 +87,13 @@ class AsyncElection:
         If the leadership is lost, ``work`` is cancelled a quarter of the time to live before the
         lease can expire. The program then campaigns again, and calls ``work`` again when it leads.
         """
+        callables.check_function("work", work)
         while True:
             leadership = await self.campaign_until_elected(value)
             leadership.cancels_on_loss = True
             try:
                 async with leadership:
-                    return await work(leadership)
+                    return cast(T, await callables.completed("work", work(leadership)))
             except LockLost as error:
                 if error.lease != leadership.token:
                     raise

@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, Self, TypeVar
 
+from quorumlog import callables
 from quorumlog.background_loop import BackgroundLoop
 from quorumlog.coordination.arguments import Values
 from quorumlog.coordination.elections import AsyncElection, AsyncLeadership
@@ -207,11 +208,12 @@ class Election:
         quarter of the time to live before the lease can expire. The program then campaigns again,
         and calls ``work`` again when it leads.
         """
+        callables.check_plain("work", work)
         while True:
             leadership = self.campaign_until_elected(value)
             try:
                 with leadership:
-                    return work(leadership)
+                    return callables.ran("work", work(leadership))
             except LockLost as error:
                 if error.lease != leadership.token:
                     raise

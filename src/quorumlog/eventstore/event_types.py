@@ -5,6 +5,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
+from quorumlog import callables
 from quorumlog.codec import Codec
 from quorumlog.errors import (
     CodecUnavailable,
@@ -156,6 +157,7 @@ class EventTypes:
         """
 
         def register(function: Upgrade) -> Upgrade:
+            callables.check_plain(f"the upgrade of {name!r}", function)
             self._upgrades[name, builtin(from_version)] = function
             return function
 
@@ -249,7 +251,7 @@ class EventTypes:
                     f"it has version {version}: register a function that upgrades it, with "
                     f"EventTypes.upgrade({name!r}, {version})",
                 )
-            plain = upgrade(plain)
+            plain = callables.ran(f"the upgrade of {name!r}", upgrade(plain))
         return _decoded(name, known.codec.from_plain, plain)
 
     def _of_class(self, cls: type) -> _EventType:

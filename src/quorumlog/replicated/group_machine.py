@@ -2,12 +2,14 @@
 
 import asyncio
 import heapq
+import inspect
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain, count
 from typing import Final
 
-from quorumlog.errors import Corrupt, InvalidArgument, InvariantViolation, Refused
+from quorumlog import callables
+from quorumlog.errors import ConfigError, Corrupt, InvalidArgument, InvariantViolation, Refused
 from quorumlog.log.batch import Batch, BatchHeader, Kind
 from quorumlog.logger import error_text, get_logger
 from quorumlog.replicated.command import TrimCommand, UserCommand, decode_command
@@ -32,7 +34,15 @@ class GroupMachine:
     """
 
     def __init__(self, machine: Machine, directory: str) -> None:
-        """``directory`` is that of the group's log, for errors."""
+        """``directory`` is that of the group's log, for errors. Raises ConfigError if a method of
+        ``machine`` would not run."""
+        # Otherwise each replica would stop at the first command, or lose its state at a restart.
+        for name in ("apply", "restore"):
+            if (method := getattr(machine, name, None)) is not None:
+                callables.check_plain(f"{name}() of the state machine", method)
+        snapshot = getattr(machine, "snapshot", None)
+        if callables.is_async(snapshot) or inspect.isasyncgenfunction(snapshot):
+            raise ConfigError("snapshot() of the state machine must be a function without `async`")
         self.machine = machine
         self.index = Index(0)
         """The index of the last applied batch."""
@@ -128,7 +138,8 @@ class GroupMachine:
         valid."""
         state = decode_state(snapshot)
         try:
-            self.machine.restore(state.machine)
+            restore: Callable[[bytes], object] = self.machine.restore
+            callables.ran("it", restore(state.machine))
         except Exception as error:
             raise _failed(f"restore() of the state at {state.index}", error) from error
         self._free_index, self._results = state.free_index, state.results
