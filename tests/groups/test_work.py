@@ -133,21 +133,22 @@ class UnprintableReject(Unprintable, Reject):
 @on_nodes(1)
 async def test_neither_variables_nor_cancellations_reach_the_next_job(cluster, client):
     async def handle(job):
-        seen.append(tenant.get())
-        tenant.set(job.offset)
+        seen.append((tenant.get(), user.get(None)))
         if job.offset == 0:
             asyncio.current_task().cancel()
         elif job.offset == 1:
-            cluster.loop.call_later(0.5, asyncio.current_task().cancel)
+            tenant.set("of a job")
+        elif job.offset == 2:
+            user.set("of a job")
         else:
             await asyncio.sleep(1)
 
-    seen, tenant = [], ContextVar("tenant")
+    seen, tenant, user = [], ContextVar("tenant"), ContextVar("user")
     tenant.set("of the program")
     await fill(client, "in", 1, 4)
     async with working(client.queue("in", "g", max_attempts=1), handle):
         await until(lambda: len(seen) == 4)
-    assert seen == ["of the program"] * 4
+    assert seen == [("of the program", None)] * 4
     assert await letters(client) == []
 
 

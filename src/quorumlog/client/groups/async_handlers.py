@@ -4,7 +4,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager
 from contextvars import copy_context
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from quorumlog import callables
 from quorumlog.client.groups.handler_threads import HandlerThreads
@@ -18,8 +18,15 @@ _NO_LOOP: Final = ("no running event loop", "no current event loop")
 @contextmanager
 def awaiting(handler: Callable[[Any], object]) -> Iterator[Callable[[Any], Awaitable[object]]]:
     """Yield a function that returns when ``handler`` has run to its end."""
+
+    async def call(job: object) -> object:
+        result = await cast("Awaitable[object]", handler(job))
+        if result is not None and inspect.iscoroutine(result):
+            return await callables.awaited(result)
+        return result
+
     if callables.is_async(handler):
-        yield lambda job: callables.awaited(handler(job))
+        yield call
     else:
         with closing(HandlerThreads(MAX_CONCURRENCY)) as threads:
             yield _Decorated(handler, threads).call

@@ -4,7 +4,7 @@ import asyncio
 import random
 import traceback
 from collections.abc import Awaitable, Callable
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from dataclasses import dataclass
 from time import perf_counter
 from typing import Any, Final, Generic, cast
@@ -57,8 +57,9 @@ class WorkOptions:
 
 
 class Worker(Generic[J]):
-    """Each job has a task of its own, with a copy of the context in which the worker was created.
-    So neither context variables nor cancellations reach the next job.
+    """Each job begins with the context variables with which the worker was created. A task whose
+    handler has changed one, or has cancelled the task, is replaced. A new task for each job would
+    double the cost of a job.
 
     A handler does not wait for the outcome of its previous job to be replicated.
     """
@@ -123,7 +124,8 @@ class Worker(Generic[J]):
                     job.settle_soon(GIVEN_BACK)
 
     def _start(self) -> None:
-        self._tasks[self._loop.create_task(self._serve(), context=self._context.copy())] = None
+        context = self._context.copy()
+        self._tasks[self._loop.create_task(self._serve(context), context=context)] = None
 
     def _fail(self, error: BaseException) -> None:
         self._is_stopping = True
@@ -131,11 +133,11 @@ class Worker(Generic[J]):
             self._error = error
         self._failed.set()
 
-    async def _serve(self) -> None:
-        """Process one job, and start the task for the next one."""
+    async def _serve(self, context: Context) -> None:
         task = cast("asyncio.Task[Any]", asyncio.current_task())
+        variables = list(context.items())
         try:
-            if not self._is_stopping:
+            while not self._is_stopping:
                 self._tasks[task] = job = await self._get()
                 began_s = perf_counter()
                 outcome = await self._outcome_of(job)
@@ -143,6 +145,11 @@ class Worker(Generic[J]):
                     self._durations.observe(perf_counter() - began_s)
                 if not job.is_settled:
                     job.settle_soon(outcome)
+                self._tasks[task] = None
+                if task.cancelling() or len(context) != len(variables):
+                    break
+                if variables and any(context[each] is not value for each, value in variables):
+                    break
         except asyncio.CancelledError:
             pass
         except Exception as error:
