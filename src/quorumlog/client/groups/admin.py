@@ -11,6 +11,7 @@ from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consumed import ConsumedBatch
 from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import (
+    PARALLEL_CALLS,
     PARTITIONS_PER_WRITE,
     GroupServices,
     position_key,
@@ -47,7 +48,6 @@ Kind = Literal["consumer", "queue"]
 
 _TABLES: Final[dict[Kind, str]] = {"consumer": GROUP_TABLE, "queue": QUEUE_TABLE}
 _FETCH_BYTES: Final = 1024 * 1024
-_PARALLEL: Final = 32
 _DROP_ATTEMPTS: Final = 10
 """Each member that joins makes an attempt fail, whichever topics it reads."""
 
@@ -103,8 +103,8 @@ class Group:
                 continue  # the topic was deleted
             if (end := stored.redriven.get(sources[0])) is not None:
                 del sources[1:]  # dead letters are only in partition 0
-            for first in range(0, len(sources), _PARALLEL):
-                some = sources[first : first + _PARALLEL]
+            for first in range(0, len(sources), PARALLEL_CALLS):
+                some = sources[first : first + PARALLEL_CALLS]
                 partitions += await asyncio.gather(
                     *(self._describe(stored, layout, source, end) for source in some)
                 )

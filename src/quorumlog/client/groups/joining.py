@@ -46,6 +46,9 @@ MAX_TOPICS: Final = 1000
 PARTITIONS_PER_WRITE: Final = 300
 """A transaction has up to three changes for each."""
 
+PARALLEL_CALLS: Final = 32
+"""Of calls for each partition. More would only delay the renewals of leases at the node."""
+
 RETRY_S: Final = 0.2
 """A member waits this long before it repeats a call or joins again."""
 
@@ -222,15 +225,15 @@ async def _store_start(
     """Partitions without a position were added later, and are read from their first record. So the
     position of partition 0 is stored last."""
     sources = sources_of(topic, layout)
+    offsets: list[int] = []
+    for first in range(0, len(sources), PARALLEL_CALLS):
+        some = sources[first : first + PARALLEL_CALLS]
+        places = (TopicPartition(topic, each.partition) for each in some)
+        offsets += await asyncio.gather(*(services.offset(at, layout.id, start) for at in places))
     with suppress(ComparisonFailed):  # a member without the claim has stored its start
         for first in reversed(range(0, len(sources), PARTITIONS_PER_WRITE)):
-            some = sources[first : first + PARTITIONS_PER_WRITE]
-            places = (TopicPartition(topic, each.partition) for each in some)
-            offsets = await asyncio.gather(
-                *(services.offset(place, layout.id, start) for place in places)
-            )
             transaction = table.transaction().if_absent(position_key(sources[0]))
-            for source, offset in zip(some, offsets, strict=True):
-                transaction.put(position_key(source), b"%d" % offset)
+            for source in sources[first : first + PARTITIONS_PER_WRITE]:
+                transaction.put(position_key(source), b"%d" % offsets[source.partition])
             await transaction.commit()
     await table.delete(f"{keys.STARTING}{sources[0]}")
