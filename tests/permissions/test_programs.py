@@ -7,6 +7,7 @@ import pytest
 
 from quorumlog import AsyncClient, Client, PermissionDenied, Rule, Unauthenticated, UnknownTopic
 from quorumlog.eventsourcing.places import place_of
+from support.renewer import is_renewed_externally
 
 
 def client_of(secured, *rules):
@@ -145,3 +146,9 @@ def test_applications_of_eventsourcing_use_their_own_tokens(secured):
         assert log.newest(b"key") is None
     finally:
         log.close()
+
+
+@pytest.mark.slow
+def test_the_renewer_of_leases_has_the_token_of_its_client(secured):
+    with Client(secured.address, token=secured.token) as client:
+        assert is_renewed_externally(client)

@@ -15,6 +15,7 @@ from quorumlog.tls.certificates import NodeCertificates
 from support.certificates import environment_of, flags_of, settings_of
 from support.command_line import environment_for, run, serve, succeed
 from support.forked_command import run_forked
+from support.renewer import is_renewed_externally
 from support.replicated_group import Ledger
 from support.waiting import until
 
@@ -123,3 +124,10 @@ async def test_a_replicated_state_machine_works_across_neighbouring_modes(ours, 
     finally:
         await a.close()
         await b.close()
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+def test_the_renewer_of_leases_has_the_certificate_of_its_client(ours):
+    with Cluster(1, **settings_of(ours.node)) as cluster, cluster.client() as client:
+        assert is_renewed_externally(client)
