@@ -195,6 +195,7 @@ async def test_locked_rows_are_appended_once_and_deleted_later(shop) -> None:
     assert (shop.row_count(), [row.id for row in shop.failed()]) == (1, [2])
 
 
+@pytest.mark.slow
 async def test_too_many_locked_rows_are_reported(shop, monkeypatch) -> None:
     monkeypatch.setattr("quorumlog.outbox.work._MARKER_ROWS", 2)
     shop.add(b"1", b"2", b"3")
@@ -213,6 +214,7 @@ async def test_the_relay_does_not_wait_for_the_pool_of_the_program(shop, server)
             assert await shop.relay(engine).drain() == 1
 
 
+@pytest.mark.slow
 async def test_names_that_need_quotes_and_a_schema_work(shop, server) -> None:
     server.execute("CREATE SCHEMA IF NOT EXISTS other")
     shop.outbox = Outbox(sql.MetaData(), "order by", schema="tenant")
@@ -223,6 +225,7 @@ async def test_names_that_need_quotes_and_a_schema_work(shop, server) -> None:
     assert (shop.row_count(), len(shop.failed())) == (1, 1)
 
 
+@pytest.mark.slow
 async def test_a_relay_without_the_privilege_to_update_works(shop, server, driver) -> None:
     if server.name != "postgresql":
         pytest.skip("only PostgreSQL needs this privilege to lock rows")
@@ -255,6 +258,7 @@ async def test_the_relay_waits_for_a_server_that_restarts(shop, server, driver) 
     assert await shop.values() == [b"1", b"2"]
 
 
+@pytest.mark.slow
 async def test_the_relay_waits_for_a_server_that_refuses_its_login(shop, server, driver) -> None:
     """SQLAlchemy 2.0 does not wrap the error that asyncpg raises for this."""
     unknown = {"database" if driver != "aiomysql" else "db": "unknown"}
@@ -357,7 +361,7 @@ async def test_the_command_ends_at_sigterm_while_it_is_silent(shop, server, addr
                 # psycopg would prepare a statement that it has executed five times.
                 for _ in range(8):
                     shop.add(b"before")
-                    await shop.until_empty()
+                    await until(lambda: not shop.row_count(), timeout_s=90)  # with the start
                 proxy.silence()
                 await until(proxy.holds_data)
                 process.send_signal(signal.SIGTERM)

@@ -86,6 +86,7 @@ async def test_no_row_fails_for_a_missing_permission_on_the_table_of_the_relay(s
     assert (shop.failed(), shop.row_count()) == ([], 1)
 
 
+@pytest.mark.slow
 async def test_rows_of_many_missing_topics_wait_and_are_not_refused(shop, monkeypatch) -> None:
     monkeypatch.setattr("quorumlog.outbox.waiting._MAX_TOPICS", 120)
     insert(shop, [{"topic": f"missing-{number}"} for number in range(121)])
@@ -94,6 +95,7 @@ async def test_rows_of_many_missing_topics_wait_and_are_not_refused(shop, monkey
     assert sorted(row.is_refused for row in shop.failed()) == [False] * 120 + [True]
 
 
+@pytest.mark.slow
 async def test_many_failed_rows_cost_few_commits(shop, monkeypatch) -> None:
     monkeypatch.setattr("quorumlog.outbox.rows._LISTED_ROWS", 500)
     decide, commits = AsyncTransaction._decide, []
@@ -242,6 +244,7 @@ async def test_drain_continues_when_a_delayed_partition_does(shop, down, monkeyp
     assert await shop.values() == [b"1", b"2", b"3"]
 
 
+@pytest.mark.slow
 async def test_rows_continue_if_the_node_names_no_partitions(shop, down, monkeypatch) -> None:
     """As a node of release 0.2."""
     monkeypatch.setattr("quorumlog.tables.courier.Courier.delayed", lambda *_: [])

@@ -46,12 +46,11 @@ class Database:
 
     def __init__(self, engine: "sql.Engine | AsyncEngine", timeout_s: float) -> None:
         self._is_async = not isinstance(engine, sql.Engine)
-        plain = engine if isinstance(engine, sql.Engine) else engine.sync_engine
+        self._engine = engine if isinstance(engine, sql.Engine) else engine.sync_engine
         # Behind PgBouncer, asyncpg works only in transactions, and so do settings. Elsewhere, each
         # statement commits by itself, so that a paused relay holds no lock.
-        self.has_transactions = plain.dialect.name == "postgresql"
-        level = "READ COMMITTED" if self.has_transactions else "AUTOCOMMIT"
-        self._engine = plain.execution_options(isolation_level=level)
+        self.has_transactions = self._engine.dialect.name == "postgresql"
+        self._isolation = "READ COMMITTED" if self.has_transactions else "AUTOCOMMIT"
         self._timeout_s = timeout_s
         self._link: _Link | None = None
         self._abandoned: list[asyncio.Future[Any]] = []
@@ -111,7 +110,7 @@ class Database:
             with (
                 closing((pool or engine.pool).connect()) as pooled,
                 sql.Connection(engine, pooled) as connection,
-                connection.begin(),
+                connection.execution_options(isolation_level=self._isolation).begin(),
             ):
                 if self.has_transactions:
                     self._limit_transaction(connection)
