@@ -91,6 +91,8 @@ def encode_state(state: State) -> bytes:
 
 def states_in(value: bytes) -> list[State]:
     """One state for each place, in any order. Nothing if ``value`` does not have this form."""
+    if len(value) == STATE_BYTES and value[PLACE] < CHUNK:
+        return [_STATE.unpack(value)]  # scattered records have a key each
     if len(value) % STATE_BYTES:
         return []
     states = list(_STATE.iter_unpack(value))

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Container
 from dataclasses import dataclass, field
 
 from quorumlog.groups import keys
-from quorumlog.groups.control import rows_in_pages
+from quorumlog.groups.control import rows_in_pages, rows_of
 from quorumlog.groups.keys import Member, Source
 from quorumlog.groups.pending import CHUNK, HOLDER, PLACE, states_in
 from quorumlog.tables.state import TableState
@@ -72,10 +72,13 @@ async def read_progress(state: TableState, slices: TimeSlices) -> GroupProgress:
     async for rest, _ in _values(state, keys.BLOCKED, slices):
         if (source := Source.parse(rest)) in group.partitions:
             group.partitions[source].is_blocked = True
-    async for rest, value in _values(state, keys.PENDING, slices):
-        group.other_keys += 1
-        if (at := keys.parse_numbered(rest, "")) is not None and at[0] in group.partitions:
-            group.partitions[at[0]].add_chunk(at[1], value, tokens)
+    has_pending = any(rows_of(state, keys.PENDING, 1))
+    for source, progress in group.partitions.items() if has_pending else ():
+        async for rest, value in _values(state, f"{keys.PENDING}{source}/", slices):
+            group.other_keys += 1
+            if (chunk := keys.number_of(rest)) is not None:
+                progress.add_chunk(chunk, value, tokens)
+        await slices.pause_if_due()
     return group
 
 
