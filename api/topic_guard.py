@@ -16,7 +16,14 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.model import COMPACT, UNSET, Topic, TopicConfig
 from quorumlog.broker.port import BrokerPort, Earliest, Latest
 from quorumlog.broker.topic_id import TopicId
-from quorumlog.errors import NotFound, OffsetOutOfRange, OutcomeUnknown, Unavailable, UnsafeChange
+from quorumlog.errors import (
+    NotFound,
+    OffsetOutOfRange,
+    OutcomeUnknown,
+    QuorumlogError,
+    Unavailable,
+    UnsafeChange,
+)
 from quorumlog.eventstore.translation import is_of_a_store
 from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
@@ -91,9 +98,9 @@ class TopicGuard:
         try:
             with suppress(NotFound):  # the replicas of a sealed table delete it too
                 await apply_command(self._broker, metadata_pb2.Command(delete_topic=command))
-        except Unavailable as error:
+        except QuorumlogError as error:
             raise OutcomeUnknown(
-                f"table {topic.name!r} may be deleted when the metadata has a leader: {error}"
+                f"table {topic.name!r} may be deleted when the metadata accepts changes: {error}"
             ) from error
 
     async def _has_events(self, topic: Topic, topic_id: TopicId) -> bool | None:

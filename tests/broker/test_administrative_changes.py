@@ -19,6 +19,7 @@ from quorumlog import (
     UnknownTopic,
     UnsafeChange,
 )
+from quorumlog.broker.metadata.proposer import MetadataProposer
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.eventstore import NewEvent
 from quorumlog.names import LOCKS_TABLE, OUTBOX_TABLE
@@ -516,6 +517,22 @@ async def test_a_sealed_table_takes_no_write_and_is_deleted_although_its_nodes_f
     with pytest.raises((UnknownTopic, OutcomeUnknown)):
         await writing
     assert not cluster.metadata.has_topic("table")
+
+
+@on_nodes(1)
+async def test_a_deletion_that_fails_after_the_seal_is_not_reported_as_refused(cluster, client):
+    async def refusing(proposer, command):
+        if command.HasField("delete_topic"):
+            raise DiskFull("no space is left for the metadata")
+        return await propose(proposer, command)
+
+    await client.table("table").put("k", b"")
+    propose = MetadataProposer.propose
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(MetadataProposer, "propose", refusing)
+        with pytest.raises(OutcomeUnknown, match="no space"):
+            await client.delete_topic("table")
+    await cluster.until(lambda: not cluster.metadata.has_topic("table"))
 
 
 @on_nodes(1)
