@@ -5,6 +5,7 @@ from typing import Any, TypeVar
 
 from quorumlog.broker.port import BrokerPort
 from quorumlog.broker.topic_id import TopicId
+from quorumlog.errors import NotLeader
 from quorumlog.leader_epochs import RELEASE, Admission
 
 R = TypeVar("R")
@@ -31,7 +32,13 @@ async def in_its_epoch(
         epochs.end()
     number, since = epochs.current(term), attempt.since if attempt.HasField("since") else None
     is_enforced = broker.known_metadata.every_node_runs(RELEASE)
-    response = response_type() if is_stale else await write(Admission(epochs, number, since))
+    try:
+        response = response_type() if is_stale else await write(Admission(epochs, number, since))
+    except NotLeader:
+        if epochs.current(term) == number:
+            raise
+        # Another caller has ended the epoch meanwhile. This one need not look for a leader.
+        response, is_stale, number = response_type(), True, epochs.current(term)
     epoch = response.epoch  # type: ignore[attr-defined]  # both services have the field
     epoch.number, epoch.end, epoch.is_enforced, epoch.is_stale = number, end, is_enforced, is_stale
     return response

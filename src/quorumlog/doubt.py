@@ -148,7 +148,8 @@ class KnownEpochs:
         if known is not None and now_s > known.learned_s + EPOCH_AGE_S:
             known = None
         for _ in range(_EPOCH_TRIES):
-            valid_in = _stamp(request.attempt, known, doubt)
+            valid_in, fences = _stamp(request.attempt, known, doubt)
+            doubt.is_fenced = fences and known is not None and known.is_enforced
             try:
                 response = await send()
             except BaseException as error:
@@ -166,19 +167,21 @@ class KnownEpochs:
                 self._epochs.clear()
             known = self._epochs[place] = _Epoch(epoch.number, epoch.end, epoch.is_enforced, now_s)
             if not epoch.is_stale:
-                doubt.is_fenced = epoch.is_enforced and epoch.number > doubt.epoch
+                doubt.is_fenced = epoch.is_enforced and fences
                 return response
         raise NotLeader("the leader's epoch keeps changing")
 
 
-def _stamp(attempt: Any, known: _Epoch | None, doubt: Doubt) -> int:
-    """Fill in the message ``Attempt``. Returns the epoch in which the leader carries it out."""
+def _stamp(attempt: Any, known: _Epoch | None, doubt: Doubt) -> tuple[int, bool]:
+    """Fill in the message ``Attempt``. Returns the epoch in which the leader carries it out, and
+    whether the earlier attempts are invalid then."""
     attempt.Clear()
-    attempt.epoch = valid_in = 0 if known is None else known.number
+    attempt.epoch = named = 0 if known is None else known.number
     if doubt.exists and known is not None:
         if doubt.since is not None:
             attempt.since = doubt.since
-        if doubt.epoch == valid_in:
-            attempt.ends_epoch, valid_in = True, valid_in + 1
-    doubt.is_fenced = known is not None and known.is_enforced and valid_in > doubt.epoch
-    return valid_in
+        # The second case is an earlier attempt to end this epoch. Only one of them can succeed.
+        if doubt.epoch in (named, named + 1):
+            attempt.ends_epoch = True
+            return named + 1, True
+    return named, named > doubt.epoch

@@ -113,6 +113,25 @@ def test_a_refused_write_is_not_stored_when_its_first_attempt_arrives(kind, move
 
 
 @pytest.mark.parametrize("kind", [Slot, Stream])
+@pytest.mark.parametrize("arrives", [False, True], ids=["delayed", "unanswered"])
+def test_a_refusal_keeps_its_type_if_the_repetition_is_lost_too(kind, arrives):
+    async def test(cluster, client):
+        async def lose_the_next():
+            (calls.lose_response if arrives else calls.delay_request)(kind.METHOD)
+
+        slot, calls = kind(client), LossyCalls(client)
+        await slot.take("first")
+        calls.delay_request(kind.METHOD, lose_the_next)
+        with pytest.raises(kind.REFUSAL):
+            await slot.take("late")
+        await slot.free()
+        await calls.deliver()
+        assert await slot.values() == []
+
+    in_cluster(test, 1)
+
+
+@pytest.mark.parametrize("kind", [Slot, Stream])
 def test_a_refusal_after_a_lost_attempt_is_unknown_while_a_node_ignores_epochs(kind, monkeypatch):
     async def test(cluster, client):
         slot, calls = kind(client), LossyCalls(client)
@@ -208,6 +227,35 @@ async def test_an_attempt_that_waits_at_the_leader_ends_with_its_epoch(cluster, 
     proceed.set()
     await arrivals[0]
     assert await table.get("late") is None
+
+
+@on_nodes(3)
+async def test_a_write_stays_at_its_leader_if_another_client_ends_the_epoch(cluster, client):
+    async def slow_lead(replica):
+        patch.undo()
+        await other.table("t1").put("other", b"")
+        await replica.lead()
+
+    table = client.table("t1")
+    await table.put("first", b"")
+    async with new_client(cluster, "other") as other:
+        await other.table("t1").put("other", b"")
+        LossyCalls(other).lose_response("Write")
+        calls = LossyCalls(client)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(TableReplica, "lead", slow_lead)
+            await table.put("second", b"")
+    assert calls.methods == ["Write", "Write"]
+
+
+@on_nodes(3)
+async def test_a_write_pauses_between_its_attempts_during_an_election(cluster, client):
+    table = client.table("t1")
+    await table.put("first", b"")
+    calls, start_s = LossyCalls(client), cluster.loop.time()
+    cluster.crash(leader_of(cluster, "t1"))
+    await table.put("second", b"")
+    assert calls.methods.count("Write") < 50 * (cluster.loop.time() - start_s)
 
 
 @on_nodes(1)

@@ -122,6 +122,7 @@ class LeaderCalls:
         deadline_s = start_s + timeout_s
         backoff = Backoff(self._rng)
         avoid: str | None = None
+        followed: str | None = None
         failures = 0
         while True:
             if doubt is not None and doubt.exists:
@@ -148,8 +149,10 @@ class LeaderCalls:
                     failures += 1
                     if repetition is not None:
                         addressed, held_s = repetition, 0.0
-                    if isinstance(error, NotLeader) and error.leader not in (None, address, avoid):
-                        avoid = address
+                    hint = error.leader if isinstance(error, NotLeader) else None
+                    # Until their election, all followers name the leader that has failed.
+                    if hint not in (None, address, avoid, followed):
+                        avoid, followed = address, hint
                         continue
                     avoid = address
                     failure = error
