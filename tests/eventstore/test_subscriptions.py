@@ -256,6 +256,21 @@ async def test_idle_tasks_read_nothing_and_end_with_the_store(reads: list[int]) 
     assert await asyncio.gather(*tasks[3:]) == [(), ()]
 
 
+async def test_a_task_that_cancels_its_waits_reads_no_other_events(reads: list[int]) -> None:
+    async with quorumlog.open_event_store_async(None) as store:
+        subscription = store.subscribe(stream="a")
+        assert await anext(subscription) == CaughtUp(0)
+        for _ in range(3):
+            task = asyncio.ensure_future(subscription.next_batch())
+            await asyncio.sleep(0)
+            await store.append("other", noted(0))
+            task.cancel()
+            await asyncio.wait([task])
+        await store.append("a", noted(1))
+        assert shown(await subscription.next_batch()) == [1]
+        assert reads == [3]
+
+
 def test_the_history_of_a_stream_with_large_events_comes_in_parts(store: Any) -> None:
     for _ in range(6):
         store.append("a", noted("x" * 1_000_000))

@@ -106,9 +106,9 @@ class AsyncRecordReader:
                         await woken.wait()
                     elif not await self._wait_beyond(place.offset):
                         return ()
-            except TimeoutError:
+            finally:
+                # Also after a cancellation: the next watch knows nothing of these records.
                 self._place = place.skipped(watch, self._limit())
-                raise
 
 
 def _set(loop: asyncio.AbstractEventLoop, event: asyncio.Event) -> None:
