@@ -5,6 +5,7 @@ import contextlib
 import errno
 import fcntl
 import os
+import re
 import resource
 import sys
 import threading
@@ -27,6 +28,12 @@ PathArgument = str | os.PathLike[str]
 _MAX_BUFFERS = min(os.sysconf("SC_IOV_MAX"), 1024)
 _ZEROS = bytes(1024 * 1024)
 _FILE_MODE = 0o644
+_CONNECTION_STRING = r"""
+    :// | ^(postgres(ql)?|mysql|mariadb|sqlite)(\+\w+)?:/   # a URL, also after `Path` has read it
+    | (password|passwd|pwd)\s*=
+    | (^|[\s;])(host|hostaddr|port|dbname|user|service|server|database|data\ source|dsn)\s*=
+    | ^[^/:@]*:.*@                                          # user:password@host
+"""
 _LOCK_ATTEMPTS = 1000
 _COARSEST_TIME_NS = 3_000_000_000
 """Longer than the resolution of timestamps in any file system: 4 ms in ext4, 2 s in FAT."""
@@ -253,6 +260,18 @@ def real_path(name: str, path: PathArgument) -> str:
     a link is changed later, and a link would not equal its target.
     """
     return os.path.realpath(absolute_path(name, path))
+
+
+def refuse_connection_string(name: str, path: PathArgument, instead: str) -> None:
+    """Raise ConfigError if ``path``, which should name an SQLite file, names a database server.
+
+    The error does not quote it, because any part of it may be a password.
+    """
+    if re.search(_CONNECTION_STRING, expand_home(name, path), re.IGNORECASE | re.VERBOSE):
+        raise ConfigError(
+            f"{name} must be the path of an SQLite file, not a URL or connection string: pass "
+            f"{instead}"
+        )
 
 
 def expand_home(name: str, path: PathArgument) -> str:

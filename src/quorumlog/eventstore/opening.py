@@ -17,7 +17,7 @@ from quorumlog.eventstore.aio import AsyncEventStore
 from quorumlog.eventstore.encryption import check_library
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.store import EventStore
-from quorumlog.eventstore.subject_keys import SqliteSubjectKeys, SubjectKeys
+from quorumlog.eventstore.subject_keys import SqliteSubjectKeys, SubjectKeys, key_file_path
 from quorumlog.system import PathArgument, real_path
 
 
@@ -64,7 +64,7 @@ def open_event_store_async(
     # Resolved now, because the working directory may change before the store is opened.
     directory = None if path is None else real_path("path", path)
     if isinstance(subject_keys, str | PathLike):
-        subject_keys = real_path("subject_keys", subject_keys)
+        subject_keys = key_file_path(subject_keys)
     log = open_async(directory, **_of_log(settings))
     return OpeningStore(log, types, partial(opened_keys, subject_keys, directory))
 
@@ -130,7 +130,7 @@ def opened_keys(
                 f"subject_keys must be a path or a store for keys, not {type(keys).__name__}"
             )
         return keys
-    file = Path(real_path("subject_keys", keys))
+    file = Path(key_file_path(keys))
     if path is not None and file.is_relative_to(real_path("path", path)):
         raise ConfigError(
             f"subject_keys must not be in the directory of the event store, as {file} is: copies "

@@ -8,7 +8,7 @@ from threading import Lock
 from typing import Final, NamedTuple, Protocol
 
 from quorumlog.errors import StorageError
-from quorumlog.system import PathArgument, absolute_path
+from quorumlog.system import PathArgument, real_path, refuse_connection_string
 
 KEY_ID_BYTES: Final = 8
 _SECRET_BYTES: Final = 32
@@ -103,14 +103,15 @@ class SqliteSubjectKeys:
                 in memory.
 
         Raises:
+            ConfigError: ``path`` is a URL or a connection string.
             StorageError: the file cannot be used.
         """
-        self._path = ":memory:" if path is None else absolute_path("subject_keys", path)
+        self._path = ":memory:" if path is None else key_file_path(path)
         self._lock = Lock()
         with _opening, self._errors(), ExitStack() as on_error:
             if path is not None:
                 with suppress(FileExistsError):
-                    os.close(os.open(os.path.realpath(self._path), os.O_CREAT | os.O_EXCL, 0o600))
+                    os.close(os.open(self._path, os.O_CREAT | os.O_EXCL, 0o600))
             self._connection = sqlite3.connect(self._path, check_same_thread=False)
             on_error.callback(self._connection.close)
             self._connection.executescript("PRAGMA secure_delete = ON; PRAGMA synchronous = EXTRA")
@@ -212,6 +213,12 @@ class SqliteSubjectKeys:
                 raise StorageError(
                     f"the subject keys in {self._path} cannot be used: {error}"
                 ) from error
+
+
+def key_file_path(path: PathArgument) -> str:
+    """The real path for the argument ``subject_keys``. Raises ConfigError."""
+    refuse_connection_string("subject_keys", path, "a path, or your own class for SubjectKeys")
+    return real_path("subject_keys", path)
 
 
 def _new_id() -> bytes:

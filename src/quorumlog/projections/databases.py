@@ -2,7 +2,6 @@
 
 import inspect
 import os
-import re
 import socket
 import sqlite3
 import sys
@@ -12,7 +11,7 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 
 from quorumlog.callables import is_async
 from quorumlog.errors import ConfigError
-from quorumlog.system import absolute_path
+from quorumlog.system import absolute_path, refuse_connection_string
 
 Dialect = Literal["sqlite", "postgresql", "mysql"]
 
@@ -27,16 +26,6 @@ _DIALECTS: Final[Mapping[str, Dialect]] = {
     "mariadb": "mysql",
 }
 """The dialects of the packages that implement PEP 249."""
-
-_CONNECTION_STRING: Final = re.compile(
-    r"""
-    :// | ^(postgres(ql)?|mysql|mariadb|sqlite)(\+\w+)?:/   # a URL, also after `Path` has read it
-    | (password|passwd|pwd)\s*=
-    | (^|[\s;])(host|hostaddr|port|dbname|user|service|server|database|data\ source|dsn)\s*=
-    | ^[^/:@]*:.*@                                          # user:password@host
-    """,
-    re.IGNORECASE | re.VERBOSE,
-)
 
 
 class Database(Protocol):
@@ -230,12 +219,11 @@ def database_source(database: Any) -> DatabaseSource:
         ConfigError: it is none of the supported objects.
     """
     if isinstance(database, str | os.PathLike):
-        if _CONNECTION_STRING.search(os.fsdecode(database)):
-            # Any part of it may be a password.
-            raise ConfigError(
-                "database must be the path of an SQLite file, not a URL or connection string: pass "
-                "a function such as `lambda: psycopg.connect(...)`, or an engine of SQLAlchemy"
-            )
+        refuse_connection_string(
+            "database",
+            database,
+            "a function such as `lambda: psycopg.connect(...)`, or an engine of SQLAlchemy",
+        )
         path = ":memory:" if database == ":memory:" else absolute_path("database", database)
         return DatabaseSource(lambda: _open_sqlite(path), True)
     _refuse_async(database)
