@@ -9,9 +9,18 @@ from contextlib import closing
 import pytest
 
 import quorumlog
-from quorumlog import InvalidArgument, KeyMissing, StorageError
+from quorumlog import (
+    AsyncClient,
+    ConfigError,
+    InvalidArgument,
+    KeyMissing,
+    RecordData,
+    StorageError,
+)
 from quorumlog.eventstore import NewEvent, SqliteSubjectKeys
 from quorumlog.projections import Projection, ProjectionRunner
+from quorumlog.testing import MemoryNode
+from support.permissions import token_for, token_settings, turn_on
 from upgrade.release import RELEASE_0_2, source_of
 
 
@@ -91,10 +100,60 @@ def test_keys_that_a_backup_lacks_are_unknown_until_they_are_given_up(reopen, tm
     assert names(store) == ["ann", "bob", None, None, None, "eve"]
 
 
+def test_a_read_with_an_outdated_backup_does_not_replace_the_check(reopen, tmp_path):
+    shutil.copy(tmp_path / "keys", tmp_path / "backup")
+    reopen("keys").append("eve", about("eve"))
+    store = reopen("backup")
+    assert store.load("ann").events[0].data == {"name": "ann"}
+    for call in (lambda: store.forget("eve"), lambda: store.append("eve", about("eve"))):
+        with pytest.raises(KeyMissing, match="'eve'"):
+            call()
+
+
+def test_a_record_that_is_no_event_has_no_key(client, tmp_path):
+    topic = "store-with-a-mail"
+    with client.event_store(topic, subject_keys=tmp_path / "keys") as store:
+        store.append("ann", about("ann"))
+    client.append_keyed(topic, [RecordData(b"Dear Ann", b"mail", {"subject": b"Hello"})])
+    with client.event_store(topic, subject_keys=tmp_path / "keys") as store:
+        assert store.forget("ann")
+        assert store.forget_lost_keys() == 0
+
+
+async def test_a_program_that_may_only_append_skips_the_check(tmp_path):
+    async with (
+        MemoryNode(**token_settings(tmp_path)) as node,
+        AsyncClient(node.address, token=node.token) as operator,
+        operator.event_store("s", subject_keys=tmp_path / "keys") as store,
+    ):
+        await turn_on(operator)
+        await store.append("ann", about("ann"))
+        token = await token_for(operator, "app", ("write", "topic:s"))
+        async with (
+            AsyncClient(node.address, token=token) as app,
+            app.event_store("s", subject_keys=tmp_path / "keys") as writer,
+        ):
+            await writer.append("bob", about("bob"))
+        assert (await store.load("bob")).events[0].data == {"name": "bob"}
+
+
+@pytest.mark.parametrize("text", ["postgresql://me:secret@db/keys", "host=db password=secret"])
+def test_a_connection_string_is_refused_without_its_password(
+    text, open_store, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    for call in (lambda: open_store(subject_keys=text), lambda: SqliteSubjectKeys(text)):
+        with pytest.raises(ConfigError, match="not a URL or connection string") as caught:
+            call()
+        assert "secret" not in str(caught.value)
+    assert list(tmp_path.iterdir()) == []
+
+
 class KeysOfRelease02:
-    """A class of a program, without ``forgotten``."""
+    """A class of a program, without the method ``forgotten``."""
 
     def __init__(self, path):
+        self.forgotten = ["the name was free in release 0.2"]
         keys = SqliteSubjectKeys(path)
         self.find, self.create = keys.find, keys.create
         self.forget, self.close = keys.forget, keys.close

@@ -21,6 +21,7 @@ from quorumlog.eventstore.subject_keys import (
     may_have_forgotten,
     record_as_forgotten,
 )
+from quorumlog.eventstore.translation import is_event
 from quorumlog.types import RecordData, VersionedRecord
 
 _FIRST_RANGE: Final = 64
@@ -35,11 +36,11 @@ class UsedKey(NamedTuple):
 
 
 def used_keys(records: Iterable[VersionedRecord]) -> list[UsedKey]:
-    """The keys of the encrypted ones of ``records``, in their order."""
+    """The keys of the encrypted events among ``records``, in their order."""
     return [
         UsedKey(record.headers[SUBJECT].decode(), record.value[:KEY_ID_BYTES])
         for record in records
-        if record.value is not None and SUBJECT in record.headers
+        if SUBJECT in record.headers and is_event(record) and record.value is not None
     ]
 
 
@@ -61,7 +62,9 @@ class Subjects:
 
     def __init__(self, keys: SubjectKeys | None) -> None:
         self._optional_keys = keys
-        self._forgotten = getattr(keys, "forgotten", None)
+        # A class for release 0.2 may use the name for something else.
+        forgotten = getattr(keys, "forgotten", None)
+        self._forgotten = forgotten if callable(forgotten) else None
         self.is_checked = self._forgotten is None
         self._doubtful: UsedKey | None = None
 
@@ -85,8 +88,6 @@ class Subjects:
         for each in unknown:
             if not may_have_forgotten(self._keys, each.id):
                 raise self._unknown_key(each)
-        if len(unknown) < len(used):
-            self.is_checked = True
         return encryption.decrypted(records, found), bool(unknown)
 
     def forget(self, subject: str) -> bool:
