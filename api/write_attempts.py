@@ -27,18 +27,21 @@ async def in_its_epoch(
         return await write(None)
     attempt = request.attempt
     epochs, term, end = broker.leader_epochs(topic, partition, TopicId(request.topic_id))
-    is_stale = attempt.epoch != epochs.current(term)
+    number = epochs.current(term, attempt.caller)
+    is_stale = attempt.epoch != number
     if attempt.ends_epoch and not is_stale:
-        epochs.end()
-    number, since = epochs.current(term), attempt.since if attempt.HasField("since") else None
+        epochs.end(attempt.caller)
+        number += 1
+    since = attempt.since if attempt.HasField("since") else None
+    admission = Admission(epochs, term, epochs.ends, since)
     is_enforced = broker.known_metadata.every_node_runs(RELEASE)
     try:
-        response = response_type() if is_stale else await write(Admission(epochs, number, since))
+        response = response_type() if is_stale else await write(admission)
     except NotLeader:
-        if epochs.current(term) == number:
+        if epochs.ends == admission.ends:
             raise
-        # Another caller has ended the epoch meanwhile. This one need not look for a leader.
-        response, is_stale, number = response_type(), True, epochs.current(term)
+        # An epoch has ended while the write was waiting. The caller need not look for a leader.
+        response, is_stale, number = response_type(), True, epochs.current(term, attempt.caller)
     epoch = response.epoch  # type: ignore[attr-defined]  # both services have the field
     epoch.number, epoch.end, epoch.is_enforced, epoch.is_stale = number, end, is_enforced, is_stale
     return response

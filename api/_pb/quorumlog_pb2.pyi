@@ -87,14 +87,16 @@ class KeyCondition(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., version: _Optional[int] = ..., present: bool = ...) -> None: ...
 
 class Attempt(_message.Message):
-    __slots__ = ("epoch", "ends_epoch", "since")
+    __slots__ = ("epoch", "ends_epoch", "since", "caller")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     ENDS_EPOCH_FIELD_NUMBER: _ClassVar[int]
     SINCE_FIELD_NUMBER: _ClassVar[int]
+    CALLER_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     ends_epoch: bool
     since: int
-    def __init__(self, epoch: _Optional[int] = ..., ends_epoch: bool = ..., since: _Optional[int] = ...) -> None: ...
+    caller: int
+    def __init__(self, epoch: _Optional[int] = ..., ends_epoch: bool = ..., since: _Optional[int] = ..., caller: _Optional[int] = ...) -> None: ...
 
 class LeaderEpoch(_message.Message):
     __slots__ = ("number", "end", "is_enforced", "is_stale")

@@ -6,6 +6,7 @@ can. Otherwise it raises ``OutcomeUnknown``. Clients and forwarding nodes both f
 """
 
 import asyncio
+import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from types import TracebackType
@@ -132,6 +133,7 @@ class KnownEpochs:
     """
 
     def __init__(self) -> None:
+        self._caller = secrets.randbits(64)
         self._epochs: dict[tuple[int, int], _Epoch] = {}
 
     async def attempt(
@@ -148,7 +150,7 @@ class KnownEpochs:
         if known is not None and now_s > known.learned_s + EPOCH_AGE_S:
             known = None
         for _ in range(_EPOCH_TRIES):
-            valid_in, fences = _stamp(request.attempt, known, doubt)
+            valid_in, fences = _stamp(request.attempt, self._caller, known, doubt)
             doubt.is_fenced = fences and known is not None and known.is_enforced
             try:
                 response = await send()
@@ -172,10 +174,11 @@ class KnownEpochs:
         raise NotLeader("the leader's epoch keeps changing")
 
 
-def _stamp(attempt: Any, known: _Epoch | None, doubt: Doubt) -> tuple[int, bool]:
+def _stamp(attempt: Any, caller: int, known: _Epoch | None, doubt: Doubt) -> tuple[int, bool]:
     """Fill in the message ``Attempt``. Returns the epoch in which the leader carries it out, and
     whether the earlier attempts are invalid then."""
     attempt.Clear()
+    attempt.caller = caller
     attempt.epoch = named = 0 if known is None else known.number
     if doubt.exists and known is not None:
         if doubt.since is not None:

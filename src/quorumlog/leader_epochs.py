@@ -2,7 +2,8 @@
 
 A leader epoch is a Raft term, or a part of one. An attempt names an epoch, and is carried out only
 in that one. So when an epoch has ended, each of its attempts is in the log or never will be.
-:mod:`quorumlog.doubt` has the side of the caller.
+Each caller has epochs of its own. Otherwise one that ends them often would keep a distant one from
+ever naming the current epoch. :mod:`quorumlog.doubt` has the side of the caller.
 """
 
 from typing import Final, NamedTuple
@@ -11,6 +12,8 @@ from quorumlog.errors import NotLeader, OutcomeUnknown
 
 RELEASE: Final = (0, 3)
 """Nodes of earlier releases ignore epochs."""
+
+_MAX_CALLERS: Final = 256
 
 
 class MayBeForgotten(Exception):
@@ -28,33 +31,47 @@ def forgotten_outcome() -> OutcomeUnknown:
 
 class LeaderEpochs:
     """The epochs of one replica. They need not be stored, because a replica that is opened again
-    leads in a later term."""
+    leads in a later term.
+
+    Attributes:
+        ends: the number of epochs that callers have ended.
+    """
 
     def __init__(self) -> None:
-        self._ended = 0
+        self.ends = 0
+        self._by_caller: dict[int, int] = {}
+        self._of_others = 0
 
-    def current(self, term: int) -> int:
-        return (term << 32) + self._ended
+    def current(self, term: int, caller: int) -> int:
+        return (term << 32) + self._by_caller.get(caller, self._of_others)
 
-    def end(self) -> None:
-        self._ended += 1
+    def end(self, caller: int) -> None:
+        following = self.current(0, caller) + 1
+        self.ends += 1
+        if len(self._by_caller) >= _MAX_CALLERS:
+            # No number is above ``ends``, so none returns to an epoch that has ended.
+            self._by_caller, self._of_others = {}, self.ends
+        self._by_caller[caller] = following
 
 
 class Admission(NamedTuple):
-    """An attempt that has named the current epoch.
+    """An attempt that has named the current epoch. It does not name the caller, so that the
+    attempts of several callers can share a batch.
 
     Attributes:
+        term, ends: those of the moment at which the attempt arrived.
         since: earlier attempts may have appended records from this offset on. None: there are none.
     """
 
     epochs: LeaderEpochs
-    epoch: int
+    term: int
+    ends: int
     since: int | None
 
     def check(self, term: int) -> None:
-        """Raise NotLeader if the epoch has ended. Do not wait between this and the append."""
-        if self.epochs.current(term) != self.epoch:
-            raise NotLeader("the leader's epoch has ended while the write was waiting")
+        """Raise NotLeader if an epoch has ended since. Do not wait between this and the append."""
+        if term != self.term or self.epochs.ends != self.ends:
+            raise NotLeader("an epoch of the leader has ended while the write was waiting")
 
     def check_remembered(self, remembered_from: int) -> None:
         """Call this if the id of the write is not found. Raises MayBeForgotten.

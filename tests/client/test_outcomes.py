@@ -27,6 +27,7 @@ from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.client.transport import TABLES_SERVICE
 from quorumlog.doubt import EPOCH_AGE_S
 from quorumlog.eventstore import NewEvent
+from quorumlog.leader_epochs import LeaderEpochs
 from quorumlog.names import QUEUE_TABLE
 from quorumlog.tables import limits, state
 from quorumlog.tables._pb import table_pb2 as pb
@@ -246,6 +247,33 @@ async def test_a_write_stays_at_its_leader_if_another_client_ends_the_epoch(clus
             patch.setattr(TableReplica, "lead", slow_lead)
             await table.put("second", b"")
     assert calls.methods == ["Write", "Write"]
+
+
+@pytest.mark.parametrize("kind", [Slot, Stream])
+def test_lost_attempts_of_one_client_cost_another_no_attempt(kind):
+    async def test(cluster, client):
+        slot, calls = kind(client), LossyCalls(client)
+        await slot.take("first")
+        async with new_client(cluster, "other") as other:
+            await kind(other).free()
+            LossyCalls(other).lose_response(kind.METHOD)
+            await kind(other).take("other")
+        calls.methods.clear()
+        await slot.free()
+        assert calls.methods.count(kind.METHOD) == 1
+
+    in_cluster(test, 1)
+
+
+def test_an_ended_epoch_does_not_return_when_the_leader_forgets_its_caller():
+    epochs, seen = LeaderEpochs(), {caller: [] for caller in (0, 1, 2)}
+    for caller in [1] * 5 + [*range(2, 1000), 1, 1]:
+        before = epochs.current(7, caller)
+        epochs.end(caller)
+        assert epochs.current(7, caller) == before + 1
+        for each, numbers in seen.items():
+            numbers.append(epochs.current(7, each))
+    assert all(numbers == sorted(numbers) for numbers in seen.values())
 
 
 @on_nodes(3)

@@ -378,14 +378,16 @@ class Result(_message.Message):
     def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., revision: _Optional[int] = ..., failed: _Optional[_Iterable[_Union[FailedComparison, _Mapping]]] = ..., lease: _Optional[int] = ..., is_holder: bool = ..., has_pending_parts: bool = ..., delayed: _Optional[_Iterable[_Union[Part, _Mapping]]] = ...) -> None: ...
 
 class Attempt(_message.Message):
-    __slots__ = ("epoch", "ends_epoch", "since")
+    __slots__ = ("epoch", "ends_epoch", "since", "caller")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     ENDS_EPOCH_FIELD_NUMBER: _ClassVar[int]
     SINCE_FIELD_NUMBER: _ClassVar[int]
+    CALLER_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     ends_epoch: bool
     since: int
-    def __init__(self, epoch: _Optional[int] = ..., ends_epoch: bool = ..., since: _Optional[int] = ...) -> None: ...
+    caller: int
+    def __init__(self, epoch: _Optional[int] = ..., ends_epoch: bool = ..., since: _Optional[int] = ..., caller: _Optional[int] = ...) -> None: ...
 
 class LeaderEpoch(_message.Message):
     __slots__ = ("number", "end", "is_enforced", "is_stale")
