@@ -1,5 +1,6 @@
 """``quorumlog.tables.v1.Tables``: tables, leases and locks, at any node."""
 
+import asyncio
 import operator
 import uuid
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
@@ -159,8 +160,9 @@ class TableService:
         async def write(admission: Admission | None) -> pb.WriteResponse:
             commands = request.commands[:]
             if len(commands) <= _SHARED_COMMANDS and all(map(_can_share, commands)):
-                size_bytes = request.ByteSize()
-                outcomes = await self._writes.send((server, admission), commands, size_bytes)
+                target, size_bytes = (server, admission), request.ByteSize()
+                with Doubt() as doubt:
+                    outcomes = await self._writes.send(target, (commands, doubt), size_bytes)
             else:
                 outcomes = await server.write(commands, admission)
             return pb.WriteResponse(results=map(self._result, outcomes))
@@ -291,13 +293,20 @@ def _can_share(command: pb.Command) -> bool:
 
 
 async def _write_all(
-    target: tuple[TableServer, Admission | None], requests: Sequence[Sequence[pb.Command]]
+    target: tuple[TableServer, Admission | None],
+    requests: Sequence[tuple[Sequence[pb.Command], Doubt]],
 ) -> list[Sequence[Outcome]]:
     """Write the commands of several clients in one batch."""
     server, admission = target
-    commands = [command for each in requests for command in each]
-    outcomes = iter(await server.write(commands, admission))
-    return [list(islice(outcomes, len(each))) for each in requests]
+    commands = [command for each, _ in requests for command in each]
+    try:
+        outcomes = iter(await server.write(commands, admission))
+    except asyncio.CancelledError:
+        # The call that has this task has ended. The others write their commands again.
+        for _, doubt in requests:
+            doubt.exists = True
+        raise
+    return [list(islice(outcomes, len(each))) for each, _ in requests]
 
 
 def _failed(outcome: QuorumlogError) -> pb.Result:

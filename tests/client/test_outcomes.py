@@ -13,6 +13,7 @@ from quorumlog import (
     ComparisonFailed,
     ConditionFailed,
     LockBusy,
+    NotLeader,
     OutcomeUnknown,
     RecordData,
     StaleFencingToken,
@@ -274,6 +275,39 @@ def test_an_ended_epoch_does_not_return_when_the_leader_forgets_its_caller():
         for each, numbers in seen.items():
             numbers.append(epochs.current(7, each))
     assert all(numbers == sorted(numbers) for numbers in seen.values())
+
+
+@on_nodes(1)
+async def test_a_node_does_not_deny_a_write_whose_shared_batch_was_cancelled(cluster, client):
+    async def slow_commit(replica):
+        await asyncio.Event().wait()
+
+    async def deposed(replica):
+        raise NotLeader
+
+    def put(key):
+        command = pb.Command(request_id=key.encode() * 16)
+        command.transaction.changes.add(key=key, value=b"")
+        request = pb.WriteRequest(table="t1", direct=True, commands=[command])
+        method = TABLES_SERVICE + "Write"
+        return asyncio.create_task(
+            client._nodes.call_once(address, method, request, pb.WriteResponse, 5)
+        )
+
+    await client.table("t1").put("first", b"")
+    address, puts = client._routes.known_leader("t1", 0), []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(TableReplica, "committed", slow_commit)
+        for key in "abc":  # the last two share a batch, which the task of the second one appends
+            puts.append(put(key))
+            await asyncio.sleep(0.005)
+        await asyncio.sleep(0.1)
+        patch.setattr(TableReplica, "lead", deposed)
+        puts[0].cancel()
+        puts[1].cancel()
+        with pytest.raises(OutcomeUnknown):
+            await puts[2]
+    assert await client.table("t1").get("c") is not None
 
 
 @on_nodes(3)
