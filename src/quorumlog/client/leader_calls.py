@@ -145,6 +145,8 @@ class LeaderCalls:
                     self._routes.was_used(topic, expected_id)
                     return response
                 except QuorumlogError as error:
+                    if doubt is not None:
+                        doubt.note(error)
                     await self.note_failure(topic, partition, address, error, topic_id)
                     failures += 1
                     if repetition is not None:
@@ -161,7 +163,7 @@ class LeaderCalls:
                 raise self._nodes.exhausted(unserved(topic, partition, failure)) from failure
             await asyncio.sleep(delay_s)
 
-    async def _attempt(
+    def _attempt(
         self,
         address: str,
         partition: int,
@@ -170,18 +172,13 @@ class LeaderCalls:
         response_type: type[MessageT],
         limit_s: float,
         doubt: Doubt | None,
-    ) -> MessageT:
+    ) -> Awaitable[MessageT]:
         send = partial(self._nodes.call_once, address, method, request, response_type, limit_s)
-        if doubt is None:
-            return await send()
-        doubt.topic_id = request.topic_id
-        try:
+        if doubt is not None:
+            doubt.topic_id = request.topic_id
             if hasattr(request, "attempt"):
-                return await self._epochs.attempt(request, partition, doubt, send)
-            return await send()
-        except QuorumlogError as error:
-            doubt.note(error)
-            raise
+                return self._epochs.attempt(request, partition, doubt, send)
+        return send()
 
     async def topic_id(self, topic: str, timeout_s: float) -> TopicId:
         """Return the id of the topic, from the cache if possible. Raises as :meth:`identify`."""

@@ -28,17 +28,24 @@ class SharedWrites(Generic[K, Q, R]):
 
     async def send(self, target: K, request: Q, doubt: Doubt, size_bytes: int | None) -> R:
         """Send a write. Without ``size_bytes``, it shares no call."""
-        if (done := self._in_flight.get(id(doubt))) is not None:
+        if self._in_flight and (done := self._in_flight.get(id(doubt))) is not None:
             # The task that has sent this write before was cancelled, but its call continues.
             await done.wait()
         if size_bytes is None or doubt.exists:
             return await self._groups.send_alone(target, (request, doubt))
         return await self._groups.send(target, (request, doubt), size_bytes)
 
-    async def _send_all(self, target: K, writes: Sequence[tuple[Q, Doubt]]) -> Sequence[R | None]:
+    def _send_all(
+        self, target: K, writes: Sequence[tuple[Q, Doubt]]
+    ) -> Awaitable[Sequence[R | None]]:
         requests, doubts = zip(*writes, strict=True)
         if len(writes) == 1:
-            return await self._send(target, requests, doubts[0])
+            return self._send(target, requests, doubts[0])
+        return self._send_shared(target, requests, doubts)
+
+    async def _send_shared(
+        self, target: K, requests: Sequence[Q], doubts: Sequence[Doubt]
+    ) -> Sequence[R | None]:
         common, done = Doubt(), asyncio.Event()
         self._in_flight.update(dict.fromkeys(map(id, doubts), done))
         try:

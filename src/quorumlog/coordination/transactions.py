@@ -1,7 +1,7 @@
 """Transactions: conditions on one table, and writes to any tables and topics."""
 
 import uuid
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 from typing import Any, Generic, Protocol, Self, TypeVar
 
 from quorumlog.background_loop import BackgroundLoop
@@ -187,7 +187,12 @@ class TransactionBuilder(Generic[V]):
         self._committed = result
         return result
 
-    async def _write(self) -> pb.Result:
+    def _write(self) -> Awaitable[pb.Result]:
+        if self._tables or self._records:
+            return self._write_with_parts()
+        return self._port.write(self._command, self._doubt)
+
+    async def _write_with_parts(self) -> pb.Result:
         with self._doubt:
             try:
                 return await self._send(is_cached=True)
@@ -198,10 +203,9 @@ class TransactionBuilder(Generic[V]):
                 return await self._send(is_cached=False)
 
     async def _send(self, *, is_cached: bool) -> pb.Result:
-        if self._tables or self._records:
-            parts = await self._parts(is_cached)
-            del self._own.parts[:]
-            self._own.parts.extend(parts)
+        parts = await self._parts(is_cached)
+        del self._own.parts[:]
+        self._own.parts.extend(parts)
         return await self._port.write(self._command, self._doubt)
 
     async def _parts(self, is_cached: bool) -> list[pb.Part]:

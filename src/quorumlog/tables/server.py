@@ -338,7 +338,7 @@ class TableServer:
         try:
             limits.check_command(command)
             if changes.state.requests.get(command.request_id) is None:
-                if admission is not None and command.request_id:
+                if admission is not None and admission.since is not None and command.request_id:
                     admission.check_remembered(self.replica.remembered_from)
                 if (refusal := self._refusals.get(command.request_id)) is not None:
                     return refusal

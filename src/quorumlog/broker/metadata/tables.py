@@ -3,7 +3,6 @@
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from functools import lru_cache
 
 from quorumlog.broker.metadata.events import (
     Change,
@@ -40,6 +39,8 @@ class NodeTable:
         voters_index: int = 0,
     ) -> None:
         self._nodes = {node.id: node for node in nodes}
+        self._releases: set[tuple[int, int]] | None = None
+        """Those that the nodes run, or None after a change. Each write to a table needs them."""
         self.removed = set(removed)
         self.voters = tuple(voters)
         self.voters_index = voters_index
@@ -62,7 +63,9 @@ class NodeTable:
 
     def every_node_runs(self, release: tuple[int, int]) -> bool:
         """Whether each registered node runs ``release`` (major, minor) or a later one."""
-        return all(release_of(node.version) >= release for node in self._nodes.values())
+        if self._releases is None:
+            self._releases = {release_of(node.version) for node in self._nodes.values()}
+        return min(self._releases, default=release) >= release
 
     def eligible_nodes(self, candidates: Iterable[str]) -> list[NodeId]:
         """The ``candidates`` that may get new replicas. An unregistered node may."""
@@ -92,7 +95,7 @@ class NodeTable:
             node = replace(before, name=node.name, address=node.address, version=node.version)
         if node == before:
             return None
-        self._nodes[node.id] = node
+        self._nodes[node.id], self._releases = node, None
         return node
 
     def record_liveness(
@@ -120,6 +123,7 @@ class NodeTable:
 
     def forget(self, node_id: NodeId) -> NodeInfo:
         self.removed.add(node_id)
+        self._releases = None
         return self._nodes.pop(node_id)
 
     def check_voters(self, voters: Sequence[str], voters_index: int) -> None:
@@ -151,7 +155,6 @@ class NodeTable:
         self.voters_index = index
 
 
-@lru_cache(maxsize=64)  # each write to a table asks for the releases of all nodes
 def release_of(version: str) -> tuple[int, int]:
     """The major and minor number of ``version``; (0, 0) if it does not begin with them."""
     found = re.match(r"(\d{1,9})\.(\d{1,9})", version, re.ASCII)

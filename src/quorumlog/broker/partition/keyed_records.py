@@ -207,7 +207,7 @@ class KeyedRecordHandler:
 
 def _check_remembered(led: LedPartition, admission: Admission | None) -> None:
     """The index has the id of a record until retention or compaction removes the record."""
-    if admission is not None:
+    if admission is not None and admission.since is not None:
         removed = led.machine.compaction
         admission.check_remembered(
             max(led.replica.log.start_offset, removed.compacted_to, removed.scavenged_to)
