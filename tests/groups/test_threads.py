@@ -1,5 +1,6 @@
 """Groups and queues without asyncio."""
 
+import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -132,3 +133,25 @@ def test_ctrl_c_gives_back_the_job_of_a_handler_after_the_grace_period(client):
     with client.queue("in", "g") as queue:
         job = queue.get(20)
         assert (job.offset, job.attempt) == (0, 1)
+
+
+WORKS_IN_A_DAEMON = """
+import sys, threading
+from quorumlog import Client
+
+def handle(job):
+    has_begun.set()
+    threading.main_thread().join()
+    print("handled", job.offset, flush=True)
+
+has_begun = threading.Event()
+queue = Client(sys.argv[1]).queue("in", "g")
+threading.Thread(target=queue.work, args=[handle], daemon=True).start()
+has_begun.wait()
+"""
+
+
+@pytest.mark.slow
+def test_a_program_that_works_in_a_daemon_thread_ends_after_its_running_handlers(node, client):
+    command = [sys.executable, "-c", WORKS_IN_A_DAEMON, node.servers[0]]
+    assert subprocess.check_output(command, text=True, timeout=60).startswith("handled 0\n")

@@ -1,6 +1,7 @@
 """The threads in which a worker calls plain functions."""
 
 import asyncio
+import atexit
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -29,7 +30,9 @@ class HandlerThreads:
         )
         self._idle = 0
         self._counting = threading.Lock()
+        self._threads: set[threading.Thread] = set()
         self._start()
+        atexit.register(self._finish)
 
     async def call(
         self, context: Context, function: Callable[[Any], object], job: object
@@ -46,20 +49,31 @@ class HandlerThreads:
         """Let the threads end after their present calls, without waiting for them."""
         self._calls.put(None)
 
+    def _finish(self) -> None:
+        """A program waits for its running handlers at its exit. Threads that are no daemons would
+        also make it wait for ever for idle ones, if a daemon has called ``work``."""
+        self.close()
+        while running := [each for each in self._threads.copy() if each.is_alive()]:
+            running[0].join()
+
     def _start(self) -> None:
         with self._counting:
             if self._idle or not self._unstarted:
                 return
             self._idle += 1
             self._unstarted -= 1
-        # Not a daemon: a program waits for its handlers at its exit.
-        threading.Thread(target=self._serve, name="quorumlog-worker", daemon=False).start()
+        thread = threading.Thread(target=self._serve, name="quorumlog-worker", daemon=True)
+        self._threads.add(thread)
+        thread.start()
 
     def _serve(self) -> None:
         while (call := self._calls.get()) is not None:
             self._run(*call)
             del call  # the job may be large
         self._calls.put(None)
+        self._threads.discard(threading.current_thread())
+        if not self._threads:
+            atexit.unregister(self._finish)
 
     def _run(self, called: Future[_Result], function: Callable[[], object]) -> None:
         if not called.set_running_or_notify_cancel():
