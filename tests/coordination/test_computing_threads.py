@@ -12,6 +12,7 @@ import pytest
 
 from quorumlog.client.renewer import MANY_THREADS
 from quorumlog.testing import Cluster
+from support.renewer import is_renewed_externally
 from support.waiting import wait_for
 
 pytestmark = pytest.mark.cluster
@@ -66,8 +67,8 @@ def client(cluster):
 
 
 @contextmanager
-def holding(cluster, computes_s):
-    command = [sys.executable, "-c", HOLDER, cluster.servers[0], computes_s]
+def holding(cluster, computes_s, program=HOLDER):
+    command = [sys.executable, "-c", program, cluster.servers[0], computes_s]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout.readline() == "holds\n"
@@ -117,3 +118,34 @@ def test_clients_share_one_renewer_which_is_restarted_and_ends_with_them(cluster
         stack.enter_context(stack.enter_context(cluster.client()).lock("c"))
         assert len(renewers(os.getpid())) == 1
     assert renewers(os.getpid()) == []
+
+
+WITHOUT_LOOP = """
+import asyncio, sys
+from quorumlog import AsyncClient
+from quorumlog.client.renewer import MANY_THREADS
+
+async def acquire():
+    await client.lock("held", ttl_s=1).acquire()
+    await client._table_calls.renewer.prepare(MANY_THREADS)
+
+client, loop = AsyncClient(sys.argv[1]), asyncio.new_event_loop()
+loop.run_until_complete(acquire())
+print("holds", flush=True)
+while True:
+    pass
+"""
+
+
+@pytest.mark.slow
+def test_a_program_that_computes_loses_its_leases_if_its_event_loop_never_runs(cluster, client):
+    with holding(cluster, "", WITHOUT_LOOP) as process:
+        client.lock("held", timeout_s=40).acquire().release()
+        assert process.poll() is None
+
+
+@pytest.mark.slow
+def test_modules_of_the_program_do_not_replace_those_of_python(client, tmp_path, monkeypatch):
+    (tmp_path / "token.py").write_text("raise SystemExit")
+    monkeypatch.syspath_prepend(tmp_path)  # as `quorumlog work` does with the current directory
+    assert is_renewed_externally(client)

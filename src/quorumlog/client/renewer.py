@@ -6,6 +6,7 @@ threads it takes seconds. The renewer (:mod:`quorumlog.client.renewer_process`) 
 process. It reads JSON lines from its input, and writes to memory that both processes share:
 
 - ``["open", client, servers, tls, token]`` and ``["close", client]``
+- ``["runs", client]``: the event loop of the client has had a turn
 - ``["renew", slot, serial, client, table, topic id, lease, ttl_s]`` and ``["end", slot]``
 - a slot has two 64-bit integers: the serial, and when the last confirmed renewal was sent, in ms
 """
@@ -20,6 +21,7 @@ import sys
 import threading
 from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass
+from pathlib import Path
 from typing import ClassVar, Final
 
 from quorumlog.client.nodes import Nodes
@@ -107,7 +109,7 @@ class Renewer:
 
     def _check(self) -> None:
         self._timer = None
-        if self.process is not None and not self.process.flush():
+        if self.process is not None and not self.process.report(self):
             _log.warning("lease_renewer_failed", error="its process has ended")
             self.process.leave(self)
             self.process = None
@@ -143,6 +145,8 @@ class _Process:
 
     _lock: ClassVar = threading.RLock()
     _shared: ClassVar["_Process | None"] = None
+    _serials: ClassVar = itertools.count(1)
+    """Of all processes: a lease keeps its slot and serial until the next process has it."""
 
     @classmethod
     def join(cls, client: Renewer, servers: list[str], tls: object, token: str) -> "_Process":
@@ -180,7 +184,7 @@ class _Process:
                         "quorumlog.client.renewer_process",
                         str(os.getpid()),
                     ],
-                    os.environ | {"PYTHONPATH": os.pathsep.join(map(str, sys.path))},
+                    os.environ | {"PYTHONPATH": _module_path()},
                     file_actions=[
                         (os.POSIX_SPAWN_DUP2, reader, 0),
                         (os.POSIX_SPAWN_DUP2, memory, MEMORY_DESCRIPTOR),
@@ -194,7 +198,6 @@ class _Process:
                 os.close(self._input)
                 raise
         self._has_ended = False
-        self._serials = itertools.count(1)
         self._free = list(range(SLOTS))
         self._unsent = bytearray()
         self._clients: set[Renewer] = set()
@@ -217,18 +220,15 @@ class _Process:
 
     def _send(self, *line: object) -> None:
         self._unsent += json.dumps(line).encode() + b"\n"
-        self._write()
-
-    def _write(self) -> None:
         with suppress(OSError):  # the pipe is full, or the process has ended
             del self._unsent[: os.write(self._input, self._unsent)]
 
-    def flush(self) -> bool:
-        """Send what did not fit into the pipe. Returns whether the process runs."""
+    def report(self, client: Renewer) -> bool:
+        """Tell the process that the event loop of ``client`` runs. Returns whether it runs too."""
         with self._lock:
-            if self._unsent:
-                self._write()
-            return self._is_running()
+            if is_running := self._is_running():
+                self._send("runs", id(client))
+            return is_running
 
     def _is_running(self) -> bool:
         try:
@@ -248,6 +248,15 @@ class _Process:
                     os.waitpid(self.pid, 0)
             self._has_ended = True
             os.close(self._input)
+
+
+def _module_path() -> str:
+    """Where this process finds modules. But the directories that a program has put first come last,
+    unless quorumlog is there: its ``token.py`` would replace the one of Python."""
+    path = [os.path.abspath(each) for each in sys.path]
+    library, own = os.path.dirname(os.path.dirname(json.__file__)), str(Path(__file__).parents[2])
+    first = path[: path.index(library)] if library in path else []
+    return os.pathsep.join(sorted(path, key=lambda each: each in first and each != own))
 
 
 os.register_at_fork(after_in_child=_Process.forget)

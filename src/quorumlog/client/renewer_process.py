@@ -1,7 +1,8 @@
 """The process that :mod:`quorumlog.client.renewer` starts, which also describes its input.
 
 It renews a lease only while its parent uses the processor. An idle parent renews its leases itself,
-and one that has ended, is suspended or hangs must lose them.
+and one that has ended, is suspended or hangs must lose them. So must one whose event loop has
+stopped while other code runs: it could not release them any more.
 """
 
 import asyncio
@@ -11,6 +12,7 @@ import os
 import sys
 import time
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.broker.topic_id import TopicId
@@ -27,7 +29,19 @@ _BUSY: Final = 0.02
 _SAMPLE: Final = 0.02
 """A fraction of the time to live. A suspended parent keeps its lease this much longer at most."""
 _MAX_SAMPLE_S: Final = 0.2
+_IDLE: Final = 0.1
+"""The fraction of the time to live between two samples of an idle parent."""
+_PATIENCE: Final = 10
+"""Times the time to live. An event loop that is silent so long waits for more than the GIL."""
 _LINE_BYTES: Final = 1024 * 1024
+
+
+@dataclass(slots=True)
+class _Client:
+    """``ran_s`` is when the event loop of the parent's client last had a turn."""
+
+    own: AsyncClient
+    ran_s: float = 0.0
 
 
 async def main(parent: int) -> None:
@@ -35,33 +49,47 @@ async def main(parent: int) -> None:
     protocol = asyncio.StreamReaderProtocol(lines)
     await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
     memory = memoryview(mmap.mmap(MEMORY_DESCRIPTOR, MEMORY_BYTES)).cast("q")
-    clients: dict[int, AsyncClient] = {}
+    clients: dict[int, _Client] = {}
     renewing: dict[int, asyncio.Task[None]] = {}
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(_exit_with(parent))
         async for line in lines:
             match json.loads(line):
                 case "open", client, servers, tls, token:
-                    clients[client] = AsyncClient(*servers, tls=tls and Tls(**tls), token=token)
+                    own = AsyncClient(*servers, tls=tls and Tls(**tls), token=token)
+                    clients[client] = _Client(own)
+                case "runs", client:
+                    clients[client].ran_s = time.monotonic()
                 case "close", client:
-                    tasks.create_task(clients.pop(client).close())
+                    tasks.create_task(clients.pop(client).own.close())
                 case "renew", slot, serial, client, name, topic_id, lease, ttl_s:
-                    table = ClusterTable(clients[client]._table_calls, name)
+                    clients[client].ran_s = time.monotonic()
+                    table = ClusterTable(clients[client].own._table_calls, name)
                     table.bind(TopicId(topic_id))
                     shared = memory[2 * slot : 2 * slot + 2]
                     shared[1] = 0  # first, because it is the time of another lease
                     shared[0] = serial
-                    renewing[slot] = tasks.create_task(_renew(table, lease, ttl_s, shared, parent))
+                    renewing[slot] = tasks.create_task(
+                        _renew(clients[client], table, lease, ttl_s, shared, parent)
+                    )
                 case "end", slot:
                     renewing.pop(slot).cancel()
         os._exit(0)
 
 
 async def _renew(
-    table: ClusterTable, lease: int, ttl_s: float, shared: "memoryview[int]", parent: int
+    client: _Client,
+    table: ClusterTable,
+    lease: int,
+    ttl_s: float,
+    shared: "memoryview[int]",
+    parent: int,
 ) -> None:
     while True:
-        if await _is_busy(parent, min(_SAMPLE * ttl_s, _MAX_SAMPLE_S)):
+        has_stopped = time.monotonic() - client.ran_s > _PATIENCE * ttl_s
+        if has_stopped or not await _is_busy(parent, min(_SAMPLE * ttl_s, _MAX_SAMPLE_S)):
+            await asyncio.sleep(_IDLE * ttl_s)
+        else:
             sent_s = table.now_s()
             # The parent finds out by itself if the lease has ended.
             with suppress(QuorumlogError, TimeoutError):
