@@ -8,6 +8,7 @@ decides the rest. In all functions, ``what`` names the function in the error, as
 import functools
 import inspect
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Final, TypeVar
 
@@ -59,6 +60,11 @@ def ran(what: str, result: T) -> T:
                 result.close()  # otherwise Python warns that it was never awaited
             raise ConfigError(_IS_ASYNC.format(what))
     return result
+
+
+def joined(result: object) -> object:
+    """Block until the end of a call that a decorator has passed to an executor."""
+    return result.result() if isinstance(result, Future) else result
 
 
 async def awaited(result: object) -> object:

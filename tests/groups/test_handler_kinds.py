@@ -128,14 +128,24 @@ def test_each_job_in_a_thread_has_a_copy_of_the_context(client):
     TENANT.reset(token)
 
 
-def test_a_job_waits_for_the_executor_of_its_decorator(client):
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_job_waits_for_the_executor_of_its_decorator(node, client, is_async):
     def fail_once(job):
         if (job.offset, job.attempt) == (0, 1):
             raise OSError
         return job.offset, job.attempt
 
+    def make_handler(run):
+        async def handle(job):
+            run(job)
+
+        if is_async:
+            return functools.wraps(handle)(lambda job: pool.submit(asyncio.run, handle(job)))
+        return functools.partial(pool.submit, run)
+
+    work, where = (work_in_tasks, node) if is_async else (work_in_threads, client)
     with ThreadPoolExecutor() as pool:
-        done = work_in_threads(client, lambda run: functools.partial(pool.submit, run), fail_once)
+        done = work(where, make_handler, fail_once)
     assert sorted(done) == [(0, 2), (1, 1)]
 
 

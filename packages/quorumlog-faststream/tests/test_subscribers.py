@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 
 import pytest
@@ -312,6 +313,26 @@ async def test_a_handler_behind_a_plain_decorator_runs(broker, then) -> None:
     async with TestQuorumlogBroker(broker):
         await broker.publish("1", "t")
     assert seen == [1]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_a_message_waits_for_the_executor_of_its_decorator(broker, is_async) -> None:
+    def fail(body: "int") -> None:
+        raise OSError("in the pool")
+
+    async def fail_async(body: "int") -> None:
+        fail(body)
+
+    with ThreadPoolExecutor() as pool:
+        handler = functools.wraps(fail)(lambda body: pool.submit(fail, body))
+        if is_async:
+            handler = decorated(fail_async, functools.partial(pool.submit, asyncio.run))
+        broker.subscriber("t", queue="q", max_attempts=1)(handler)
+        async with TestQuorumlogBroker(broker):
+            await broker.publish(1, "t")
+            assert [each.reason for each in await dead_letters(broker, 1)] == [
+                "OSError: in the pool"
+            ]
 
 
 @pytest.mark.parametrize("kind", ["group", "queue"])

@@ -37,14 +37,17 @@ def checked(handler: Callable[..., Any]) -> Callable[..., Any]:
             raise
         return result
 
+    def plain(*args: Any, **named: Any) -> object:
+        return callables.joined(handler(*args, **named))
+
     if not callables.wraps_async(handler):
-        return wraps(handler)(lambda *args, **named: check(callables.ran, handler(*args, **named)))
+        return wraps(handler)(lambda *args, **named: check(callables.ran, plain(*args, **named)))
     is_async = callables.is_async(handler)
 
     @wraps(handler)
     async def call(*args: Any, **named: Any) -> object:
         # A decorator may return the coroutine, or run it itself, which needs a thread.
-        result = handler(*args, **named) if is_async else await to_async(handler)(*args, **named)
+        result = handler(*args, **named) if is_async else await to_async(plain)(*args, **named)
         return check(callables.refuse_generator, await callables.awaited(result))
 
     return call

@@ -1,7 +1,9 @@
 """Calls an ``async def`` handler, also one that a decorator has made a plain function."""
 
+import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import Future
 from contextlib import closing, contextmanager
 from contextvars import copy_context
 from typing import Any, Final, cast
@@ -44,6 +46,8 @@ class _Decorated:
 
     async def call(self, job: object) -> object:
         result = self._handler(job) if self._is_for_loop else await self._call_in_thread(job)
+        if isinstance(result, Future):  # the decorator has passed the call to a thread
+            return await asyncio.wrap_future(result)
         self._is_for_loop = self._is_for_loop or inspect.isawaitable(result)
         return await callables.awaited(result)
 

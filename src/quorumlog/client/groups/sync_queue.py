@@ -3,7 +3,6 @@
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Iterator
-from concurrent.futures import Future
 from contextlib import closing, suppress
 from contextvars import copy_context
 from typing import Any, Final, Generic, Self
@@ -177,9 +176,7 @@ def work_in_threads(
     queue.open()
 
     def call(job: SyncJob[V]) -> object:
-        result = handler(job)
-        # A decorator may have passed the call to an executor.
-        return result.result() if isinstance(result, Future) else result
+        return callables.joined(handler(job))
 
     def handle(job: SyncJob[V]) -> Awaitable[object]:
         return threads.call(copy_context(), call, job)
