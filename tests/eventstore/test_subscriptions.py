@@ -125,6 +125,20 @@ def test_a_thread_that_waits_can_be_stopped() -> None:
         assert list(subscription) == []
 
 
+def test_a_dropped_generator_ends_its_subscription_during_an_append() -> None:
+    """The garbage collector may close it in the thread that has the lock of the log."""
+
+    def response(store: EventStore) -> Iterator[Any]:
+        with store.subscribe() as subscription:
+            yield from subscription
+
+    with ThreadPoolExecutor(1) as thread, quorumlog.open(None, key_index=True) as log:
+        dropped: Any = response(EventStore(log))
+        next(dropped)
+        with log.commits.mutex:
+            thread.submit(dropped.close).result(30)
+
+
 def test_a_time_limit_loses_no_event(store: Any) -> None:
     subscription = store.subscribe()
     assert shown(subscription.next_batch(timeout_s=5)) == [(0,)]

@@ -134,7 +134,7 @@ class RecordReader:
         self._watches = watches
         self._selectors = chunks.selectors
         self._woken = Event()
-        self._is_stopped = False
+        self._is_stopped = self._is_waiting = False
 
     def wait_only_for(self, selectors: Collection[Selector]) -> None:
         """Let ``read`` with ``wait`` skip the records that none of ``selectors`` selects."""
@@ -176,9 +176,7 @@ class RecordReader:
                     raise
                 if records:
                     return records
-            elif not wait or not self._wait_beyond(
-                self._place.offset, lambda: self._is_stopped, timeout_s
-            ):
+            elif not wait or not self._wait(timeout_s):
                 break
         return ()
 
@@ -199,15 +197,25 @@ class RecordReader:
                 if records := selected(self._selectors, records):
                     return records
             elif not watch.is_idle(place.offset):
-                if not self._wait_beyond(place.offset, lambda: self._is_stopped, remaining_s):
+                if not self._wait(remaining_s):
                     return ()
             elif remaining_s == 0:
                 raise TimeoutError(f"the log had no such record for {timeout_s} s")
             else:
                 self._woken.wait(remaining_s)
 
+    def _wait(self, timeout_s: float | None) -> bool:
+        self._is_waiting = True
+        try:
+            return self._wait_beyond(self._place.offset, lambda: self._is_stopped, timeout_s)
+        finally:
+            self._is_waiting = False
+
     def stop(self) -> None:
         """Let the present and all further calls of ``read`` return nothing."""
         self._is_stopped = True
         self._woken.set()
-        self._wake()
+        # Only then, because it takes the lock of the log. The garbage collector may close a dropped
+        # generator, and so its subscription, in a thread that holds that lock.
+        if self._is_waiting:
+            self._wake()
