@@ -120,6 +120,7 @@ def test_a_record_that_is_no_event_has_no_key(client, tmp_path):
         assert store.forget_lost_keys() == 0
 
 
+@pytest.mark.slow
 async def test_a_program_that_may_only_append_skips_the_check(tmp_path):
     async with (
         MemoryNode(**token_settings(tmp_path)) as node,
