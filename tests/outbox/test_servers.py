@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import queue
 import select
 import signal
 import socket
@@ -18,6 +19,7 @@ from sqlalchemy.orm import Session
 from structlog.testing import capture_logs
 
 from quorumlog.outbox import Outbox
+from quorumlog.outbox.database import Database
 from quorumlog.testing.network import Network
 from quorumlog.testing.ports import HOST
 from support import command_line
@@ -334,6 +336,30 @@ async def test_a_relay_ends_and_leaves_nothing_while_it_is_silent(shop, server, 
     async with shop.relay():
         await shop.until_empty()
     assert await shop.values() == [b"1", b"2"]
+
+
+@pytest.mark.slow
+async def test_the_time_limit_spares_a_connection_that_is_back_in_a_pool(shop, server) -> None:
+    """As with ``psycopg_pool``: the engine has no pool, and ``close`` returns the connection."""
+    if server.name != "postgresql":
+        pytest.skip("such a pool is the same for all databases")
+    with server.connect() as connection:
+        free = queue.SimpleQueue()
+        engine = sql.create_engine(server.url(), poolclass=sql.NullPool, creator=free.get)
+        free.put(connection)
+        connection.close = lambda: free.put(connection)
+        engine.connect().close()
+        database = Database(engine, timeout_s=1)
+        try:
+            await database.run(lambda _: None)
+            assert free.get() is connection
+            with pytest.raises(sql.exc.OperationalError, match="has not answered"):
+                await database.run(lambda _: None)
+            await database.close()
+            assert connection.execute("SELECT 1").fetchone() == (1,)
+        finally:
+            del connection.close
+            free.put(server.connect())
 
 
 @pytest.mark.slow

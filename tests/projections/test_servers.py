@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 import sqlalchemy as sql
+from sqlalchemy.orm import sessionmaker
 
 from projections.read_models import place_orders
 from projections.server_models import (
@@ -550,3 +551,28 @@ def test_a_setup_and_an_event_that_need_longer_than_the_timeout_finish_at_last(
     with database_as(form, server) as database:
         ProjectionRunner(projection, store, database, timeout_s=0.2, **STRICT).catch_up()
     assert orders_in(server) == {"Ada": 1}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "slow_part", ["CREATE TABLE IF NOT EXISTS quorumlog_projections", "SELECT 7"]
+)
+def test_the_timeout_spares_a_connection_that_a_session_has_returned_to_its_pool(
+    store: EventStore, server: DatabaseServer, slow_part: str
+) -> None:
+    sleep = "SELECT pg_sleep(1)" if server.is_postgresql else "DO SLEEP(1)"
+    projection = counting_orders(after=at_eve(lambda db: (db.commit(), run(db, "SELECT 7"))))
+    place_orders(store, "Eve")
+    with database_as("engine", server) as engine, ExitStack() as stack:
+        with engine.connect(), engine.connect():
+            pass
+        requests: list[sql.Connection] = []
+
+        @sql.event.listens_for(engine, "before_cursor_execute")
+        def delay(_: object, cursor: Any, statement: str, *__: object) -> None:
+            if statement.startswith(slow_part) and not requests:
+                requests.append(stack.enter_context(engine.connect()))
+                cursor.execute(sleep)
+
+        ProjectionRunner(projection, store, sessionmaker(engine), timeout_s=0.3).catch_up()
+        assert requests[0].scalar(sql.text("SELECT 1")) == 1

@@ -7,8 +7,6 @@ which the relay can leave behind.
 import asyncio
 import contextvars
 import math
-import os
-import socket
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -23,6 +21,7 @@ from sqlalchemy.pool import ConnectionPoolEntry
 from sqlalchemy.util import greenlet_spawn
 
 from quorumlog.logger import error_text, text_of
+from quorumlog.sql_drivers import DriverSocket
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -136,11 +135,11 @@ class _Link(ABC):
 
     def __init__(self, pool: sql.Pool | None) -> None:
         self.pool = pool
-        self._lock = threading.Lock()
-        self._socket: int | None = None
-        """A copy of the descriptor, because the driver may close its own at any time."""
+        self._socket: DriverSocket | None = None
         if pool is not None:
             sql.event.listen(pool, "connect", self._note_connection)
+            # With a `creator`, closing can return the connection to a pool of the program.
+            sql.event.listen(pool, "close", self._forget_connection)
 
     @abstractmethod
     def start(self, function: Callable[[], object]) -> "asyncio.Future[Any]":
@@ -152,19 +151,16 @@ class _Link(ABC):
 
     def interrupt(self) -> None:
         """Shut the socket down after :meth:`close`, so that the driver returns with an error."""
-        with self._lock, suppress(OSError):
-            if self._socket is not None:
-                with socket.socket(fileno=os.dup(self._socket)) as copy:
-                    copy.shutdown(socket.SHUT_RDWR)
+        if (socket := self._socket) is not None:
+            socket.shut_down()
 
     def _note_connection(self, _: object, entry: ConnectionPoolEntry) -> None:
-        self._keep(_socket_of(entry.driver_connection))
+        self._forget_connection()
+        self._socket = DriverSocket(entry.driver_connection)
 
-    def _keep(self, descriptor: int | None) -> None:
-        with self._lock:
-            if self._socket is not None:
-                os.close(self._socket)
-            self._socket = descriptor
+    def _forget_connection(self, *_: object) -> None:
+        if self._socket is not None:
+            self._socket.release()
 
     def _dispose(self) -> None:
         try:
@@ -172,7 +168,7 @@ class _Link(ABC):
                 with suppress(Exception):  # the connection is not needed any more
                     self.pool.dispose()
         finally:
-            self._keep(None)
+            self._forget_connection()
 
 
 class _InThread(_Link):
@@ -245,14 +241,3 @@ def describe(error: BaseException) -> str:
         # The statements of a relay contain no records, so the driver's text has none either.
         return " ".join(text_of(error.orig).split()) or type(error.orig).__name__
     return error_text(error)
-
-
-def _socket_of(driver: Any) -> int | None:
-    """Return a new descriptor for the socket of a connection. None: the driver does not show it."""
-    with suppress(AttributeError, OSError):
-        # These are of asyncpg and aiomysql.
-        if stream := getattr(driver, "_transport", None) or getattr(driver, "_writer", None):
-            return os.dup(stream.get_extra_info("socket").fileno())
-        # PyMySQL has a socket. psycopg, psycopg2 and mysqlclient have the method.
-        return os.dup(getattr(driver, "_sock", driver).fileno())
-    return None

@@ -11,6 +11,7 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 from quorumlog.outbox import by_id
 from quorumlog.outbox.database import Database
 from quorumlog.outbox.outbox import Outbox
+from quorumlog.sql_drivers import sqlstate
 from quorumlog.tables.limits import MAX_COMMAND_BYTES
 
 _LISTED_ROWS: Final = 10_000
@@ -201,8 +202,7 @@ class Rows:
             return await self._run(work)
         except DBAPIError as error:
             # PostgreSQL lets a user delete rows without UPDATE, but not lock them.
-            code = getattr(error.orig, "sqlstate", None) or getattr(error.orig, "pgcode", None)
-            if code != _INSUFFICIENT_PRIVILEGE or not self._may_lock:
+            if sqlstate(error) != _INSUFFICIENT_PRIVILEGE or not self._may_lock:
                 raise
         self._may_lock = False
         return await self._run(work)

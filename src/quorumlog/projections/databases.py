@@ -2,15 +2,15 @@
 
 import inspect
 import os
-import socket
 import sqlite3
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
 from quorumlog.callables import is_async
 from quorumlog.errors import ConfigError
+from quorumlog.sql_drivers import DriverSocket
 from quorumlog.system import absolute_path, refuse_connection_string
 
 Dialect = Literal["sqlite", "postgresql", "mysql"]
@@ -26,6 +26,9 @@ _DIALECTS: Final[Mapping[str, Dialect]] = {
     "mariadb": "mysql",
 }
 """The dialects of the packages that implement PEP 249."""
+
+Guard = Callable[[], AbstractContextManager[None]]
+"""Surrounds one transaction. With a session, the next one can have another connection."""
 
 
 class Database(Protocol):
@@ -53,8 +56,8 @@ class Database(Protocol):
         """Whether the transaction has lost its connection, although ``rollback`` will succeed."""
         ...
 
-    def socket(self) -> int | None:
-        """The descriptor of the connection for the next transaction. None: it is not known."""
+    def socket(self) -> DriverSocket | None:
+        """That of the next transaction, which the caller releases. None: there is no server."""
         ...
 
     def begin(self) -> None: ...
@@ -121,8 +124,8 @@ class ConnectionDatabase:
     def is_in_transaction(self) -> bool:
         return True
 
-    def socket(self) -> int | None:
-        return socket_of(self.handle)
+    def socket(self) -> DriverSocket | None:
+        return DriverSocket(self.handle)
 
     def begin(self) -> None:
         """The driver begins a transaction with the first statement."""
@@ -178,18 +181,6 @@ class SqliteDatabase(ConnectionDatabase):
         cursor = self.handle.cursor()
         cursor.row_factory = None
         return cursor.execute(sql, values).fetchall(), cursor.rowcount
-
-
-def socket_of(connection: Any) -> int | None:
-    """The descriptor of the socket of a driver's connection. PEP 249 has no call for this."""
-    if is_of(connection, "psycopg", "psycopg2"):
-        return int(connection.fileno())
-    # pg8000 and PyMySQL.
-    for name in ("_usock", "_sock"):
-        found = getattr(connection, name, None)
-        if isinstance(found, socket.socket) and found.fileno() >= 0:
-            return found.fileno()
-    return None
 
 
 def begin_immediate(connection: sqlite3.Connection) -> None:

@@ -11,6 +11,7 @@ from typing import Final
 
 from quorumlog.logger import text_of
 from quorumlog.projections.databases import is_of
+from quorumlog.sql_drivers import sqlstate
 
 _SQLITE: Final = frozenset(
     {
@@ -56,14 +57,6 @@ def failure_code(error: BaseException, outer: BaseException | None = None) -> st
         outer: an exception that the program was handling already. It is no cause of ``error``.
     """
     return next(filter(None, map(_code, _chain(error, outer))), None)
-
-
-def sqlstate(error: BaseException) -> str | None:
-    """The SQLSTATE in an error of a driver for PostgreSQL, also if SQLAlchemy has wrapped it."""
-    error = getattr(error, "orig", None) or error
-    if error.args and isinstance(error.args[0], dict):  # pg8000
-        return error.args[0].get("C")
-    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
 
 
 def _chain(error: BaseException, outer: BaseException | None) -> Iterator[BaseException]:

@@ -18,7 +18,7 @@ from typing import Final
 
 from quorumlog.errors import ConfigError
 from quorumlog.ports import Clock
-from quorumlog.projections.databases import Database, has_table, transaction
+from quorumlog.projections.databases import Database, Guard, has_table, transaction
 from quorumlog.projections.failures import failure_code
 from quorumlog.projections.postgresql_views import copy_grants
 from quorumlog.system import SystemDisk, SystemLock
@@ -70,23 +70,28 @@ def new_owner() -> str:
     return f"{ascii(socket.gethostname())[1:-1]:.64}:{os.getpid()}:{secrets.token_hex(8)}"
 
 
-def create_lock_table(database: Database) -> None:
+def create_lock_table(database: Database, guard: Guard) -> None:
     """Create the table if necessary, beside ``quorumlog_projections`` and with its privileges.
 
     Raises:
         ConfigError: the user of the database may not create it.
     """
-    if _has_lock_table(database):
+
+    def exists() -> bool:
+        with guard():
+            return has_table(database, _qualified_table(database))
+
+    if exists():
         return
     try:
-        with transaction(database):
+        with guard(), transaction(database):
             table = _qualified_table(database)
             database.execute(f"CREATE TABLE IF NOT EXISTS {table} {_COLUMNS}")
             if database.dialect == "postgresql":
                 copy_grants(database, "quorumlog_projections", table)
     except Exception as error:
         # In PostgreSQL, this fails if another process creates it at the same time.
-        if _has_lock_table(database):
+        if exists():
             return
         if failure_code(error) in ("42501", "1142"):
             raise ConfigError(
@@ -94,10 +99,6 @@ def create_lock_table(database: Database) -> None:
                 f"TABLE {_TABLE} {_COLUMNS}`, and grant SELECT, INSERT and UPDATE on it"
             ) from error
         raise
-
-
-def _has_lock_table(database: Database) -> bool:
-    return has_table(database, _qualified_table(database))
 
 
 def _qualified_table(database: Database) -> str:

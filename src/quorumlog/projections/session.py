@@ -15,7 +15,7 @@ from quorumlog.eventstore.models import Event
 from quorumlog.logger import text_of
 from quorumlog.ports import Clock
 from quorumlog.projections.databases import Database, rolling_back
-from quorumlog.projections.failures import failure_code, sqlstate
+from quorumlog.projections.failures import failure_code
 from quorumlog.projections.projection import Projection, check_result
 from quorumlog.projections.running_lock import RunningLock, create_lock_table
 from quorumlog.projections.stored_state import (
@@ -25,6 +25,7 @@ from quorumlog.projections.stored_state import (
     create_tables,
 )
 from quorumlog.projections.watchdog import Watchdog
+from quorumlog.sql_drivers import sqlstate
 
 
 class Failure(NamedTuple):
@@ -86,9 +87,8 @@ class Session:
         """
         database = self._database
         if not self._has_tables:
-            with self._watched():
-                create_tables(database)
-                create_lock_table(database)
+            create_tables(database, self._watched)
+            create_lock_table(database, self._watched)
             self._has_tables = True
         with self._watched():
             self._adopt(self._state.version(self._projection.version))

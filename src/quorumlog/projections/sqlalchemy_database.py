@@ -13,9 +13,9 @@ from quorumlog.projections.databases import (
     Dialect,
     begin_immediate,
     refuse_autocommit,
-    socket_of,
     unsupported,
 )
+from quorumlog.sql_drivers import DriverSocket
 
 
 class SqlAlchemyDatabase:
@@ -56,8 +56,12 @@ class SqlAlchemyDatabase:
     def was_disconnected(self) -> bool:
         return self._used is not None and self._used.invalidated
 
-    def socket(self) -> int | None:
-        return socket_of(self._driver)
+    def socket(self) -> DriverSocket | None:
+        if self.dialect == "sqlite":
+            return None
+        connection = self._connection
+        # At the end of each transaction, a session closes this and returns it to the pool.
+        return DriverSocket(self._driver, is_in_pool=lambda: connection.closed)
 
     def begin(self) -> None:
         self._used = self._connection

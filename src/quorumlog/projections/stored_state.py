@@ -6,13 +6,14 @@ that was set aside.
 
 import json
 from collections.abc import Sequence
+from contextlib import nullcontext
 from typing import Final, Literal, NamedTuple, cast
 
 from quorumlog.errors import ProjectionReplaced
 from quorumlog.eventstore.models import Event
 from quorumlog.logger import get_logger, text_of
 from quorumlog.projections import views
-from quorumlog.projections.databases import Database, has_table, transaction
+from quorumlog.projections.databases import Database, Guard, has_table, transaction
 from quorumlog.projections.projection import Projection
 
 _log = get_logger(__name__)
@@ -67,18 +68,23 @@ class FailedEvent(NamedTuple):
     attempts: int
 
 
-def create_tables(database: Database) -> None:
+def create_tables(database: Database, guard: Guard = nullcontext) -> None:
     """Create the tables of this module if necessary, in a transaction of their own."""
+
+    def exist() -> bool:
+        with guard():
+            return has_table(database, "quorumlog_failed_events")
+
     # The user of the database may be allowed to write to the tables, but not to create any.
-    if has_table(database, "quorumlog_failed_events"):
+    if exist():
         return
     try:
-        with transaction(database):
+        with guard(), transaction(database):
             for statement in _CREATE:
                 database.execute(statement)
     except Exception:
         # In PostgreSQL, this fails if another process creates them at the same time.
-        if not has_table(database, "quorumlog_failed_events"):
+        if not exist():
             raise
 
 

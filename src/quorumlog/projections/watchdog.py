@@ -1,18 +1,13 @@
-"""Ends a connection whose database does not answer.
+"""Ends a connection whose database does not answer."""
 
-Most drivers wait for an answer without a time limit, and nothing interrupts them. But they raise an
-error when another thread shuts down their socket.
-"""
-
-import os
-import socket
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Final
 
 from quorumlog.logger import get_logger
 from quorumlog.ports import Clock
+from quorumlog.sql_drivers import DriverSocket
 
 _log = get_logger(__name__)
 
@@ -35,29 +30,27 @@ class Watchdog:
         self._projection = projection
         self._least_s = timeout_s
         self._clock = clock
-        self._lock = threading.Lock()
-        self._descriptor: int | None = None
+        self._socket: DriverSocket | None = None
         self._is_closed = threading.Event()
         self._thread: threading.Thread | None = None
 
     @contextmanager
-    def watching(self, descriptor: int | None) -> Iterator[None]:
-        """Watch a transaction on the socket ``descriptor``. None: there is no known socket."""
-        if descriptor is not None:
-            self._start()
-            self.has_progress = True
-            # The driver may close its descriptor, and another file may then get the number.
-            self._descriptor = os.dup(descriptor)
+    def watching(self, socket: DriverSocket | None) -> Iterator[None]:
+        """Watch a transaction on ``socket``, and release that. None: there is no server."""
         begin_s = self._clock.monotonic_s()
         try:
+            if socket is not None:
+                self._start()
+                self.has_progress, self._socket = True, socket
             yield
         except Exception:
             if self._clock.monotonic_s() - begin_s >= self.timeout_s:
                 self.timeout_s = min(2 * self.timeout_s, MAX_TIMEOUT_S)
             raise
         finally:
-            if (own := self._take_descriptor()) is not None:
-                os.close(own)
+            self._socket = None
+            if socket is not None:
+                socket.release()
 
     def applied(self, elapsed_s: float) -> None:
         """A transaction has applied events in this time, so a longer limit is no longer needed."""
@@ -74,21 +67,14 @@ class Watchdog:
             thread.start()
             self._thread = thread
 
-    def _take_descriptor(self) -> int | None:
-        with self._lock:
-            descriptor, self._descriptor = self._descriptor, None
-        return descriptor
-
     def _watch(self) -> None:
         since_s = self._clock.monotonic_s()
         while not self._is_closed.wait(min(1.0, self._least_s / 10)):
-            now_s, timeout_s = self._clock.monotonic_s(), self.timeout_s
-            if self.has_progress or self._descriptor is None:
+            # In this order, a socket is not taken with the time of an earlier transaction.
+            socket, now_s, timeout_s = self._socket, self._clock.monotonic_s(), self.timeout_s
+            if self.has_progress or socket is None:
                 self.has_progress, since_s = False, now_s
-            elif now_s - since_s >= timeout_s and (own := self._take_descriptor()) is not None:
+            elif now_s - since_s >= timeout_s and socket.shut_down():
                 _log.warning(
                     "projection_timed_out", projection=self._projection, timeout_s=timeout_s
                 )
-                # The other end may have closed the connection already.
-                with suppress(OSError), socket.socket(fileno=own) as connection:
-                    connection.shutdown(socket.SHUT_RDWR)

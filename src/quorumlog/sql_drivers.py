@@ -1,0 +1,64 @@
+"""What projections and the outbox need of SQL drivers beyond PEP 249, without importing one."""
+
+import os
+import socket
+import stat
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+
+class DriverSocket:
+    """The socket of a driver's connection, if the driver shows it. Any thread may use this.
+
+    Most drivers wait for an answer without a time limit, and nothing interrupts them. But they
+    raise an error when another thread shuts down their socket.
+    """
+
+    def __init__(self, connection: Any, is_in_pool: Callable[[], bool] = lambda: False) -> None:
+        """``is_in_pool``: whether the connection was returned, so that others may use it."""
+        self._is_in_pool = is_in_pool
+        self._lock = threading.Lock()
+        self._descriptor: int | None = None
+        # Each driver has its own error for a closed connection.
+        with suppress(Exception):
+            descriptor = _descriptor_of(connection)
+            if stat.S_ISSOCK(os.fstat(descriptor).st_mode):
+                # The driver may close its descriptor, and another file may then get the number.
+                self._descriptor = os.dup(descriptor)
+
+    def shut_down(self) -> bool:
+        """Interrupt the driver. False: there is no connection to interrupt."""
+        with self._lock:
+            if self._descriptor is None or self._is_in_pool():
+                return False
+            descriptor, self._descriptor = self._descriptor, None
+            # The other end may have closed the connection already.
+            with suppress(OSError), socket.socket(fileno=descriptor) as connection:
+                connection.shutdown(socket.SHUT_RDWR)
+        return True
+
+    def release(self) -> None:
+        """Leave the connection as it is. After this, :meth:`shut_down` does nothing."""
+        with self._lock:
+            descriptor, self._descriptor = self._descriptor, None
+        if descriptor is not None:
+            os.close(descriptor)
+
+
+def _descriptor_of(connection: Any) -> int:
+    # These are of asyncpg and aiomysql.
+    if stream := getattr(connection, "_transport", None) or getattr(connection, "_writer", None):
+        return int(stream.get_extra_info("socket").fileno())
+    # pg8000 and PyMySQL have a socket. psycopg, psycopg2 and mysqlclient have the method.
+    owner = getattr(connection, "_usock", None) or getattr(connection, "_sock", connection)
+    return int(owner.fileno())
+
+
+def sqlstate(error: BaseException) -> str | None:
+    """The SQLSTATE in an error of a driver for PostgreSQL, also if SQLAlchemy has wrapped it."""
+    error = getattr(error, "orig", None) or error
+    if error.args and isinstance(error.args[0], dict):  # pg8000
+        return error.args[0].get("C")
+    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
