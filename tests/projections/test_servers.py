@@ -272,6 +272,23 @@ def test_a_transaction_that_lasts_longer_than_the_lease_keeps_the_lock(
         runner.wait_for(place_orders(store, "Eve"))
 
 
+def test_a_waiting_runner_does_not_end_the_session_of_an_earlier_owner(
+    store: EventStore, server: DatabaseServer
+) -> None:
+    """The row names the session of its last transaction, which a pool has given to the program."""
+    if server.is_postgresql:
+        pytest.skip("only with MySQL does a runner end other sessions")
+    with database_as("engine", server) as engine:
+        ProjectionRunner(counting_orders(), store, engine).catch_up()
+        server.execute(f"UPDATE {LOCKS} SET timeout_s = -1")
+        with engine.connect() as request, server.connect() as other_runner:
+            run(other_runner, f"SELECT 1 FROM {LOCKS} FOR UPDATE")
+            runner = ProjectionRunner(counting_orders(), store, server.connect, wait_for_lock=False)
+            with pytest.raises(ProjectionLocked):
+                runner.catch_up()
+            assert request.scalar(sql.text("SELECT 1")) == 1
+
+
 # -- failures of the database --------------------------------------------------------------------
 
 

@@ -216,7 +216,7 @@ class RunningLock:
         database, owner = self._database, self._owner
         is_free = f"(owner = ? OR expires_at < {self._now})"
         found = database.execute(
-            f"SELECT owner, {is_free} FROM {_TABLE} WHERE {_ROW}", owner, *self._key
+            f"SELECT owner, {is_free}, expires_at FROM {_TABLE} WHERE {_ROW}", owner, *self._key
         )
         if (found and not found[0][1]) or self._old_runner_works(position):
             return False
@@ -228,8 +228,8 @@ class RunningLock:
             *(*self._key, owner),
         ):
             return True
-        if database.dialect == "mysql":
-            self._end_silent_transaction()
+        if found and database.dialect == "mysql":
+            self._end_silent_transaction(found[0][2])
         if found and found[0][0] == owner:
             raise TimeoutError("the database has not ended the transaction of a lost connection")
         return False
@@ -242,23 +242,27 @@ class RunningLock:
             *self._key,
         )
 
-    def _end_silent_transaction(self) -> None:
+    def _end_silent_transaction(self, committed_expiry: float) -> None:
         """End the transaction that has locked the row, if its runner has been silent for too long.
 
         MySQL has no time limit for one transaction. One for the session would remain in a pool.
+
+        Only a change that is not committed names the session of that transaction. A committed one
+        names a session that the program may use by now, or that has got the id after a restart.
         """
         database = self._database
         # As a statement, because a session of SQLAlchemy must keep its connection.
         database.execute("ROLLBACK")
         database.execute("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED")
-        for (session,) in database.execute(
-            f"SELECT id FROM {_TABLE} JOIN information_schema.processlist ON id = session_id "
-            f"WHERE {_ROW} AND command = 'Sleep' AND time > timeout_s",
+        for session, expiry in database.execute(
+            f"SELECT id, expires_at FROM {_TABLE} JOIN information_schema.processlist "
+            f"ON id = session_id WHERE {_ROW} AND command = 'Sleep' AND time > timeout_s",
             *self._key,
         ):
-            # It may have ended meanwhile, or belong to another user.
-            with suppress(Exception):
-                database.execute(f"KILL {int(session)}")
+            if expiry != committed_expiry:
+                # It may have ended meanwhile, or belong to another user.
+                with suppress(Exception):
+                    database.execute(f"KILL {int(session)}")
 
     def _old_runner_works(self, position: int) -> bool:
         """Whether a runner of release 0.2 has its lock, which belongs to its session."""
