@@ -168,7 +168,7 @@ def test_a_database_for_asyncio_is_refused(store: EventStore, open_database: Any
         ProjectionRunner(counting_orders(), store, database).catch_up()
 
 
-@pytest.mark.parametrize("timeout_s", [0, -1, float("nan"), float("inf"), None])
+@pytest.mark.parametrize("timeout_s", [0, -1, float("nan"), float("inf"), "30"])
 def test_a_wrong_timeout_is_refused(store: EventStore, path: Path, timeout_s: Any) -> None:
     with pytest.raises(ConfigError, match="timeout_s must be more than 0"):
         ProjectionRunner(counting_orders(), store, path, timeout_s=timeout_s)

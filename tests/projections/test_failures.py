@@ -197,6 +197,21 @@ def test_a_failure_of_the_database_is_no_attempt_however_it_is_raised(
     assert (failures, orders_in(path)) == ([], {"Ada": 2})
 
 
+def test_only_catch_up_gives_up_a_database_that_keeps_failing(
+    store: EventStore, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorumlog.projections.worker._FAILURES_OF_JOB", 3)
+    failures = [write_read_only] * 20
+    projection = counting_orders(before=lambda _, db: failures and failures.pop()(db))
+    appended = place_orders(store, "Ada")
+    with pytest.raises(sqlite3.OperationalError, match="readonly"):
+        ProjectionRunner(projection, store, path, attempts=1, set_aside=True).catch_up()
+    assert len(failures) == 16
+    with ProjectionRunner(projection, store, path) as runner:
+        runner.wait_for(appended)
+    assert (failures, orders_in(path)) == ([], {"Ada": 1})
+
+
 def test_a_database_that_is_full_at_the_commit_is_no_attempt(store: EventStore, path: Path) -> None:
     projection, pages = Projection("notes"), [1_000_000, 1, 1]
 

@@ -6,6 +6,7 @@ import pytest
 
 from quorumlog.eventstore import EventStore, NewEvent
 from quorumlog.projections import Projection
+from quorumlog.projections.databases import database_source
 from quorumlog.projections.worker import Options, Worker
 
 
@@ -21,7 +22,7 @@ def test_reading_the_next_events_is_part_of_the_pause(
         clock.now_s += 0.08
 
     session = SimpleNamespace(apply=apply, position=0, blocks_writers=True)
-    worker = Worker(Projection("orders"), None, Options(), clock)
+    worker = Worker(Projection("orders"), database_source(":memory:"), Options(), clock)
     slept: list[float] = []
     worker.wakeup.sleep = slept.append
     worker.apply(session, events)

@@ -571,6 +571,35 @@ def test_a_setup_and_an_event_that_need_longer_than_the_timeout_finish_at_last(
 
 
 @pytest.mark.slow
+def test_a_runner_that_starts_waits_for_its_setup_that_the_server_still_runs(
+    store: EventStore, server: DatabaseServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not server.is_postgresql:
+        pytest.skip("MySQL has committed before it calls `setup`")
+    monkeypatch.setattr("quorumlog.projections.worker._MAX_DATABASE_DELAY_S", 0.01)
+    statements = ["SELECT pg_sleep(2)"]
+    projection = counting_orders()
+    projection.setup(lambda db: run(db, statements.pop() if statements else "SELECT 1"))
+    place_orders(store, "Ada")
+    ProjectionRunner(projection, store, server.connect, timeout_s=0.5).catch_up()
+    assert orders_in(server) == {"Ada": 1}
+
+
+@pytest.mark.slow
+def test_a_runner_with_only_a_connection_gives_a_slow_handler_more_time(
+    store: EventStore, server: DatabaseServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It could not try again."""
+    monkeypatch.setattr("quorumlog.projections.worker._TIMEOUT_S", 0.1)
+    statement = "SELECT pg_sleep(0.5)" if server.is_postgresql else "DO SLEEP(0.5)"
+    projection = counting_orders(after=lambda _, db: run(db, statement))
+    place_orders(store, "Ada")
+    with closing(server.connect()) as connection:
+        ProjectionRunner(projection, store, connection).catch_up()
+    assert orders_in(server) == {"Ada": 1}
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "slow_part", ["CREATE TABLE IF NOT EXISTS quorumlog_projections", "SELECT 7"]
 )

@@ -55,9 +55,9 @@ class AsyncProjectionRunner(RunnerBase[AsyncEventStore]):
     async def catch_up(self) -> None:
         """Apply the events that the store has, and end. For jobs and tests.
 
-        Raises the errors of :meth:`ProjectionRunner.run`.
+        Raises the errors of :meth:`ProjectionRunner.catch_up`.
         """
-        self._begin()
+        self._begin(is_job=True)
         await self._run(follow=False)
 
     async def stop(self) -> None:

@@ -57,9 +57,9 @@ class ProjectionRunner(RunnerBase[EventStore]):
         """Apply the events that the store has, in this thread, and end. For jobs and tests.
 
         By default, this first waits until no other runner works on the version. Raises the errors
-        of :meth:`run`.
+        of :meth:`run`, and that of the database if it has failed for 5 minutes without progress.
         """
-        self._begin()
+        self._begin(is_job=True)
         self._run(follow=False)
 
     def stop(self) -> None:

@@ -33,7 +33,7 @@ class RunnerBase(Generic[Store]):
         set_aside: bool = False,
         keep_replaced: bool = False,
         wait_for_lock: bool = True,
-        timeout_s: float = 30.0,
+        timeout_s: float | None = None,
     ) -> None:
         """
         Args:
@@ -54,7 +54,8 @@ class RunnerBase(Generic[Store]):
                 same version. True: wait until that one has ended. False: raise ProjectionLocked.
             timeout_s: how long one event, or the creation of the tables, may take with PostgreSQL
                 or MySQL. Then the runner takes the connection for lost, and tries again with twice
-                the time.
+                the time. None: 30 s, or 10 minutes if it only has a connection of a driver, with
+                which it cannot try again.
 
         Raises:
             ConfigError: an argument cannot be used.
@@ -71,11 +72,12 @@ class RunnerBase(Generic[Store]):
         """How far the projection is, and its last error. Any thread may read it."""
         return self._worker.progress
 
-    def _begin(self) -> None:
+    def _begin(self, *, is_job: bool = False) -> None:
         self._affinity.check_process()
         if self._has_started:
             raise Closed("this projection runner was started before: create a new one")
         self._has_started = True
+        self._worker.is_job = is_job
 
     def _when_applied(self, events: Applied) -> Future[None]:
         self._affinity.check_process()

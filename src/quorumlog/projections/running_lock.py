@@ -65,6 +65,10 @@ class LockLost(Exception):
     """Another runner has taken the lock."""
 
 
+class TransactionRemains(TimeoutError):
+    """The database still runs a transaction on a lost connection of this runner."""
+
+
 def new_owner() -> str:
     """The name of a runner in the table, which also shows an operator where it runs."""
     return f"{ascii(socket.gethostname())[1:-1]:.64}:{os.getpid()}:{secrets.token_hex(8)}"
@@ -153,7 +157,7 @@ class RunningLock:
         """False: another runner has the lock. ``position`` is that of the version.
 
         Raises:
-            TimeoutError: a transaction on a lost connection of this runner has not ended yet.
+            TransactionRemains
         """
         database = self._database
         is_sqlite = database.dialect == "sqlite"
@@ -231,7 +235,9 @@ class RunningLock:
         if found and database.dialect == "mysql":
             self._end_silent_transaction(found[0][2])
         if found and found[0][0] == owner:
-            raise TimeoutError("the database has not ended the transaction of a lost connection")
+            raise TransactionRemains(
+                "the database has not ended the transaction of a lost connection"
+            )
         return False
 
     def _insert_row(self) -> None:

@@ -20,7 +20,7 @@ from quorumlog.projections.databases import DatabaseSource
 from quorumlog.projections.failures import failure_code
 from quorumlog.projections.progress import Progress, RunnerState, Waiters
 from quorumlog.projections.projection import Projection
-from quorumlog.projections.running_lock import LockLost, new_owner
+from quorumlog.projections.running_lock import LockLost, TransactionRemains, new_owner
 from quorumlog.projections.session import PositionMoved, Session
 from quorumlog.projections.watchdog import MAX_TIMEOUT_S, Watchdog
 from quorumlog.scalars import convert_fields
@@ -44,6 +44,12 @@ _MAX_DELAY_S: Final = 30.0
 _MAX_DATABASE_DELAY_S: Final = 5.0
 _FAILURES_AT_START: Final = 7
 """How often a runner that starts tries again. The delays add up to 11 s."""
+_FAILURES_OF_JOB: Final = 65
+"""How often ``catch_up`` tries again without progress. The delays add up to 5 minutes."""
+
+_TIMEOUT_S: Final = 30.0
+_ONLY_CONNECTION_TIMEOUT_S: Final = 600.0
+"""A runner that cannot connect again has no second try for a slow handler."""
 
 _POLL_S: Final = 1.0
 """A runner without new events checks this often whether its version was dropped or replaced, and
@@ -84,13 +90,15 @@ class Options:
     set_aside: bool = False
     keep_replaced: bool = False
     wait_for_lock: bool = True
-    timeout_s: float = 30.0
+    timeout_s: float | None = None
 
     def __post_init__(self) -> None:
         convert_fields(self)
         if type(self.attempts) is not int or self.attempts < 1:
             raise ConfigError(f"attempts must be a number from 1 on, not {self.attempts!r}")
-        if not isinstance(self.timeout_s, int | float) or not 0 < self.timeout_s <= MAX_TIMEOUT_S:
+        if self.timeout_s is not None and not (
+            isinstance(self.timeout_s, int | float) and 0 < self.timeout_s <= MAX_TIMEOUT_S
+        ):
             raise ConfigError(
                 f"timeout_s must be more than 0 and at most {MAX_TIMEOUT_S}, not {self.timeout_s!r}"
             )
@@ -107,6 +115,7 @@ class Worker:
             prevented it.
         poll_s: when there are no new events for this time, the runner calls
             :meth:`check_version`.
+        is_job: whether a caller waits for the end, so that the database may not fail for ever.
     """
 
     def __init__(
@@ -120,12 +129,14 @@ class Worker:
         self.waiters = Waiters()
         self.wakeup = Wakeup()
         self.poll_s: Final = _POLL_S
+        self.is_job = False
         self._projection = projection
         self._source = source
         self._options = options
         self._clock = clock
         self._owner = new_owner()
-        self._watchdog = Watchdog(projection.name, options.timeout_s, clock)
+        usual_s = _TIMEOUT_S if source.can_reopen else _ONLY_CONNECTION_TIMEOUT_S
+        self._watchdog = Watchdog(projection.name, options.timeout_s or usual_s, clock)
         self._session: Session | None = None
         self._state: RunnerState = "starting"
         self._position = 0
@@ -133,6 +144,8 @@ class Worker:
         self._error: BaseException | None = None
         self._failures = 0
         """Errors of the database since it last worked."""
+        self._tries = 0
+        """Those of them at which it was not still running a slow statement of this runner."""
         self._limit = _FIRST_EVENTS
         """The number of events in the next transaction."""
         self._paused_until_s = 0.0
@@ -202,7 +215,7 @@ class Worker:
     def _delays_start(self, error: Exception) -> bool:
         """Whether to try again. A wrong address, password or path is reported at once."""
         code = failure_code(error)
-        if self._failures >= _FAILURES_AT_START:
+        if self._tries >= _FAILURES_AT_START:
             return False
         if self._session is None:
             return code is not None and code.startswith("SQLITE_BUSY")
@@ -242,7 +255,7 @@ class Worker:
     def _succeeded(self, session: Session) -> None:
         """A transaction was committed."""
         self._advanced(session)
-        self._error, self._failures = None, 0
+        self._error, self._failures, self._tries = None, 0, 0
 
     def _set_opened(self) -> None:
         if not self.opened.done():
@@ -252,10 +265,13 @@ class Worker:
         """Wait before the database is opened again.
 
         Raises:
-            Exception: ``error``, if the program's own connection is lost.
+            Exception: ``error``, if the program's own connection is lost, or a job gives up.
         """
         self._failures += 1
+        self._tries += not isinstance(error, TransactionRemains)
         self._error = error
+        if self.is_job and self._tries > _FAILURES_OF_JOB:
+            raise error
         code = failure_code(error)
         self._log("warning", "projection_database_failed", error=error_text(error), code=code)
         session = self._session
