@@ -53,9 +53,12 @@ async def error_of(broker: FakeBroker, name: str, request: Any) -> QuorumlogErro
         (response,) = [each async for each in service.ProduceStream(stream_of(request), None)]
         error = response.error
         return error_from(error.reason, error.message, error.metadata) if error.reason else None
+    if name == "ConsumeSelected":
+        request.offset = 0
+        request = stream_of(request)
     answer = getattr(service, name)(request, FakeContext())
     try:
-        if name == "Consume":
+        if name.startswith("Consume"):
             async for _ in answer:
                 pass
         else:

@@ -502,7 +502,10 @@ class FakeBroker:
     def select(
         self, reader: SelectingReader, topic: str, partition: int, topic_id: TopicId
     ) -> Selections:
-        raise NotImplementedError("tests of selections use the real broker")
+        """Only checks the request: the reader is told of no batch."""
+        selections = Selections()
+        selections.join(reader, self._led(topic, partition, topic_id).high_watermark)
+        return selections
 
     async def find_offset(
         self, topic: str, partition: int, start: Start, topic_id: TopicId = ANY_TOPIC
