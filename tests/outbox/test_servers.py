@@ -349,10 +349,11 @@ async def test_the_time_limit_spares_a_connection_that_is_back_in_a_pool(shop, s
         free.put(connection)
         connection.close = lambda: free.put(connection)
         engine.connect().close()
-        database = Database(engine, timeout_s=1)
+        database = Database(engine, timeout_s=60)
         try:
             await database.run(lambda _: None)
             assert free.get() is connection
+            database._timeout_s = 0.1
             with pytest.raises(sql.exc.OperationalError, match="has not answered"):
                 await database.run(lambda _: None)
             await database.close()

@@ -607,7 +607,7 @@ def test_the_timeout_spares_a_connection_that_a_session_has_returned_to_its_pool
     store: EventStore, server: DatabaseServer, slow_part: str
 ) -> None:
     sleep = "SELECT pg_sleep(1)" if server.is_postgresql else "DO SLEEP(1)"
-    projection = counting_orders(after=at_eve(lambda db: (db.commit(), run(db, "SELECT 7"))))
+    projection = counting_orders(after=lambda _, db: (db.commit(), run(db, "SELECT 7")))
     place_orders(store, "Eve")
     with database_as("engine", server) as engine, ExitStack() as stack:
         with engine.connect(), engine.connect():
