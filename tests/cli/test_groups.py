@@ -377,9 +377,9 @@ def test_only_a_signal_ends_a_worker_and_that_costs_no_attempt(client: Client, s
 
 @pytest.mark.slow
 def test_a_job_that_crashes_its_worker_becomes_a_dead_letter(client: Client, start) -> None:
-    fill(client, "h", [b"1"])
-    assert start("work tasks:crashing --topic h --group h --max-attempts 1 --ttl 3").wait(60) == 9
-    with client.queue("h", "h", max_attempts=1) as queue, ThreadPoolExecutor() as pool:
+    fill(client, "k", [b"1"])
+    assert start("work tasks:crashing --topic k --group k --max-attempts 1 --ttl 3").wait(60) == 9
+    with client.queue("k", "k", max_attempts=1) as queue, ThreadPoolExecutor() as pool:
         pool.submit(queue.get)
-        wait_for("the dead letter", lambda: client.group("h").describe().dead_letters == {"h": 1})
+        wait_for("the dead letter", lambda: client.group("k").describe().dead_letters == {"k": 1})
         queue.close()
