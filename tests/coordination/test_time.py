@@ -212,7 +212,8 @@ async def test_closing_loses_held_locks_and_ends_waiting_calls(client):
     table = client.table("t1")
     await table.put("a", b"")
     held = await client.lock("l").acquire()
-    calls = [client.lock("l").acquire(), anext(table.watch()), client.election("l").run(None)]
+    campaign = client.election("l").run(lambda leadership: asyncio.sleep(0))
+    calls = [client.lock("l").acquire(), anext(table.watch()), campaign]
     waiting = asyncio.gather(*calls, return_exceptions=True)
     await until_queued(client, "l", 3)
     start_s = now_s()

@@ -14,7 +14,7 @@ from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.duplex_handler import duplex_handler
 from quorumlog.api.status import abort
 from quorumlog.client.grpc_transport import SWITCH_AFTER_RESPONSES, GrpcConnection
-from quorumlog.client.retry import had_no_effect
+from quorumlog.doubt import had_no_effect
 from quorumlog.errors import NotLeader, QuorumlogError, Unavailable
 from quorumlog.tcp_streams import switching
 from quorumlog.tcp_streams.framing import length_prefix
