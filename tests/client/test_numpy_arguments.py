@@ -265,7 +265,9 @@ def _projections(sweep: Sweep, store: Any, path: Path) -> None:
     position = store.append("b", NewEvent(type="bad")).position
     is_for_asyncio = isinstance(store.target, quorumlog.AsyncEventStore)
     cls = AsyncProjectionRunner if is_for_asyncio else ProjectionRunner
-    with sweep(cls)(projection, store, path, attempts=1, set_aside=True) as runner:
+    with sweep(cls)(
+        projection, store, path, attempts=1, set_aside=True, timeout_s=LONG_S
+    ) as runner:
         runner.wait_for(position, timeout_s=LONG_S)
         with pytest.raises(TimeoutError):
             runner.wait_for(position + 1, timeout_s=SHORT_S)
