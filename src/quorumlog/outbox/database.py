@@ -7,6 +7,7 @@ which the relay can leave behind.
 import asyncio
 import contextvars
 import math
+import re
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -32,6 +33,7 @@ _CLOSE_S: Final = 1.0
 """The time that a call gets to end by itself, before it is interrupted."""
 _CANCEL_S: Final = 0.5
 _NAME: Final = "quorumlog-outbox"
+_VERB: Final = re.compile(r"^(SELECT|UPDATE|DELETE)\b")
 _MAX_ABANDONED: Final = 16
 """Of calls that do not end. A thread cannot be interrupted while its driver connects."""
 
@@ -113,6 +115,10 @@ class Database:
             ):
                 if self.has_transactions:
                     self._limit_transaction(connection)
+                elif engine.dialect.name == "mysql":
+                    sql.event.listen(
+                        connection, "before_cursor_execute", self._limited, retval=True
+                    )
                 return work(connection)
         except Exception as error:
             return error
@@ -124,6 +130,14 @@ class Database:
             f"SELECT set_config('statement_timeout', '{limit_ms}', true), "
             f"set_config('idle_in_transaction_session_timeout', '{limit_ms}', true)"
         ).close()
+
+    def _limited(
+        self, connection: object, cursor: object, statement: str, values: object, *_: object
+    ) -> tuple[str, object]:
+        """With TLS, MySQL lets a closed connection wait for a locked table, until it has no
+        connections left. A hint, unlike a setting, cannot remain in a pool. MariaDB ignores it."""
+        hint = f"/*+ SET_VAR(lock_wait_timeout = {math.ceil(self._timeout_s)}) */"
+        return _VERB.sub(rf"\g<0> {hint}", statement), values
 
 
 class _Link(ABC):
