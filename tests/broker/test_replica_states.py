@@ -3,6 +3,8 @@
 import asyncio
 from typing import cast
 
+import pytest
+
 from quorumlog.api.peer_messages import node_report_of, replica_states_reply
 from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.broker.status.replica_states import (
@@ -56,6 +58,7 @@ async def test_followers_are_in_sync_under_load_and_while_the_group_is_quiesced(
 
 
 @simulated
+@pytest.mark.slow
 async def test_a_restarted_replica_is_behind_until_it_has_caught_up() -> None:
     cluster = Cluster(3)
     # The transfer is slow, so that catching up takes a while.

@@ -313,6 +313,7 @@ def test_the_defaults_of_work_are_those_of_the_api() -> None:
     assert defaults["max_attempts"] == QueueSettings().max_attempts
 
 
+@pytest.mark.slow
 def test_workers_retry_and_end_although_their_handlers_hang(client: Client, start) -> None:
     """In one test, because the processes then start and end at the same time."""
     fill(client, "e", [b'"good"', b'"bad"', b"{", b'"exit"', b'"slow"'])

@@ -155,6 +155,7 @@ exec "$3" "$4" "$1"
 """
 
 
+@pytest.mark.slow
 def test_a_changed_address_of_a_host_name_is_found_immediately(tmp_path: Path) -> None:
     """Even if the name did not exist for a while."""
     hosts, nameservers = tmp_path / "hosts", tmp_path / "resolv.conf"

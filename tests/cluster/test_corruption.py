@@ -49,6 +49,7 @@ def test_a_node_resyncs_a_damaged_replica_while_the_partition_stays_available(
     succeed(cluster.servers, "log", "verify", str(victim.data))
 
 
+@pytest.mark.slow
 def test_a_node_repairs_a_damaged_segment_without_copying_others(
     cluster: LocalCluster, client: Client
 ) -> None:

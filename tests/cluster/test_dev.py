@@ -107,6 +107,7 @@ def test_dev_restarts_a_killed_node_and_ends_on_ctrl_c(dev: Dev) -> None:
     assert "Traceback" not in dev.output
 
 
+@pytest.mark.slow
 def test_nodes_end_if_dev_is_killed(tmp_path: Path) -> None:
     dev = Dev(tmp_path, nodes=2)
     try:

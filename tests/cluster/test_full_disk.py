@@ -105,6 +105,7 @@ async def test_a_cluster_continues_if_the_disk_of_one_node_is_full(
         assert '"disk_has_space_again"' in cluster.nodes[0].output.read_text()
 
 
+@pytest.mark.slow
 def test_retention_and_trimming_free_full_disks_after_a_restart(tmp_path: Path) -> None:
     with contextlib.ExitStack() as disks:
         data = [tmp_path / f"node-{number}" / "data" for number in (1, 2, 3)]

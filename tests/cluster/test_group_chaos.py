@@ -52,6 +52,7 @@ async def kill(node: NodeProcess) -> None:
     await asyncio.to_thread(node.wait_serving)
 
 
+@pytest.mark.slow
 async def test_groups_and_queues_hold_while_members_and_nodes_are_killed_and_paused(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:

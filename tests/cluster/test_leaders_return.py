@@ -2,12 +2,15 @@
 
 from collections import Counter
 
+import pytest
+
 from quorumlog.testing import Cluster
 from support.waiting import wait_for
 
 PARTITIONS = 30
 
 
+@pytest.mark.slow
 def test_a_restarted_node_leads_the_same_partitions_again() -> None:
     with Cluster(leader_return_ms=500) as cluster, cluster.client() as client:
         client.create_topic("t", partitions=PARTITIONS, replicas=3)

@@ -57,6 +57,7 @@ def test_a_cluster_tracks_a_node_that_leaves_moves_fails_and_returns(three: Loca
         wait_for_record(client, "present", node.listen)
 
 
+@pytest.mark.slow
 def test_a_cluster_ignores_false_gossip_about_nodes(three: LocalCluster) -> None:
     """Three foreign gossip members: one with the id of node-2, one with an unknown id and the
     address of node-1, and one that is not a node, like a Serf agent."""

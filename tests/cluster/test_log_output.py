@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from examples.local_cluster import free_address, serves
 from quorumlog import Client
 from quorumlog.system import environment_without_settings
@@ -77,6 +79,7 @@ def waiting_bytes(descriptor: int) -> int:
     return count[0]
 
 
+@pytest.mark.slow
 def test_a_node_works_if_the_reader_of_its_log_has_ended(tmp_path: Path) -> None:
     reading, writing = os.pipe()
     with node(tmp_path, writing) as (process, listen):
@@ -87,6 +90,7 @@ def test_a_node_works_if_the_reader_of_its_log_has_ended(tmp_path: Path) -> None
         assert process.wait(timeout=10) == 0
 
 
+@pytest.mark.slow
 def test_a_node_works_if_the_disk_of_its_log_output_is_full(tmp_path: Path) -> None:
     with node(tmp_path, None, before="2>/dev/full") as (process, listen):
         use(listen)
@@ -94,6 +98,7 @@ def test_a_node_works_if_the_disk_of_its_log_output_is_full(tmp_path: Path) -> N
         assert process.wait(timeout=10) == 0
 
 
+@pytest.mark.slow
 def test_a_node_replaces_closed_standard_streams(tmp_path: Path) -> None:
     with node(tmp_path, None, before="<&- >&- 2>&-") as (process, listen):
         use(listen)
@@ -103,6 +108,7 @@ def test_a_node_replaces_closed_standard_streams(tmp_path: Path) -> None:
         assert process.wait(timeout=10) == 0
 
 
+@pytest.mark.slow
 def test_a_node_logs_and_ignores_a_hangup(tmp_path: Path) -> None:
     log = tmp_path / "log"
     with log.open("wb") as output, node(tmp_path, output.fileno()) as (process, listen):

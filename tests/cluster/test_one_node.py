@@ -123,6 +123,7 @@ def test_a_second_node_with_the_same_node_id_is_refused(node: NodeProcess, tmp_p
     assert serves(node.listen)
 
 
+@pytest.mark.slow
 def test_a_data_directory_of_another_cluster_is_refused(node: NodeProcess, tmp_path: Path) -> None:
     other = NodeProcess("other", tmp_path / "other", listen=free_address(), gossip=free_address())
     other.start()

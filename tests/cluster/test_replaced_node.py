@@ -77,6 +77,7 @@ def test_an_empty_node_replaces_a_lost_one(
     assert "was removed from this cluster" in old.last_output()
 
 
+@pytest.mark.slow
 def test_a_running_node_is_drained_and_removed(
     four: tuple[LocalCluster, NodeProcess],
 ) -> None:

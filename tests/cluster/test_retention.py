@@ -60,6 +60,7 @@ def look(client: Client) -> tuple[int, list[int], tuple[int, int]] | None:
     return start, offsets, (caught.value.start, caught.value.end)
 
 
+@pytest.mark.slow
 def test_old_records_are_deleted_on_all_nodes_and_stay_deleted_after_a_restart(
     cluster_with_retention: LocalCluster, tmp_path: Path
 ) -> None:

@@ -38,7 +38,8 @@ def make_node(
     )
 
 
-@pytest.mark.parametrize("commit", [pytest.param(RELEASE_0_1, marks=pytest.mark.slow), RELEASE_0_2])
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", [RELEASE_0_1, RELEASE_0_2])
 def test_a_rolling_upgrade_loses_no_record(
     commit: str, tmp_path: Path, places: list[tuple[str, str]]
 ) -> None:
@@ -82,6 +83,7 @@ def test_a_rolling_upgrade_loses_no_record(
                 node.kill()
 
 
+@pytest.mark.slow
 def test_an_upgraded_node_replaces_a_replica_that_a_program_has_changed(
     tmp_path: Path, places: list[tuple[str, str]]
 ) -> None:

@@ -74,6 +74,7 @@ def check_cluster_continues(
         wait_for(f"{wrong.name} to lead nothing", leads_nothing, LIMIT_S)
 
 
+@pytest.mark.slow
 def test_a_new_cluster_forms_and_reports_a_wrong_port(tmp_path: Path) -> None:
     wrong_address = free_address()
     places = [Place(free_address(), free_address()) for _ in range(2)]

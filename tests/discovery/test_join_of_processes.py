@@ -8,6 +8,8 @@ import asyncio
 from contextlib import AsyncExitStack
 from typing import Final
 
+import pytest
+
 from bench.gossip_member import MemberProcess
 from quorumlog.discovery.config import GossipConfig
 
@@ -15,6 +17,7 @@ _PATIENCE_S: Final = 20.0
 """Most joins take less than 0.1 s."""
 
 
+@pytest.mark.slow
 async def test_each_of_five_processes_sees_all_joins() -> None:
     names = [f"member-{number}" for number in range(1, 6)]
     async with AsyncExitStack() as stack:

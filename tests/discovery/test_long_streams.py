@@ -91,6 +91,7 @@ async def test_streams_with_shared_lock_make_one_step_per_turn() -> None:
     assert turns.stop() >= 8 * (steps - 1)
 
 
+@pytest.mark.slow
 async def test_largest_state_is_accepted_plain_and_compressed() -> None:
     records = tuple(
         MemberRecord(

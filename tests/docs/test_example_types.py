@@ -4,11 +4,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from docs.examples import PAGES, ROOT, examples
 
 STATE_MACHINE = ROOT / "docs" / "guides" / "state-machine.md"
 
 
+@pytest.mark.slow
 def test_the_examples_have_the_types_that_quorumlog_declares(tmp_path: Path) -> None:
     for page in PAGES:
         for example in examples(page):

@@ -139,6 +139,7 @@ def test_an_encoded_plan_decodes_to_the_same_plan() -> None:
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 def test_the_demo_runs_with_real_nodes(tmp_path: Path) -> None:
     lines: list[str] = []
     run_demo(tmp_path, lines.append)

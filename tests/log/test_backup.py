@@ -38,6 +38,7 @@ def values(path: Path) -> list[bytes]:
         return [record.value or b"" for record in log.read()]
 
 
+@pytest.mark.slow
 def test_a_backup_contains_all_records_acknowledged_before_it(tmp_path: Path) -> None:
     """A thread writes; the log is compacted and deleted from all the time."""
     live, copy = tmp_path / "live", tmp_path / "copy"

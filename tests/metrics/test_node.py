@@ -257,6 +257,7 @@ async def test_sizes_and_ages_of_segments_that_are_only_on_disk(tmp_path):
         ]
 
 
+@pytest.mark.slow
 async def test_a_scrape_survives_changes_between_its_slices(node, client, monkeypatch):
     monkeypatch.setattr(time_slices, "SLICE_S", 0)
 

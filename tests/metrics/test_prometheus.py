@@ -64,6 +64,7 @@ def test_rules_and_dashboard_name_only_metrics_labels_and_reasons_that_exist():
 
 
 @needs_prometheus
+@pytest.mark.slow
 def test_each_alert_fires_when_it_should_and_not_otherwise():
     promtool("check", "rules", "--lint=all", "--lint-fatal", RULES)
     promtool("test", "rules", RULE_TESTS)

@@ -113,6 +113,7 @@ async def test_an_event_store_continues_as_a_replicated_topic(tmp_path: Path) ->
         assert versions == [(31,), (31,)]
 
 
+@pytest.mark.slow
 async def test_logs_in_any_state_keep_their_offsets(tmp_path: Path) -> None:
     write_new_key(str(tmp_path / "keys"), None, date(2026, 12, 1))
     with quorumlog.open(tmp_path / "shortened", segment_bytes=1024) as log:

@@ -359,6 +359,7 @@ async def test_start_and_close_of_a_node_can_be_called_in_any_order(tmp_path: Pa
         await ready
 
 
+@pytest.mark.slow
 async def test_a_copy_of_a_running_node_is_refused(tmp_path: Path) -> None:
     async with cluster_of(3, tmp_path) as nodes:
         shutil.copytree(tmp_path / "1", tmp_path / "copy")
@@ -371,6 +372,7 @@ async def test_a_copy_of_a_running_node_is_refused(tmp_path: Path) -> None:
             await client.create_topic("t", partitions=3, replicas=3)
 
 
+@pytest.mark.slow
 async def test_a_node_of_another_cluster_is_refused(tmp_path: Path) -> None:
     async with cluster_of(1, tmp_path / "one"), cluster_of(1, tmp_path / "two") as (second,):
         pass

@@ -31,7 +31,7 @@ pytestmark = pytest.mark.cluster
 
 SERVERS = [
     postgresql,
-    mariadb,
+    pytest.param(mariadb, marks=pytest.mark.slow),
     pytest.param(pgbouncer, marks=pytest.mark.slow),
     pytest.param(mysql, marks=pytest.mark.slow),
 ]
@@ -151,6 +151,7 @@ def calls_in_progress():
 # -- open transactions -------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_row_that_commits_after_a_higher_id_is_not_skipped(shop, server, driver) -> None:
     large = bytes(range(256)) * 1000
     async with engine_of(server, driver) as engine:

@@ -66,6 +66,7 @@ async def append_at(node, token):
             raise error_from_rpc(error) from None
 
 
+@pytest.mark.slow
 async def test_a_withdrawal_under_load_holds_on_all_nodes_when_it_returns(tmp_path):
     async with AsyncExitStack() as stack:
         nodes = await started(stack, tmp_path, *[token_settings(tmp_path)] * 3)

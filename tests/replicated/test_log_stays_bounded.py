@@ -177,6 +177,7 @@ class _Counter:
 
 
 @simulated
+@pytest.mark.slow
 async def test_commands_continue_after_old_files_are_deleted_from_a_full_disk() -> None:
     config = ReplicationConfig(state_interval_bytes=1 << 30, disk_full_retry_s=0.5)
     group = VirtualGroup(config=config)

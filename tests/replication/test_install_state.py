@@ -146,6 +146,7 @@ async def test_a_replica_has_nothing_to_read_until_its_log_has_passed_the_state(
 
 
 @simulated
+@pytest.mark.slow
 async def test_a_power_cut_at_any_moment_of_it_is_fine() -> None:
     clusters = []  # what has died in them is kept from the destructors
     emptied = 0

@@ -177,6 +177,7 @@ def test_seeds_have_all_kinds_of_settings() -> None:
     assert 100 < sum(swarm.churns for swarm in swarms) < 200
 
 
+@pytest.mark.slow
 def test_with_fsync_interval_nodes_lose_power_only_at_the_end() -> None:
     killed = 0
     for swarm in CRASHING:

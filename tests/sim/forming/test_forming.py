@@ -84,6 +84,7 @@ def test_in_some_seeds_nodes_are_lost_and_proposals_are_aborted() -> None:
     assert sum(result.late for result in results) > 15
 
 
+@pytest.mark.slow
 def test_a_run_does_not_depend_on_hashes_or_addresses() -> None:
     code = "from sim.forming.simulation import run; print([run(seed).digest for seed in range(6)])"
     assert len(outputs_of(code)) == 1
