@@ -1,0 +1,78 @@
+"""Reads what the backup of a node contains: its manifest, its metadata and its snapshots."""
+
+from contextlib import suppress
+from typing import Any, Final
+
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.errors import (
+    UnusableDirectory,
+)
+from quorumlog.log.backup.destination import read_manifest
+from quorumlog.log.backup.log_copy import LogCopy
+from quorumlog.log.batch import Kind
+from quorumlog.log.config import LogConfig
+from quorumlog.log.log import Log
+from quorumlog.log.state_snapshot import (
+    LogOrigin,
+    load_newest,
+    snapshot_index_of,
+)
+from quorumlog.ports import Clock, Disk
+from quorumlog.types import Offset
+
+KIND: Final = "node"
+SCRATCH: Final = "metadata"
+
+
+def manifest_of(disk: Disk, backup: str) -> dict[str, Any]:
+    """Read the manifest of the backup of a node. Raises UnusableDirectory if it is not one."""
+    manifest = read_manifest(disk, backup)
+    if manifest.get("kind") != KIND:
+        raise UnusableDirectory(f"{backup} is not the backup of a node")
+    return manifest
+
+
+def read_metadata(
+    disk: Disk, source: str, scratch: str, config: LogConfig, clock: Clock
+) -> tuple[MetadataState, LogOrigin]:
+    """Return the metadata at the end of the copied log in ``source``, and the position of that end.
+
+    This opens a temporary copy in ``scratch``, because opening a log writes to it.
+    """
+    disk.make_directory(scratch)
+    LogCopy(disk, source, scratch).run()
+    log = Log.open(disk, scratch, config, clock, is_complete=True)
+    try:
+        metadata = MetadataState()
+        state = load_newest(disk, source, log.last_index).snapshot
+        if state is not None:
+            metadata.restore(state.state)
+        begin = log.start_index if state is None else state.index + 1
+        for batch in log.batches(begin):
+            if batch.header.kind is Kind.COMMAND:
+                metadata.apply(bytes(batch.body), batch.header.index)
+        end = LogOrigin(
+            log.next_index, log.end_offset, log.last_term, log.last_timestamp_ms, Offset(0)
+        )
+    finally:
+        log.close()
+    disk.remove_directory(scratch)
+    return metadata, end
+
+
+def copy_states(disk: Disk, source: str, target: str) -> None:
+    for name in disk.list_directory(source):
+        if snapshot_index_of(name) is None:
+            continue
+        with suppress(FileNotFoundError):
+            read = disk.open_readonly(f"{source}/{name}")
+            try:
+                content = read.read_at(0, read.size_bytes())
+            finally:
+                read.close()
+            written = disk.open(f"{target}/{name}", create=True)
+            try:
+                written.write_at(0, [content])
+                written.sync()
+            finally:
+                written.close()
