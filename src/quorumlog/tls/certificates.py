@@ -11,8 +11,10 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
 
 from quorumlog.errors import ConfigError
+from quorumlog.lifetimes import Lifetime
 from quorumlog.logger import get_logger
 from quorumlog.rate_limit import RateLimit
+from quorumlog.tls.expiry import first_to_expire, lifetime_of
 from quorumlog.tls.session import TlsSession
 from quorumlog.tls.settings import NODE_NAME, Tls
 
@@ -20,11 +22,6 @@ WATCH_INTERVAL_S: Final = 5.0
 
 _RETRY_S: Final = 1.0
 """Files that were refused are checked again after this time: a certificate may become valid."""
-
-_EXPIRY_WARNING_S: Final = 14 * 86_400
-_EXPIRY_WARNING_SHARE: Final = 0.2
-"""The warning begins no earlier than in this last part of the lifetime. Tools that renew
-short-lived certificates do so before."""
 
 # The codes X509_V_ERR_* of OpenSSL.
 _UNKNOWN_ISSUER: Final = (2, 7, 18, 19, 20, 21)
@@ -154,7 +151,7 @@ class NodeCertificates(Certificates):
         self.mode = mode or "require"
         self.asks_clients = asks_clients
         self._host = host
-        self._valid_s = (0.0, 0.0)
+        self._valid_s = Lifetime(0.0, 0.0)
         super().__init__(files)
 
     @property
@@ -164,7 +161,16 @@ class NodeCertificates(Certificates):
     @property
     def expires_s(self) -> float:
         """When the certificate in use expires, in seconds since 1970."""
-        return self._valid_s[1]
+        return self._valid_s.end_s
+
+    @property
+    def refusal(self) -> str:
+        """Why the present files are not in use, or ``""`` if they are."""
+        return self._refusal
+
+    def lifetimes(self, now_s: float) -> dict[str, Lifetime]:
+        """Return :func:`first_to_expire` of the certificates in use. This reads no file."""
+        return first_to_expire(self._valid_s, self._loaded.pem.cert, self._loaded.pem.ca, now_s)
 
     def server_name(self, host: str) -> str:
         # Not the host: the certificate of a client may be valid for its own host.
@@ -190,10 +196,8 @@ class NodeCertificates(Certificates):
         hourly = RateLimit(3600)
         while True:
             self.current()
-            begin_s, end_s = self._valid_s
-            warning_s = min(_EXPIRY_WARNING_S, _EXPIRY_WARNING_SHARE * (end_s - begin_s))
-            if time.time() > end_s - warning_s and hourly.allows(time.monotonic()):
-                at = datetime.fromtimestamp(end_s, UTC).isoformat()
+            if time.time() > self._valid_s.warning_s and hourly.allows(time.monotonic()):
+                at = datetime.fromtimestamp(self.expires_s, UTC).isoformat()
                 _log.warning("certificate_expires", cert=self.files.cert, at=at, hint="replace it")
             await asyncio.sleep(WATCH_INTERVAL_S)
 
@@ -205,8 +209,7 @@ class NodeCertificates(Certificates):
             raise ConfigError(f"{self.files.cert} {_not_for(NODE_NAME)}")
         if self._host:
             self._connect_to_self(loaded, self._host)
-        begin_s, end_s = (ssl.cert_time_to_seconds(own[key]) for key in ("notBefore", "notAfter"))
-        self._valid_s = (begin_s, end_s)
+        self._valid_s = lifetime_of(own)
         return loaded
 
     def _connect_to_self(self, loaded: Loaded, name: str) -> dict[str, Any]:
