@@ -9,9 +9,9 @@ from quorumlog.api.metadata_commands import apply_command
 from quorumlog.api.status import CallContext, aborting
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.capacity import full_nodes
+from quorumlog.broker.metadata.levels import LEVEL_0_2
 from quorumlog.broker.metadata.model import (
     MAX_NAMED_VOTERS,
-    RELEASES_OF_SETTINGS,
     MembershipStatus,
     NodeInfo,
 )
@@ -190,7 +190,7 @@ class ClusterChanges(quorumlog_pb2_grpc.AdminServicer):
         then removes another one. Does nothing while a node runs an older release."""
         metadata = self._broker.metadata
         before = metadata.settings.named_voters
-        if node in before or not metadata.every_node_runs(RELEASES_OF_SETTINGS["named_voters"]):
+        if node in before or not metadata.has_level(LEVEL_0_2):
             return
         known = [each for each in before if metadata.node(each) is not None]
         nodes = [*known, node][-MAX_NAMED_VOTERS:]

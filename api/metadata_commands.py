@@ -5,12 +5,11 @@ from typing import Final
 from google.protobuf.message import Message
 
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata import permissions
 from quorumlog.broker.metadata.commands import check_command, raise_for
-from quorumlog.broker.metadata.model import RELEASES_OF_SETTINGS, ClusterSettings, TopicConfig
+from quorumlog.broker.metadata.levels import Level, check_level, level_of, release_of
+from quorumlog.broker.metadata.model import ClusterSettings, TopicConfig
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.metadata.tables import release_of
 from quorumlog.broker.port import BrokerPort
 from quorumlog.errors import InvalidArgument, OutcomeUnknown
 
@@ -23,10 +22,10 @@ async def apply_command(broker: BrokerPort, command: metadata_pb2.Command) -> in
 
     Raises:
         OutcomeUnknown: the command is committed, but this node has not applied it within 5 s.
-        InvalidArgument: a node runs a release that does not know a setting in ``command``.
+        InvalidArgument: ``command`` is above the feature level of the cluster.
         QuorumlogError: the metadata refuses the command, or it could not be committed.
     """
-    _check_releases(broker.metadata, command)
+    _check_level(broker.metadata, command)
     check_command(command)
     result = raise_for(await broker.propose_metadata(command))
     metadata = broker.metadata
@@ -40,11 +39,20 @@ async def apply_command(broker: BrokerPort, command: metadata_pb2.Command) -> in
     return result.index
 
 
-def _check_releases(metadata: MetadataState, command: metadata_pb2.Command) -> None:
-    """Raise InvalidArgument if a node runs a release that does not know a setting in ``command``.
-    The command would stop that node.
+def _check_level(metadata: MetadataState, command: metadata_pb2.Command) -> None:
+    """Raise InvalidArgument if ``command`` is above the feature level. The leader checks that too,
+    but it may run an earlier release."""
+    _clear_defaults(command, metadata.level)
+    try:
+        check_level(command, metadata.level)
+    except InvalidArgument as error:
+        old = [node for node in metadata.nodes() if release_of(node.version) <= metadata.level]
+        names = ", ".join(f"{node.name or node.id} runs {node.version}" for node in old)
+        raise InvalidArgument(f"{error} ({names})" if old else str(error)) from None
 
-    A default is taken out of ``command`` instead, because clients may send all settings."""
+
+def _clear_defaults(command: metadata_pb2.Command, level: Level) -> None:
+    """Remove the settings above ``level`` that have their defaults: clients may send all."""
     settings: Message
     defaults: TopicConfig | ClusterSettings = TopicConfig()
     match command.WhichOneof("command"):
@@ -54,24 +62,9 @@ def _check_releases(metadata: MetadataState, command: metadata_pb2.Command) -> N
             settings = command.alter_topic.config
         case "set_cluster":
             settings, defaults = command.set_cluster, ClusterSettings()
-        case "change_permissions" if not metadata.every_node_runs(permissions.RELEASE):
-            raise _too_old(metadata, "permissions", permissions.RELEASE)
         case _:
             return
     for field, value in settings.ListFields():
-        release = RELEASES_OF_SETTINGS.get(field.name)
-        if release is None or metadata.every_node_runs(release):
-            continue
-        if value == getattr(defaults, field.name):
+        is_above = level_of(settings.DESCRIPTOR.name, field.name) > level
+        if is_above and value == getattr(defaults, field.name):
             settings.ClearField(field.name)
-            continue
-        raise _too_old(metadata, field.name, release)
-
-
-def _too_old(metadata: MetadataState, setting: str, release: tuple[int, int]) -> InvalidArgument:
-    old = [node for node in metadata.nodes() if release_of(node.version) < release]
-    names = ", ".join(f"{node.name or node.id} ({node.version})" for node in old)
-    return InvalidArgument(
-        f"{setting} can be set once every node runs release {release[0]}.{release[1]} or later: "
-        f"upgrade {names}"
-    )

@@ -17,6 +17,7 @@ from quorumlog.api.limits import Limits
 from quorumlog.api.log_service import Handlers
 from quorumlog.api.status import CallContext, abort, aborting
 from quorumlog.api.write_attempts import in_its_epoch
+from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.port import BrokerPort
 from quorumlog.broker.table_deletion import pending_parts, refusal
 from quorumlog.broker.tables import NodeTables
@@ -222,7 +223,7 @@ class TableService:
 
     async def prepare_deletion(self, table: str, topic_id: TopicId) -> None:
         """Return if the table can be deleted without harm. Raises UnsafeChange otherwise."""
-        if self._broker.metadata.every_node_runs((0, 3)):
+        if self._broker.metadata.has_level(LEVEL_0_3):
             sealing = pb.SealRequest(table=table, topic_id=topic_id)
             await self._serve("Seal", sealing, self._seal, doubt=Doubt())
             return

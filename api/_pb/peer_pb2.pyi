@@ -57,14 +57,16 @@ class BootstrapMember(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., name: _Optional[str] = ..., address: _Optional[str] = ...) -> None: ...
 
 class BootstrapProposal(_message.Message):
-    __slots__ = ("cluster_id", "coordinator", "members")
+    __slots__ = ("cluster_id", "coordinator", "members", "level")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     COORDINATOR_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     coordinator: str
     members: _containers.RepeatedCompositeFieldContainer[BootstrapMember]
-    def __init__(self, cluster_id: _Optional[str] = ..., coordinator: _Optional[str] = ..., members: _Optional[_Iterable[_Union[BootstrapMember, _Mapping]]] = ...) -> None: ...
+    level: str
+    def __init__(self, cluster_id: _Optional[str] = ..., coordinator: _Optional[str] = ..., members: _Optional[_Iterable[_Union[BootstrapMember, _Mapping]]] = ..., level: _Optional[str] = ...) -> None: ...
 
 class BootstrapReply(_message.Message):
     __slots__ = ("state", "cluster_id", "node_id", "proposal")

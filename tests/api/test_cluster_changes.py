@@ -6,7 +6,7 @@ from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.admin_service import AdminService
 from quorumlog.api.peer_messages import replacements_of, replacements_reply
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.model import RELEASES_OF_SETTINGS
+from quorumlog.broker.metadata.levels import LEVEL_0_2
 from quorumlog.broker.peer_calls import Unreachable
 from quorumlog.broker.reconcilers.replacement_plan import Replacement, Stage
 from quorumlog.broker.status.led_groups import LedGroup
@@ -21,7 +21,7 @@ from support.handler_calls import failure
 @pytest.fixture
 def broker() -> FakeBroker:
     """Four nodes. The only partition of ``t`` has replicas on three of them."""
-    broker = FakeBroker("a", "b", "c", "d")
+    broker = FakeBroker("a", "b", "c", "d", level=LEVEL_0_2)
     broker.create("t", replicas=3)
     return broker
 
@@ -321,7 +321,7 @@ async def test_the_number_of_voters_is_set_once_every_node_knows_the_setting(
     request = pb.AlterClusterRequest(metadata_voters=5)
     error = await failure(service.AlterCluster(request, context))
     assert type(error) is InvalidArgument
-    assert "upgrade node-c (0.1.0)" in str(error)
+    assert "release 0.2 or later (node-c runs 0.1.0)" in str(error)
     assert broker.metadata.settings.metadata_voters == 0
     upgrade(broker, "c", "0.2.1")
     assert (await service.AlterCluster(request, context)).metadata_voters == 5
@@ -330,26 +330,21 @@ async def test_the_number_of_voters_is_set_once_every_node_knows_the_setting(
 
 
 async def test_a_topic_setting_can_be_used_once_every_node_knows_it(
-    service: AdminService,
-    broker: FakeBroker,
-    context: FakeContext,
-    monkeypatch: pytest.MonkeyPatch,
+    service: AdminService, broker: FakeBroker, context: FakeContext
 ) -> None:
-    monkeypatch.setitem(RELEASES_OF_SETTINGS, "retention_records", (0, 3))
-    upgrade(broker, "abd", "0.3.0")
-    upgrade(broker, "c", "0.2.1")
-    config = pb.TopicConfig(retention_records=100)
+    upgrade(broker, "c", "0.1.0")
+    config = pb.TopicConfig(key_index=True)
     create = pb.CreateTopicRequest(name="new", config=config)
     alter = pb.AlterTopicRequest(name="new", config=config)
     error = await failure(service.CreateTopic(create, context))
     assert type(error) is InvalidArgument
-    assert "retention_records can be set once every node runs release 0.3" in str(error)
+    assert "key_index needs feature level 0.2, but the cluster has 0.1" in str(error)
     # A client that sends all settings does not ask for a new one.
-    config = pb.TopicConfig(retention_records=-1)
+    config = pb.TopicConfig(key_index=False)
     await service.CreateTopic(pb.CreateTopicRequest(name="new", config=config), context)
     assert type(await failure(service.AlterTopic(alter, context))) is InvalidArgument
-    upgrade(broker, "c", "0.3.0")
-    assert (await service.AlterTopic(alter, context)).config.retention_records == 100
+    upgrade(broker, "c", "0.2.0")
+    assert (await service.AlterTopic(alter, context)).config.key_index
 
 
 async def test_a_voter_that_an_operator_added_is_recorded(

@@ -425,9 +425,7 @@ def topics(cluster):
 def test_a_table_is_not_deleted_before_its_parts_are_delivered(monkeypatch, is_upgrading):
     async def test(cluster, client):
         if is_upgrading:
-            monkeypatch.setattr(
-                MetadataState, "every_node_runs", lambda _, release: release < (0, 3)
-            )
+            monkeypatch.setattr(MetadataState, "level", (0, 2))
         await pending_transfer(cluster, client)
         with pytest.raises(UnsafeChange, match=r"(credits/0|their targets).*--force"):
             await client.delete_topic("source")

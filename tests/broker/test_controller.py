@@ -145,7 +145,7 @@ async def test_a_cancellation_at_the_same_time_as_the_result_is_not_lost() -> No
     controller = make()
     outcome: asyncio.Future[metadata_pb2.Result] = loop.create_future()
     controller._host.replicas[METADATA_GROUP] = cast(
-        Replica, SimpleNamespace(propose=lambda draft, uses_reserve: outcome)
+        Replica, SimpleNamespace(serving=True, propose=lambda draft, uses_reserve: outcome)
     )
     command = metadata_pb2.Command(allocate_producer=metadata_pb2.AllocateProducer())
     proposing = asyncio.create_task(controller.propose_here(command.SerializeToString()))

@@ -1,5 +1,3 @@
-from dataclasses import fields
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -20,8 +18,6 @@ from quorumlog.broker.metadata.model import (
     MAX_RETENTION_MS,
     MAX_SEGMENT_BYTES,
     MIN_SEGMENT_BYTES,
-    RELEASES_OF_SETTINGS,
-    ClusterSettings,
     Liveness,
     NodeInfo,
     TopicConfig,
@@ -597,21 +593,13 @@ def test_settings_unknown_to_release_0_1_are_saved_only_if_they_are_set() -> Non
 
 
 def test_a_topic_setting_unknown_to_release_0_1_is_saved_only_if_it_is_set(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
+    machine: Machine,
 ) -> None:
-    monkeypatch.setitem(RELEASES_OF_SETTINGS, "segment_bytes", (0, 3))
     machine.do(create("t"))
-    assert b"segment_bytes" not in machine.state.snapshot()
-    config = pb.TopicConfig(segment_bytes=1 << 20)
+    assert b"key_index" not in machine.state.snapshot()
+    config = pb.TopicConfig(key_index=True)
     machine.do(pb.Command(alter_topic=pb.AlterTopic(name="t", config=config)))
     machine.do(create("u"))
     again = MetadataState()
     again.restore(machine.state.snapshot())
     assert again.topics() == machine.state.topics()
-
-
-def test_every_setting_that_release_0_1_does_not_have_names_its_release() -> None:
-    settings = {field.name for field in (*fields(TopicConfig), *fields(ClusterSettings))}
-    of_release_0_1 = {"fsync", "retention_ms", "retention_bytes", "retention_records"}
-    of_release_0_1 |= {"segment_bytes", "replace_failed_after_s"}
-    assert settings - of_release_0_1 == set(RELEASES_OF_SETTINGS)

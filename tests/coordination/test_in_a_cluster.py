@@ -93,7 +93,7 @@ async def test_only_table_calls_write_to_a_table_and_only_to_a_table(cluster, cl
 
 def test_no_table_is_created_while_a_node_runs_an_earlier_release(monkeypatch):
     async def test(cluster, client):
-        monkeypatch.setattr(MetadataState, "every_node_runs", lambda self, release: False)
+        monkeypatch.setattr(MetadataState, "level", (0, 1))
         assert await client.table("t1").get("a") is None
         for call in (client.table("t1").put("a", b""), client.lock("l").acquire()):
             with pytest.raises(InvalidArgument, match=r"0\.2"):

@@ -113,7 +113,7 @@ def test_a_queue_keeps_the_limit_of_release_0_2_until_every_node_is_upgraded(
         await send(client, "in", [*[delayed(3600)] * 20, b"due"])
         async with client.queue("in", "g") as queue:
             with monkeypatch.context() as patch:
-                patch.setattr(NodeTables, "every_node_runs", lambda _, release: release <= (0, 2))
+                patch.setattr(NodeTables, "has_level", lambda _, level: level <= (0, 2))
                 assert await drain(queue) == []
                 assert await described(client) == (10, True)
             assert await drain(queue) == [(20, 1)]

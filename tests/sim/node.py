@@ -23,6 +23,7 @@ from quorumlog.api.table_service import TABLES, TableService
 from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.controller import Controller
+from quorumlog.broker.metadata.levels import NEWEST
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
@@ -382,7 +383,7 @@ class SimNode:
         self.broker = broker = Broker(
             node_id=self.node_id, host=host, controller=controller, membership=membership
         )
-        await controller.start(CLUSTER_ID, world.voters)
+        await controller.start(CLUSTER_ID, world.voters, NEWEST)
         if world.settings.scrubs:
             scrubbing = scrub_forever(host, self.disk, self.clock, self._worker)
             world.loop.spawn(process, scrubbing, "scrub")

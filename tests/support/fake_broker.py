@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.commands import raise_for
+from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, Level, raise_command
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import ClientState
 from quorumlog.broker.partition.client_state_commands import SetCheckpoint
@@ -99,7 +100,7 @@ class FakeBroker:
     fetch.
     """
 
-    def __init__(self, *nodes: str) -> None:
+    def __init__(self, *nodes: str, level: Level = NEWEST) -> None:
         self.node_id = NodeId("a")
         self.starting = False
         self.ineligible: set[NodeId] = set()
@@ -132,6 +133,8 @@ class FakeBroker:
                 id=node, name=f"node-{node}", address=f"{node}:7400", version="1.0"
             )
             self._decide(metadata_pb2.Command(register_node={"node": message}))
+        if level > LEVEL_0_2:
+            self._decide(raise_command(level))
 
     # ---------------------------------------------------------------------------------- metadata
 

@@ -13,6 +13,7 @@ from typing import Final
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
+from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, Level
 from quorumlog.broker.metadata.machine import MetadataMachine, trim_draft
 from quorumlog.broker.metadata.model import TopicConfig
 from quorumlog.broker.metadata.past_groups import is_durable_here
@@ -137,7 +138,7 @@ class Controller:
             node_id=node_id, host=host, calls=calls, closed=self.closed_partitions
         )
         self._proposer = proposer = MetadataProposer(
-            node_id=node_id, replica=lambda: self.replica, calls=calls
+            node_id=node_id, metadata=self.metadata, replica=lambda: self.replica, calls=calls
         )
         self.propose_here = proposer.propose_here
         self._local_replicas = local_replicas = LocalReplicaReconciler(
@@ -255,8 +256,13 @@ class Controller:
         self.metadata.on_change(self._metadata_changed)
         membership.on_change(lambda member: self._registration_loop.trigger())
 
-    async def start(self, cluster_id: str, members: Members) -> None:
-        """Open group 0, whose first configuration is ``members``, and run the reconcilers."""
+    async def start(
+        self, cluster_id: str, members: Members, first_level: Level = LEVEL_0_1
+    ) -> None:
+        """Open group 0, whose first configuration is ``members``, and run the reconcilers.
+
+        ``first_level`` is the feature level with which this node and others formed the cluster.
+        """
         self.cluster_id = self.metadata.cluster_id = cluster_id
         config = self._log_config(TopicConfig())
         replica = await self._host.open_group(
@@ -275,6 +281,7 @@ class Controller:
             replica=lambda: self.replica,
             propose=self._proposer.propose_as_leader,
         )
+        first = _FirstLevel(self, self._proposer, first_level, then=registration)
         periodic: list[Reconciler] = [
             self._liveness,
             self._replacement,
@@ -288,7 +295,7 @@ class Controller:
             for work in (
                 self._replica_loop.run(self._local_replicas),
                 self._index_loop.run(self._key_indexes),
-                self._registration_loop.run(registration),
+                self._registration_loop.run(first),
                 self._reassignment_loop.run(self._reassignment),
                 self._drain_loop.run(self._drain),
                 *(ReconcileLoop(interval_s=_INTERVAL_S).run(each) for each in periodic),
@@ -487,6 +494,25 @@ class Controller:
         for changed in waiting:
             if not changed.done():
                 changed.set_result(None)
+
+
+class _FirstLevel:
+    """A reconciler that gives a new cluster its feature level before ``then`` registers the first
+    node. So no node is ready at a lower level."""
+
+    def __init__(
+        self, controller: Controller, proposer: MetadataProposer, level: Level, then: Reconciler
+    ) -> None:
+        self._controller = controller
+        self._proposer = proposer
+        self._level = level
+        self._then = then
+
+    async def reconcile(self) -> None:
+        is_due = self._level > max(LEVEL_0_2, self._controller.metadata.level)
+        if is_due and self._controller.replica.serving:
+            await self._proposer.raise_level(self._level)
+        await self._then.reconcile()
 
 
 class _IdleFiles:

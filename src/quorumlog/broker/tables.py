@@ -201,8 +201,8 @@ class NodeTables:
         metadata = self._metadata()
         return number < metadata.next_group and metadata.group(GroupId(number)) is None
 
-    def every_node_runs(self, release: tuple[int, int]) -> bool:
-        return self._metadata().every_node_runs(release)
+    def has_level(self, level: tuple[int, int]) -> bool:
+        return self._metadata().has_level(level)
 
     async def fetch(self, source: Source, offset: int, max_bytes: int, wait_s: float) -> Buffer:
         if self._fetch is None:

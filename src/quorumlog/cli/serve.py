@@ -110,6 +110,12 @@ import click
     ),
 )
 @click.option(
+    "--initial-feature-level",
+    metavar="LEVEL",
+    help="Form a new cluster at this feature level. 0.2: nodes of release 0.2 can join it. "
+    "[default: that of this release]",
+)
+@click.option(
     "--keys",
     metavar="FILE",
     help=("Encrypt the logs with the keys in FILE. `quorumlog log new-key FILE` creates a key."),

@@ -23,8 +23,8 @@ class Topics(Targets, Protocol):
         """Whether the topic with this number is known to be deleted. Raises Unavailable."""
         ...
 
-    def every_node_runs(self, release: tuple[int, int]) -> bool:
-        """Whether no node of an earlier release can become the leader. Raises Unavailable."""
+    def has_level(self, level: tuple[int, int]) -> bool:
+        """Whether the cluster has this feature level or a higher one. Raises Unavailable."""
         ...
 
     async def fetch(self, source: Source, offset: int, max_bytes: int, wait_s: float) -> Buffer:

@@ -322,7 +322,7 @@ class QueueServer:
         return 0 if row is None else row.offset
 
     def _set_limit(self, state: QueueState) -> None:
-        is_upgraded = self._topics.every_node_runs((0, 3))
+        is_upgraded = self._topics.has_level((0, 3))
         state.max_unfinished = unfinished_limit(self._replica.state.size_bytes, is_upgraded)
 
     def _change(self, topic: str, decide: Callable[[Changes], T]) -> T:

@@ -26,6 +26,7 @@ from dataclasses import replace
 from typing import Any, Protocol
 
 from quorumlog.api._pb import peer_pb2
+from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3, Level, level_text, release_of
 from quorumlog.cancellation import finish
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.logger import get_logger
@@ -34,6 +35,9 @@ from quorumlog.ports import Member, Membership, MemberState
 from quorumlog.types import NodeId
 
 _log = get_logger(__name__)
+
+LEVEL_TAG = "level"
+"""The gossip tag with the highest feature level at which a node would form a cluster."""
 
 _ROUND_S = 0.2
 _ABORT_ROUNDS = 15
@@ -91,12 +95,14 @@ class Bootstrap:
         calls: Calls,
         seeds: Seeds | None = None,
         new_id: Callable[[], str] = random_id,
+        level: Level = LEVEL_0_1,
     ) -> None:
         """
         Args:
             seat: that of this node.
             expect: number of nodes that form a cluster. 0: only join an existing one.
             seeds: the seeds of ``membership``, or None if it has none.
+            level: the highest feature level at which this node forms a cluster.
         """
         # In a directory that `NewCluster` has written, the seat of this node has no address yet.
         voters = (
@@ -111,6 +117,7 @@ class Bootstrap:
         self._calls = calls
         self._seeds = seeds or NoSeeds()
         self._new_id = new_id
+        self._level = level
         self._lock = asyncio.Lock()
         self._attempts = 0
         self._accepted_by: set[str] = set()
@@ -225,11 +232,18 @@ class Bootstrap:
         async with self._lock:
             if self.identity.accepted is not None or self.identity.cluster_id:
                 return
-            proposal = Proposal(self._new_id(), self.identity.node_id, tuple(seats))
+            level = self._level_for(seats, alive)
+            proposal = Proposal(self._new_id(), self.identity.node_id, tuple(seats), level)
             await self._store_identity(replace(self.identity, accepted=proposal))
             self._attempts = 0
             self._accepted_by = set()
         await self._coordinate(proposal)
+
+    def _level_for(self, seats: Iterable[Seat], members: Iterable[Member]) -> Level:
+        """Return the highest feature level that all nodes of ``seats`` allow."""
+        ids = {seat.node_id for seat in seats}
+        tags = (each.tags.get(LEVEL_TAG, "") for each in members if each.tags["id"] in ids)
+        return _explicit(min([self._level, *map(release_of, tags)]))
 
     async def _ask_for_proposal(self, coordinator: Seat) -> None:
         """Get the proposal from the coordinator and accept it. :meth:`_learn_outcome` reports the
@@ -316,8 +330,15 @@ class Bootstrap:
 
     async def _enter(self, cluster_id: str, voters: tuple[Seat, ...]) -> None:
         if not self.identity.cluster_id:
+            level = self.identity.accepted.level if self.identity.accepted else LEVEL_0_1
             entered = replace(self.identity, cluster_id=cluster_id, voters=voters, accepted=None)
-            await self._store_identity(entered)
+            await self._store_identity(replace(entered, level=level, first_level=level))
+
+    async def require_level(self, level: Level) -> None:
+        """Make the releases before ``level`` refuse the directory. It is durable on return."""
+        async with self._lock:
+            if self.identity.level < level:
+                await self._store_identity(replace(self.identity, level=level))
 
     async def _store_identity(self, identity: Identity) -> None:
         """Store ``identity``, then use it.
@@ -450,8 +471,15 @@ def _encode(proposal: Proposal) -> peer_pb2.BootstrapProposal:
         cluster_id=proposal.cluster_id,
         coordinator=proposal.coordinator,
         members=[_member(seat) for seat in proposal.seats],
+        level=level_text(proposal.level) if proposal.level >= LEVEL_0_3 else "",
     )
 
 
 def _decode(message: peer_pb2.BootstrapProposal) -> Proposal:
-    return Proposal(message.cluster_id, NodeId(message.coordinator), _seats(message.members))
+    level = _explicit(release_of(message.level))
+    return Proposal(message.cluster_id, NodeId(message.coordinator), _seats(message.members), level)
+
+
+def _explicit(level: Level) -> Level:
+    """Level 0.2 is not stored in a proposal, because a node of release 0.2 would drop it."""
+    return level if level >= LEVEL_0_3 else LEVEL_0_1

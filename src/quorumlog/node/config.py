@@ -5,11 +5,12 @@ import difflib
 import os
 import tomllib
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from quorumlog.addresses import check_can_be_dialled, is_wildcard, parse_address
+from quorumlog.broker.metadata.levels import LEVELS, level_text
 from quorumlog.discovery.seeds import parse_seed
 from quorumlog.errors import ConfigError
 from quorumlog.log.pacer import MIN_BYTES_S
@@ -170,12 +171,16 @@ class NodeConfig:
     audit_log: PathSetting = ""  # type: ignore[assignment]
     """File to which administrative calls and refusals are appended, as lines of JSON. Empty: they
     go to the log of the node."""
+    initial_feature_level: str = field(default="", kw_only=True)
+    """Feature level of a cluster that this node forms: see docs/operations/upgrade.md. ``0.2``:
+    nodes of release 0.2 can join it. Empty: that of this release. It has no effect on an existing
+    cluster."""
 
     def __post_init__(self) -> None:
         convert_fields(self)
-        for field in fields(self):
-            if field.name not in _PATHS:
-                _check_type(field.name, getattr(self, field.name), field.type)
+        for each in fields(self):
+            if each.name not in _PATHS:
+                _check_type(each.name, getattr(self, each.name), each.type)
         parse_address("listen", self.listen)
         if self.gossip:
             parse_address("gossip", self.gossip)
@@ -234,6 +239,7 @@ class NodeConfig:
                 object.__setattr__(self, name, absolute_path(name, getattr(self, name)))
         check_mode(self.tls_mode, self.tls)
         _check_auth_mode(self)
+        _check_initial_level(self.initial_feature_level)
         host, _ = parse_address("listen", self.listen)
         if not self.advertise and is_wildcard(host):
             raise ConfigError(
@@ -291,6 +297,12 @@ def _check_auth_mode(config: NodeConfig) -> None:
             "with auth_mode tokens, nodes prove themselves by their gossip key: set gossip_keys, "
             "and leave gossip_verify at both"
         )
+
+
+def _check_initial_level(value: str) -> None:
+    known = [level_text(level) for level in LEVELS[1:]]
+    if value and value not in known:
+        raise ConfigError(f"initial_feature_level must be {' or '.join(known)}, not {value!r}")
 
 
 def _check_http_address(value: str) -> None:

@@ -2,7 +2,8 @@
 node.
 
 ``node.json`` is replaced atomically and durably. The node writes it when it is created, when it
-accepts or drops a bootstrap proposal, and when it enters a cluster, but not in operation.
+accepts or drops a bootstrap proposal, when it enters a cluster, and before the feature level is
+raised. From level 0.3 on it has format 2, so releases 0.1 and 0.2 refuse the directory.
 """
 
 import json
@@ -11,12 +12,14 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
+from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3, NEWEST, Level, level_text
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.ports import Disk
 from quorumlog.types import NodeId
 
 IDENTITY_NAME = "node.json"
 _FORMAT = 1
+_WITH_LEVEL = 2
 _WAY_OUT = "Restore the file, or start with an empty directory as a new node"
 
 
@@ -36,6 +39,8 @@ class Proposal:
     cluster_id: str
     coordinator: NodeId
     seats: tuple[Seat, ...]
+    level: Level = LEVEL_0_1
+    """The feature level with which the cluster begins."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +55,11 @@ class Identity:
     """The bootstrap proposal that this node has accepted."""
     lists_groups: bool = False
     """Whether the node keeps a list of its groups. Nodes of older releases do not."""
+    level: Level = LEVEL_0_1
+    """Only this release and later ones may use the directory. It is not below the feature level of
+    the data."""
+    first_level: Level = LEVEL_0_1
+    """The feature level with which this node and others have formed the cluster."""
 
 
 def random_id() -> str:
@@ -74,7 +84,7 @@ class IdentityFile:
 
         Raises:
             Corrupt: the identity cannot be read. A new one would make it another node.
-            UnusableDirectory: there is data without an identity.
+            UnusableDirectory: there is data without an identity, or of a later release.
         """
         if not self._disk.exists(self._path):
             if self._disk.exists(f"{self._directory}/groups"):
@@ -91,18 +101,36 @@ class IdentityFile:
         finally:
             file.close()
         try:
-            identity = _decode(json.loads(raw))
-        except (ValueError, KeyError, TypeError, RecursionError) as error:
-            expected = f"a node identity of format {_FORMAT}"
+            tree = json.loads(raw)
+            self._check_level(_level(tree, "level"))
+            identity = _decode(tree)
+        except (
+            ValueError,
+            LookupError,
+            TypeError,
+            AttributeError,
+            OverflowError,
+            RecursionError,
+        ) as error:
+            expected = f"a node identity of format {_FORMAT} or {_WITH_LEVEL}"
             raise Corrupt(self._path, 0, expected, repr(error), _WAY_OUT) from error
         # The process that wrote it may have died before this sync. Other nodes will know the
         # identity, so it must be durable.
         self._disk.sync_directory(self._directory)
         return identity
 
+    def _check_level(self, level: Level) -> None:
+        if level > NEWEST:
+            raise UnusableDirectory(
+                f"{self._directory} has feature level {level_text(level)}, and this release knows "
+                f"the levels up to {level_text(NEWEST)}: run release {level_text(level)} or later"
+            )
+
     def save(self, identity: Identity) -> None:
         """Store ``identity`` durably."""
-        raw = json.dumps({"format": _FORMAT, **asdict(identity)}, indent=2).encode()
+        proposed = identity.accepted.level if identity.accepted else LEVEL_0_1
+        number = _WITH_LEVEL if max(identity.level, proposed) >= LEVEL_0_3 else _FORMAT
+        raw = json.dumps({"format": number, **asdict(identity)}, indent=2).encode()
         temporary = f"{self._path}.new"
         file = self._disk.open(temporary, create=True)
         try:
@@ -121,6 +149,11 @@ def _text(raw: Any) -> str:
     return raw
 
 
+def _level(raw: Any, key: str) -> Level:
+    major, minor = raw.get(key, LEVEL_0_1)
+    return int(major), int(minor)
+
+
 def _seats(raw: Any) -> tuple[Seat, ...]:
     return tuple(
         Seat(NodeId(_text(seat["node_id"])), _text(seat["name"]), _text(seat["address"]))
@@ -129,13 +162,15 @@ def _seats(raw: Any) -> tuple[Seat, ...]:
 
 
 def _decode(raw: Any) -> Identity:
-    if raw["format"] != _FORMAT:
+    if raw["format"] not in (_FORMAT, _WITH_LEVEL):
         raise ValueError(f"format {raw['format']}")
     identity = Identity(
         NodeId(_text(raw["node_id"])),
         _text(raw["cluster_id"]),
         _seats(raw["voters"]),
         lists_groups=raw.get("lists_groups", False) is True,
+        level=_level(raw, "level"),
+        first_level=_level(raw, "first_level"),
     )
     accepted = raw["accepted"]
     if accepted is None:
@@ -144,5 +179,6 @@ def _decode(raw: Any) -> Identity:
         _text(accepted["cluster_id"]),
         NodeId(_text(accepted["coordinator"])),
         _seats(accepted["seats"]),
+        _level(accepted, "level"),
     )
     return replace(identity, accepted=proposal)

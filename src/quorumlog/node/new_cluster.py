@@ -2,12 +2,14 @@
 
 The ids are new. The metadata group begins with a snapshot in which the node has all partitions. The
 node then starts like any other: it registers its name and address, and more nodes can join.
+The feature level is that of this release.
 """
 
 from dataclasses import replace
 from typing import Final
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
+from quorumlog.broker.metadata.levels import NEWEST
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.log.config import LogConfig
 from quorumlog.log.hard_state import HardState, HardStateFile
@@ -64,6 +66,7 @@ class NewCluster:
             removed=(),
             voters=(),
             voters_index=0,
+            level=NEWEST,
             topics=tuple(map(self._owned, metadata.topics)),
         )
         configuration = Members((self.node_id,)).encode()
@@ -78,7 +81,9 @@ class NewCluster:
         self.save_term(METADATA_GROUP, end.prev_term)
         disk.sync_directory(f"{self._data_dir}/{GROUPS}")
         # The node completes its seat when it starts.
-        identity = Identity(self.node_id, self.cluster_id, (Seat(self.node_id, "", ""),))
+        identity = Identity(
+            self.node_id, self.cluster_id, (Seat(self.node_id, "", ""),), level=NEWEST
+        )
         IdentityFile(disk, self._data_dir).save(identity)
 
     def _owned(self, topic: Topic) -> Topic:

@@ -27,6 +27,7 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.capacity import CAPACITY_TAG, PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
+from quorumlog.broker.metadata.levels import NEWEST, level_text, parse_level
 from quorumlog.broker.metadata.model import MAX_PARTITIONS, UNSET, TopicConfig
 from quorumlog.broker.reconcilers.gossip_view import RUNNING, claims_of
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
@@ -42,7 +43,7 @@ from quorumlog.log.paths import parent_of
 from quorumlog.logger import error_text, get_logger, set_level
 from quorumlog.node.access import Access
 from quorumlog.node.announcement import announce, check_own_address, loss_tags
-from quorumlog.node.bootstrap import Bootstrap
+from quorumlog.node.bootstrap import LEVEL_TAG, Bootstrap
 from quorumlog.node.clear_text import warn_if_exposed
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.gossip_settings import gossip_advertise, gossip_config, load_gossip_keys
@@ -131,6 +132,7 @@ class Node:
         self._keys: KeyRing | None = None
         self._certificates: NodeCertificates | None = None
         self._capacity = PartitionCapacity(descriptor_limit())
+        self._initial_level = config.initial_feature_level or level_text(NEWEST)
 
     # -- life ----------------------------------------------------------------------------------
 
@@ -269,6 +271,7 @@ class Node:
             membership=self._gossip,
             calls=self._calls,
             seeds=self._gossip.seeds,
+            level=parse_level(self._initial_level),
         )
         peer_port = NodePeerPort(
             self._peers, self._bootstrap, self._controller, self._calls, self.host
@@ -453,7 +456,7 @@ class Node:
             lost = await loss_tags(self.host)
             self._gossip.set_tags(self._tags(identity.cluster_id) | lost)
             voters = Members(tuple(seat.node_id for seat in identity.voters))
-            await self._controller.start(identity.cluster_id, voters)
+            await self._controller.start(identity.cluster_id, voters, identity.first_level)
             self._access.check_can_enforce(self.gate.is_on)
             self._controller.metadata.on_change(self._metadata_changed)
             self._nodes_changed()
@@ -521,6 +524,8 @@ class Node:
             optional[CAPACITY_TAG] = str(self._capacity.new)
         if self._certificates is not None:
             optional["tls"] = self._certificates.mode
+        if not cluster_id:
+            optional[LEVEL_TAG] = self._initial_level
         optional |= self._access.tags()
         return optional | {
             "id": self.node_id,

@@ -249,8 +249,14 @@ class ChangePermissions(_message.Message):
     subject_rules: SubjectRules
     def __init__(self, now_ms: _Optional[int] = ..., subject: _Optional[str] = ..., enabled: bool = ..., add_rules: _Optional[_Iterable[_Union[Rule, _Mapping]]] = ..., remove_rules: _Optional[_Iterable[_Union[Rule, _Mapping]]] = ..., add_token: _Optional[_Union[NewToken, _Mapping]] = ..., revoke_token: _Optional[str] = ..., subject_rules: _Optional[_Union[SubjectRules, _Mapping]] = ...) -> None: ...
 
+class RaiseLevel(_message.Message):
+    __slots__ = ("level",)
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    level: str
+    def __init__(self, level: _Optional[str] = ...) -> None: ...
+
 class Command(_message.Message):
-    __slots__ = ("register_node", "create_topic", "alter_topic", "delete_topic", "allocate_producer", "assign_replicas", "replicas_moved", "drain_node", "remove_node", "forget_node", "set_voters", "set_cluster", "trim_log", "note_presence", "change_permissions")
+    __slots__ = ("register_node", "create_topic", "alter_topic", "delete_topic", "allocate_producer", "assign_replicas", "replicas_moved", "drain_node", "remove_node", "forget_node", "set_voters", "set_cluster", "trim_log", "note_presence", "change_permissions", "raise_level")
     REGISTER_NODE_FIELD_NUMBER: _ClassVar[int]
     CREATE_TOPIC_FIELD_NUMBER: _ClassVar[int]
     ALTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -266,6 +272,7 @@ class Command(_message.Message):
     TRIM_LOG_FIELD_NUMBER: _ClassVar[int]
     NOTE_PRESENCE_FIELD_NUMBER: _ClassVar[int]
     CHANGE_PERMISSIONS_FIELD_NUMBER: _ClassVar[int]
+    RAISE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     register_node: RegisterNode
     create_topic: CreateTopic
     alter_topic: AlterTopic
@@ -281,7 +288,8 @@ class Command(_message.Message):
     trim_log: TrimLog
     note_presence: NotePresence
     change_permissions: ChangePermissions
-    def __init__(self, register_node: _Optional[_Union[RegisterNode, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., alter_topic: _Optional[_Union[AlterTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., allocate_producer: _Optional[_Union[AllocateProducer, _Mapping]] = ..., assign_replicas: _Optional[_Union[AssignReplicas, _Mapping]] = ..., replicas_moved: _Optional[_Union[ReplicasMoved, _Mapping]] = ..., drain_node: _Optional[_Union[DrainNode, _Mapping]] = ..., remove_node: _Optional[_Union[RemoveNode, _Mapping]] = ..., forget_node: _Optional[_Union[ForgetNode, _Mapping]] = ..., set_voters: _Optional[_Union[SetVoters, _Mapping]] = ..., set_cluster: _Optional[_Union[SetCluster, _Mapping]] = ..., trim_log: _Optional[_Union[TrimLog, _Mapping]] = ..., note_presence: _Optional[_Union[NotePresence, _Mapping]] = ..., change_permissions: _Optional[_Union[ChangePermissions, _Mapping]] = ...) -> None: ...
+    raise_level: RaiseLevel
+    def __init__(self, register_node: _Optional[_Union[RegisterNode, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., alter_topic: _Optional[_Union[AlterTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., allocate_producer: _Optional[_Union[AllocateProducer, _Mapping]] = ..., assign_replicas: _Optional[_Union[AssignReplicas, _Mapping]] = ..., replicas_moved: _Optional[_Union[ReplicasMoved, _Mapping]] = ..., drain_node: _Optional[_Union[DrainNode, _Mapping]] = ..., remove_node: _Optional[_Union[RemoveNode, _Mapping]] = ..., forget_node: _Optional[_Union[ForgetNode, _Mapping]] = ..., set_voters: _Optional[_Union[SetVoters, _Mapping]] = ..., set_cluster: _Optional[_Union[SetCluster, _Mapping]] = ..., trim_log: _Optional[_Union[TrimLog, _Mapping]] = ..., note_presence: _Optional[_Union[NotePresence, _Mapping]] = ..., change_permissions: _Optional[_Union[ChangePermissions, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ...) -> None: ...
 
 class Result(_message.Message):
     __slots__ = ("error", "message", "details", "producer_id", "index")

@@ -3,6 +3,7 @@
 from google.protobuf.message import DecodeError
 
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.metadata.levels import parse_level
 from quorumlog.broker.metadata.model import (
     MAX_REPLICAS,
     Liveness,
@@ -33,6 +34,8 @@ def parse_command(encoded: bytes) -> metadata_pb2.Command:
     command.DiscardUnknownFields()
     if command.WhichOneof("command") is None or command.ByteSize() != size_bytes:
         raise InvalidArgument("this release does not know the metadata command")
+    if command.HasField("raise_level"):
+        parse_level(command.raise_level.level)
     return command
 
 

@@ -22,25 +22,6 @@ CLEANUP_POLICIES: Final = (DELETE, COMPACT, SCAVENGE)
 UNSET: Final = -1
 """For a limit: there is none. For ``segment_bytes``: the setting of the node."""
 
-RELEASES_OF_SETTINGS: Final = {
-    "key_index": (0, 2),
-    "cleanup": (0, 2),
-    "min_compaction_lag_ms": (0, 2),
-    "max_compaction_lag_ms": (0, 2),
-    "tombstone_retention_ms": (0, 2),
-    "max_tombstone_retention_ms": (0, 2),
-    "table": (0, 2),
-    "metadata_voters": (0, 2),
-    "named_voters": (0, 2),
-}
-"""The release (major, minor) that added each setting of topics (:class:`TopicConfig`) and of the
-cluster (:class:`ClusterSettings`). The settings of release 0.1 are not listed. A new setting gets
-the release in ``quorumlog.__version__``.
-
-A node stops when it gets a command with a setting that it does not know. So a setting can be
-changed only when every node runs its release. Snapshots contain a setting only if it differs from
-its default, so that nodes of different releases write equal bytes."""
-
 _DAY_MS: Final = 86_400_000
 MAX_RETENTION_MS: Final = 1000 * 366 * _DAY_MS
 MIN_SEGMENT_BYTES: Final = 64 * 1024

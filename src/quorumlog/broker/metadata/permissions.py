@@ -12,9 +12,6 @@ from quorumlog.permissions.rules import Rule
 from quorumlog.permissions.subjects import SubjectRule, principal_of
 from quorumlog.permissions.tokens import Token, check_token
 
-RELEASE: Final = (0, 2)
-"""The first release that knows the command."""
-
 MAX_RULES: Final = 10_000
 MAX_TOKENS: Final = 10_000
 MAX_PER_COMMAND: Final = 100

@@ -7,6 +7,7 @@ from typing import Final
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.commands import check_command, parse_command, raise_for
 from quorumlog.broker.metadata.events import Change
+from quorumlog.broker.metadata.levels import Level, check_level, raise_command
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.errors import NotLeader, OutcomeUnknown, Unavailable
@@ -20,10 +21,16 @@ _RETRY_S: Final = 0.1
 
 class MetadataProposer:
     def __init__(
-        self, *, node_id: NodeId, replica: Callable[[], Replica], calls: PeerCalls
+        self,
+        *,
+        node_id: NodeId,
+        metadata: MetadataState,
+        replica: Callable[[], Replica],
+        calls: PeerCalls,
     ) -> None:
         """``replica`` returns the replica of group 0, or raises Unavailable."""
         self._node_id = node_id
+        self._metadata = metadata
         self._replica = replica
         self._calls = calls
 
@@ -53,10 +60,24 @@ class MetadataProposer:
         """Apply a command at the leader, which must be this node. A refusal is in the result.
 
         Raises:
-            InvalidArgument: this release does not know the command, or no state could accept it.
+            InvalidArgument: this release does not know the command, no state could accept it, or
+                it is above the feature level.
             NotLeader, and what :meth:`Replica.propose` raises.
         """
-        check_command(parse_command(encoded))
+        command = parse_command(encoded)
+        check_command(command)
+        if not self._replica().serving:
+            # Its level may be out of date.
+            raise NotLeader("this node does not lead the metadata group")
+        check_level(command, self._metadata.level)
+        return await self._commit(encoded)
+
+    async def raise_level(self, level: Level) -> None:
+        """Raise the feature level at the leader, which must be this node. The directory of every
+        node must have the level already. Raises what :meth:`Replica.propose` raises."""
+        await self._commit(raise_command(level).SerializeToString(deterministic=True))
+
+    async def _commit(self, encoded: bytes) -> metadata_pb2.Result:
         # Not wait_for: it loses a cancellation that comes together with the result.
         async with asyncio.timeout(_TIMEOUT_S):
             draft = Draft.of(encoded, kind=Kind.COMMAND)

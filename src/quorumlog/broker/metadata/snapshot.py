@@ -3,7 +3,7 @@
 ====================  ==========================================================================
 key                   value
 ====================  ==========================================================================
-``format``            6 with ``permissions``, otherwise 5
+``format``            7 with ``level``, otherwise 6 with ``permissions``, otherwise 5
 ``applied_index``     as in :class:`~quorumlog.broker.metadata.state.MetadataState`, like
                       ``next_group``, ``next_producer_id`` and ``free_index``
 ``nodes``             ``[[id, name, address, version, status, liveness, absent_since_ms], ...]``
@@ -16,10 +16,12 @@ key                   value
                       reassignment_index, config_index], ...]``, in the order of their numbers
 ``permissions``       ``{on, rules, tokens, subjects}``; only if any of them is set. Releases that
                       would ignore it do not read format 6
+``level``             the feature level, such as ``0.3``; only after it was raised
 ====================  ==========================================================================
 
-``settings`` and ``config`` contain the settings in ``RELEASES_OF_SETTINGS`` only if they differ
-from their defaults.
+``settings`` and ``config`` contain the settings that release 0.1 does not have only if they differ
+from their defaults, so that nodes of different releases write equal bytes. An unknown key is
+refused: the next snapshot would drop it.
 
 Earlier formats can be read:
 
@@ -32,12 +34,12 @@ The caller that stores the bytes adds a checksum.
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
+from quorumlog.broker.metadata.levels import FIELDS, LEVEL_0_1, Level, level_text, parse_level
 from quorumlog.broker.metadata.model import (
-    RELEASES_OF_SETTINGS,
     ClusterSettings,
     Liveness,
     MembershipStatus,
@@ -53,8 +55,18 @@ from quorumlog.types import GroupId, NodeId
 
 FORMAT: Final = 5
 _WITH_PERMISSIONS: Final = 6
+_WITH_LEVEL: Final = 7
 
-_READABLE: Final = (1, 2, 3, 4, FORMAT, _WITH_PERMISSIONS)
+_READABLE: Final = (1, 2, 3, 4, FORMAT, _WITH_PERMISSIONS, _WITH_LEVEL)
+
+_KEYS: Final = {
+    *("format", "applied_index", "next_group", "next_producer_id", "free_index"),
+    *("nodes", "removed", "voters", "settings", "topics", "permissions", "level"),
+}
+_TOPIC_KEYS: Final = {"name", "replicas", "config", "partitions", "fsync"}
+_SETTINGS_OF_0_1: Final = {
+    name for message in ("TopicConfig", "SetCluster") for name in FIELDS[message][LEVEL_0_1].split()
+}
 
 _TOPIC_DEFAULTS: Final = asdict(TopicConfig())
 _CLUSTER_DEFAULTS: Final = asdict(ClusterSettings())
@@ -75,6 +87,8 @@ class Contents:
     settings: ClusterSettings = field(default_factory=ClusterSettings)
     free_index: int = 0
     policy: Policy = field(default_factory=Policy)
+    level: Level | None = None
+    """None: no command has raised the feature level."""
 
 
 def encode(contents: Contents) -> bytes:
@@ -106,6 +120,8 @@ def encode(contents: Contents) -> bytes:
     }
     if contents.policy != Policy():
         tree |= {"format": _WITH_PERMISSIONS, "permissions": encode_policy(contents.policy)}
+    if contents.level is not None:
+        tree |= {"format": _WITH_LEVEL, "level": level_text(contents.level)}
     return json.dumps(tree, sort_keys=True, separators=(",", ":")).encode()
 
 
@@ -116,15 +132,24 @@ def _encode_settings(
     return {
         name: value
         for name, default in defaults.items()
-        if (value := getattr(settings, name)) != default or name not in RELEASES_OF_SETTINGS
+        if (value := getattr(settings, name)) != default or name in _SETTINGS_OF_0_1
     }
 
 
 def _decode_settings(tree: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
+    _check_keys(tree, defaults)
     return {
-        name: type(default)(tree.get(name, default) if name in RELEASES_OF_SETTINGS else tree[name])
+        name: type(default)(tree[name] if name in _SETTINGS_OF_0_1 else tree.get(name, default))
         for name, default in defaults.items()
     }
+
+
+def _check_keys(tree: dict[str, Any], known: Collection[str]) -> None:
+    if unknown := sorted(set(tree).difference(known)):
+        raise ProtocolError(
+            f"the metadata snapshot has {unknown[0]!r}, which this release does not know: "
+            "upgrade this node"
+        )
 
 
 def _encode_partition(partition: PartitionInfo) -> list[Any]:
@@ -146,9 +171,11 @@ def decode(encoded: bytes) -> Contents:
             raise ProtocolError(
                 f"the metadata snapshot has format {tree['format']}; this release reads {_READABLE}"
             )
+        _check_keys(tree, _KEYS)
         if tree["format"] < 4:
             settings = {"settings": _CLUSTER_DEFAULTS, "free_index": 0}
             tree = {"removed": [], "voters": [0, []], **settings, **tree}
+        has_permissions = tree["format"] == _WITH_PERMISSIONS or "permissions" in tree
         voters_index, voters = tree["voters"]
         return Contents(
             int(tree["applied_index"]),
@@ -161,7 +188,8 @@ def decode(encoded: bytes) -> Contents:
             tuple(_decode_topic(topic, tree["format"]) for topic in tree["topics"]),
             ClusterSettings(**_decode_settings(tree["settings"], _CLUSTER_DEFAULTS)),
             int(tree["free_index"]),
-            decode_policy(tree["permissions"]) if tree["format"] > FORMAT else Policy(),
+            decode_policy(tree["permissions"]) if has_permissions else Policy(),
+            parse_level(tree["level"]) if tree["format"] == _WITH_LEVEL else None,
         )
     except (ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
         raise ProtocolError(f"not a metadata snapshot: {error!r}") from error
@@ -188,6 +216,7 @@ def _decode_node(
 
 
 def _decode_topic(tree: dict[str, Any], format_number: int) -> Topic:
+    _check_keys(tree, _TOPIC_KEYS)
     if format_number == 1:
         config = TopicConfig(str(tree["fsync"]))
     else:

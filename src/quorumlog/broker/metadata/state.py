@@ -20,6 +20,7 @@ from quorumlog.broker.metadata.events import (
     node_changes,
     topic_changes,
 )
+from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, Level, parse_level
 from quorumlog.broker.metadata.model import (
     MAX_PARTITIONS,
     ClusterSettings,
@@ -82,6 +83,7 @@ class MetadataState:
         self.free_index = 0
         self.settings = ClusterSettings()
         self.policy = Policy()
+        self._raised_level: Level | None = None
         self._nodes = NodeTable()
         self._partitions = PartitionTable()
         self._observers: list[Callable[[Change], None]] = []
@@ -123,11 +125,11 @@ class MetadataState:
         """The ``first_group`` of a command that must only change the topic with ``topic_id``.
 
         It is 0, which means any topic of that name, without a ``topic_id``, if this node does not
-        know the topic, and until all nodes run release 0.2. Raises what :meth:`partition` raises.
+        know the topic, and below feature level 0.2. Raises what :meth:`partition` raises.
         """
         if topic_id and self.has_topic(topic):
             first = self.partition(topic, 0, topic_id).group
-            if self.every_node_runs((0, 2)):
+            if self.has_level(LEVEL_0_2):
                 return first
         return GroupId(0)
 
@@ -164,11 +166,22 @@ class MetadataState:
         """Sorted by id."""
         return self._nodes.all()
 
-    def every_node_runs(self, release: tuple[int, int]) -> bool:
+    @property
+    def level(self) -> Level:
+        """The feature level of the cluster (:mod:`quorumlog.broker.metadata.levels`)."""
+        if self._raised_level is not None:
+            return self._raised_level
+        return LEVEL_0_2 if self._nodes.every_node_runs(LEVEL_0_2) else LEVEL_0_1
+
+    def has_level(self, level: Level) -> bool:
+        """Whether the cluster may store what ``level`` has added."""
+        return self.level >= level
+
+    def every_node_runs(self, release: Level) -> bool:
         """Whether all nodes run ``release`` (major, minor) or a later one.
 
-        A command with an unknown message or field stops a node. So a command that release 0.1 does
-        not know must be proposed only if all nodes run the release that added it.
+        A node can go back to the release of :attr:`level`. So this suits only what is sent, and
+        what is stored needs :meth:`has_level`.
         """
         return self._nodes.every_node_runs(release)
 
@@ -275,6 +288,10 @@ class MetadataState:
                 return []
             case "change_permissions":
                 self.policy = permissions.changed(self.policy, command.change_permissions)
+                return []
+            case "raise_level":
+                if not self.has_level(level := parse_level(command.raise_level.level)):
+                    self._raised_level = level
                 return []
             case "trim_log":
                 # Only committed batches may be deleted: everything before this command is.
@@ -468,6 +485,7 @@ class MetadataState:
                 self.settings,
                 self.free_index,
                 self.policy,
+                self._raised_level,
             )
         )
 
@@ -483,7 +501,7 @@ class MetadataState:
         self.next_group = contents.next_group
         self.next_producer_id = contents.next_producer_id
         self.settings, self.free_index = contents.settings, contents.free_index
-        self.policy = contents.policy
+        self.policy, self._raised_level = contents.policy, contents.level
         self._nodes = NodeTable(
             contents.nodes, contents.removed, contents.voters, contents.voters_index
         )

@@ -1,6 +1,5 @@
 """The nodes, topics and partitions of the metadata, with their indexes."""
 
-import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
@@ -12,6 +11,7 @@ from quorumlog.broker.metadata.events import (
     TopicChanged,
     TopicRemoved,
 )
+from quorumlog.broker.metadata.levels import release_of
 from quorumlog.broker.metadata.model import (
     Liveness,
     MembershipStatus,
@@ -153,12 +153,6 @@ class NodeTable:
     def set_voters(self, voters: Sequence[str], index: int) -> None:
         self.voters = tuple(NodeId(voter) for voter in voters)
         self.voters_index = index
-
-
-def release_of(version: str) -> tuple[int, int]:
-    """The major and minor number of ``version``; (0, 0) if it does not begin with them."""
-    found = re.match(r"(\d{1,9})\.(\d{1,9})", version, re.ASCII)
-    return (int(found[1]), int(found[2])) if found else (0, 0)
 
 
 class PartitionTable:

@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.model import RELEASES_OF_SETTINGS, MembershipStatus, NodeInfo
+from quorumlog.broker.metadata.levels import LEVEL_0_2
+from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.gossip_view import GossipView
 from quorumlog.broker.reconcilers.liveness import MAX_GAP_S
@@ -153,11 +154,7 @@ class MetadataVoterReconciler:
         commands = [metadata_pb2.Command(set_voters=message)]
         are_reduced = len(present) == _MAX_VOTERS and len(voters) < _MAX_VOTERS
         is_configured = bool(metadata.settings.metadata_voters)
-        if (
-            are_reduced
-            and not is_configured
-            and metadata.every_node_runs(RELEASES_OF_SETTINGS["metadata_voters"])
-        ):
+        if are_reduced and not is_configured and metadata.has_level(LEVEL_0_2):
             # Record that there should be five voters again when enough nodes are healthy.
             settings = metadata_pb2.SetCluster(metadata_voters=_MAX_VOTERS)
             commands.insert(0, metadata_pb2.Command(set_cluster=settings))
@@ -235,8 +232,7 @@ class MetadataVoterReconciler:
             named=settings.named_voters,
             racks=self._gossip.racks(),
         )
-        is_upgraded = metadata.every_node_runs(RELEASES_OF_SETTINGS["named_voters"])
-        if not is_upgraded and not set(voters) >= set(present) - set(lost):
+        if not metadata.has_level(LEVEL_0_2) and not set(voters) >= set(present) - set(lost):
             # Release 0.1 does not record the voters that operators named. So remove none.
             return None
         return voters

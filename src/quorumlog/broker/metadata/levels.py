@@ -1,0 +1,137 @@
+"""The feature levels of a cluster, and the level of each metadata command (decision 0037).
+
+A level has the number of the release that added it. A cluster stores only what the release of its
+level can read, so a node can go back to that release.
+"""
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from google.protobuf.message import Message
+
+from quorumlog.broker._pb import metadata_pb2
+from quorumlog.errors import InvalidArgument
+
+Level = tuple[int, int]
+"""Major and minor number."""
+
+LEVEL_0_1: Final = (0, 1)
+LEVEL_0_2: Final = (0, 2)
+"""A cluster has it as soon as every node runs release 0.2, which has no command to raise it."""
+LEVEL_0_3: Final = (0, 3)
+
+LEVELS: Final = (LEVEL_0_1, LEVEL_0_2, LEVEL_0_3)
+NEWEST: Final = LEVELS[-1]
+
+FIELDS: Final[dict[str, dict[Level, str]]] = {
+    "Command": {
+        LEVEL_0_1: "register_node create_topic alter_topic delete_topic allocate_producer "
+        "assign_replicas replicas_moved drain_node remove_node forget_node set_voters set_cluster "
+        "trim_log note_presence",
+        LEVEL_0_2: "change_permissions",
+        LEVEL_0_3: "raise_level",
+    },
+    "AlterTopic": {
+        LEVEL_0_1: "name partitions config candidates replicas",
+        LEVEL_0_2: "first_group",
+    },
+    "AssignReplicas": {LEVEL_0_1: "group wanted"},
+    "ChangePermissions": {
+        LEVEL_0_2: "now_ms subject enabled add_rules remove_rules add_token revoke_token "
+        "subject_rules"
+    },
+    "CreateTopic": {LEVEL_0_1: "name partitions replicas config candidates"},
+    "DeleteTopic": {LEVEL_0_1: "name", LEVEL_0_2: "first_group"},
+    "DrainNode": {LEVEL_0_1: "node undo replicas candidates"},
+    "ForgetNode": {LEVEL_0_1: "node"},
+    "Moved": {LEVEL_0_1: "group move replicas settled_index"},
+    "NamedVoters": {LEVEL_0_2: "nodes"},
+    "NewToken": {LEVEL_0_2: "name principal digest ttl_ms"},
+    "Node": {LEVEL_0_1: "id name address version"},
+    "NotePresence": {LEVEL_0_1: "node presence absent_since_ms"},
+    "RaiseLevel": {LEVEL_0_3: "level"},
+    "RegisterNode": {LEVEL_0_1: "node"},
+    "RemoveNode": {LEVEL_0_1: "node replacement candidates voters voters_index"},
+    "ReplicasMoved": {LEVEL_0_1: "moved"},
+    "Rule": {LEVEL_0_2: "principal operation resource effect"},
+    "SetCluster": {
+        LEVEL_0_1: "replace_failed_after_s",
+        LEVEL_0_2: "metadata_voters named_voters",
+    },
+    "SetVoters": {LEVEL_0_1: "voters voters_index"},
+    "SubjectRule": {LEVEL_0_2: "pattern principal"},
+    "SubjectRules": {LEVEL_0_2: "rules"},
+    "TopicConfig": {
+        LEVEL_0_1: "fsync retention_ms retention_bytes retention_records segment_bytes",
+        LEVEL_0_2: "key_index cleanup min_compaction_lag_ms max_compaction_lag_ms "
+        "tombstone_retention_ms max_tombstone_retention_ms table",
+    },
+    "TrimLog": {LEVEL_0_1: "free_index"},
+}
+"""For each message of ``metadata.proto``, the fields that each level has added. A node stops at a
+command with a field that it does not know, so no command above the cluster's level is proposed."""
+
+_LEVEL_OF: Final = {
+    (message, field): level
+    for message, added in FIELDS.items()
+    for level, fields in added.items()
+    for field in fields.split()
+}
+
+
+def release_of(version: str) -> Level:
+    """The major and minor number of ``version``; (0, 0) if it does not begin with them."""
+    found = re.match(r"(\d{1,9})\.(\d{1,9})", version, re.ASCII)
+    return (int(found[1]), int(found[2])) if found else (0, 0)
+
+
+def level_text(level: Level) -> str:
+    return f"{level[0]}.{level[1]}"
+
+
+def parse_level(text: str) -> Level:
+    """Raises InvalidArgument: this release has no such level."""
+    for level in LEVELS:
+        if text == level_text(level):
+            return level
+    raise InvalidArgument(
+        f"this release knows the feature levels up to {level_text(NEWEST)}, not {text!r}"
+    )
+
+
+def level_of(message: str, field: str) -> Level:
+    """Raises InvalidArgument: the field is not in :data:`FIELDS`."""
+    level = _LEVEL_OF.get((message, field))
+    if level is None:
+        raise InvalidArgument(f"{message}.{field} has no feature level, so it cannot be proposed")
+    return level
+
+
+def check_level(command: metadata_pb2.Command, level: Level) -> None:
+    """Raise InvalidArgument if a cluster at ``level`` must not store ``command``."""
+    for message, field in _fields_in(command):
+        needed = level_of(message, field)
+        if needed > level:
+            raise too_low(level, field, needed)
+
+
+def _fields_in(message: Message) -> Iterator[tuple[str, str]]:
+    for field, value in message.ListFields():
+        yield message.DESCRIPTOR.name, field.name
+        if field.message_type is not None:
+            for each in [value] if isinstance(value, Message) else value:
+                yield from _fields_in(each)
+
+
+def too_low(level: Level, feature: str, needed: Level) -> InvalidArgument:
+    """The error for a ``feature`` that a cluster at ``level`` does not have."""
+    then = ", then run `quorumlog cluster raise-level`" if needed > LEVEL_0_2 else ""
+    return InvalidArgument(
+        f"{feature} needs feature level {level_text(needed)}, but the cluster has "
+        f"{level_text(level)}: upgrade every node to release {level_text(needed)} or later{then}"
+    )
+
+
+def raise_command(level: Level) -> metadata_pb2.Command:
+    return metadata_pb2.Command(raise_level=metadata_pb2.RaiseLevel(level=level_text(level)))
