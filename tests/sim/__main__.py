@@ -3,7 +3,7 @@
 import sys
 
 from sim.command import main
-from sim.simulation import run
+from sim.seeds import run
 
 if __name__ == "__main__":
     sys.exit(main(run, "sim", "Simulate whole clusters."))

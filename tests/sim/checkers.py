@@ -10,16 +10,17 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from quorumlog.errors import Closed, Corrupt, LogFenced
-from quorumlog.log.batch import Batch
+from quorumlog.log.batch import Batch, Draft, Kind
 from quorumlog.log.log import Log
-from quorumlog.log.state_snapshot import load_newest
+from quorumlog.log.state_snapshot import StateSnapshot, load_newest
 from quorumlog.replication.catch_up.messages import FIRST_TYPE
 from quorumlog.replication.core.messages import AppendResponse, VoteRequest, VoteResponse
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.core.role import Role
 from quorumlog.replication.replica import Replica
+from quorumlog.replication.state_machine import LogStart
 from quorumlog.replication.wire import decode
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, GroupId, NodeId, Offset
 from sim.bounds import check_bounds
 from sim.convergence import ConvergenceChecks
 from sim.expected_states import ExpectedStates
@@ -77,6 +78,19 @@ class Checker(ConvergenceChecks):
         if found is None:
             found = self.histories[group] = GroupHistory(group)
         return found
+
+    def restore_metadata(self, snapshot: StateSnapshot) -> None:
+        """Begin with the metadata of a restored cluster, which has no batches before ``snapshot``.
+
+        Empty batches take their place in the history.
+        """
+        history, filler = self.history(METADATA_GROUP), Draft.of(b"", kind=Kind.NOOP)
+        history.restore(
+            filler.stamp(index, snapshot.term, 0, 0) for index in range(1, snapshot.index + 1)
+        )
+        history.starts[-1] = LogStart(Offset(0), snapshot.index)
+        self._states.restore(METADATA_GROUP, snapshot.index, snapshot.state)
+        self._metadata.restore(snapshot.state)
 
     def _seen_of(self, node: NodeId, group: int) -> _Seen:
         seen = self._seen.get((node, group))

@@ -132,6 +132,7 @@ class SimDisk:
         self.rng = rng
         self.capacity_bytes = capacity_bytes
         self.epoch = 0
+        self.power_cuts = 0
         self.calls: Counter[str] = Counter()
         self.changes = 0
         self.read_bytes = 0
@@ -150,6 +151,7 @@ class SimDisk:
 
     def crash(self) -> None:
         """Cut the power and restart. All handles and locks end, and all hooks are cleared."""
+        self.power_cuts += 1
         self.epoch += 1
         self._is_down = False
         self.clear_hooks()
@@ -193,6 +195,10 @@ class SimDisk:
         twin = SimDisk(Random(self.rng.getrandbits(64)), self.capacity_bytes)
         twin._root = self._root.copy()
         return twin
+
+    def mount(self, other: "SimDisk", name: str) -> None:
+        """Show the top directory ``name`` of ``other`` here too, as another process sees it."""
+        self._root.names[name] = other._directory(name)
 
     def inode(self, path: str) -> Inode:
         """Return the present inode of ``path``."""

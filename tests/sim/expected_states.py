@@ -15,6 +15,13 @@ class ExpectedStates:
         self._machines: dict[int, StateMachine] = {}
         self._snapshots: dict[int, list[bytes]] = {}
 
+    def restore(self, group: int, index: int, snapshot: bytes) -> None:
+        """Let the state of ``group`` begin with the snapshot after the batch ``index``."""
+        machine = self._machines[group] = _new_machine(group)
+        empty = machine.snapshot()
+        machine.restore(snapshot)
+        self._snapshots[group] = [*[empty] * index, machine.snapshot()]
+
     def at(self, history: GroupHistory, index: int) -> bytes:
         """Return the snapshot after the batch ``index``, which must be committed."""
         group = history.group

@@ -51,6 +51,12 @@ class GroupHistory:
     _after_deletion: dict[bytes, int] = field(default_factory=dict)
     _last_number: dict[bytes, int] = field(default_factory=dict)
 
+    def restore(self, batches: Iterable[Batch]) -> None:
+        """Begin with the batches that a restore has written, from index 1 on."""
+        for batch in batches:
+            self.appended("restore", batch, self.committed[-1].header.term if self.committed else 0)
+            self.commit("restore", batch.header.term, batch)
+
     def elected(self, node: str, term: int) -> None:
         """Check that a term has only one leader (Raft §5.2, election safety)."""
         before = self.leaders.setdefault(term, node)

@@ -51,11 +51,11 @@ class Machines:
             key=lambda metadata: metadata.applied_index,
         )
 
-    def join(self) -> NodeId:
+    def join(self, prefix: str = "n") -> NodeId:
         """Add a node with an empty disk, which starts after the present turn. Returns its name."""
-        node = self._add(NodeId(f"n{len(self.nodes) + 1}"))
+        node = self._add(NodeId(f"{prefix}{len(self.nodes) + 1}"))
         self.on_join(node)
-        self._world.roster.join(member(node.node_id, node.address))
+        self._world.roster.join(member(node.node_id, node.address, self._world.cluster_id))
         self._world.loop.call_outside(0.0, node.start)
         return node.node_id
 

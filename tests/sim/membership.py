@@ -23,9 +23,9 @@ _FAILED_AFTER_S: Final = 1.0
 """A node that is down is reported as failed after this time."""
 
 
-def member(node_id: NodeId, address: str) -> Member:
+def member(node_id: NodeId, address: str, cluster_id: str = CLUSTER_ID) -> Member:
     host, _, port = address.partition(":")
-    tags = {"id": node_id, "cluster": CLUSTER_ID, "rpc": address, "ver": "0.3.0"}
+    tags = {"id": node_id, "cluster": cluster_id, "rpc": address, "ver": "0.3.0"}
     return Member(node_id, host, int(port), MemberState.ALIVE, tags)
 
 

@@ -90,6 +90,7 @@ class World:
     roster: Roster
     voters: Members
     """The initial voters of the metadata."""
+    cluster_id: str = CLUSTER_ID
 
 
 class _PeerPort:
@@ -383,7 +384,7 @@ class SimNode:
         self.broker = broker = Broker(
             node_id=self.node_id, host=host, controller=controller, membership=membership
         )
-        await controller.start(CLUSTER_ID, world.voters, NEWEST)
+        await controller.start(world.cluster_id, world.voters, NEWEST)
         if world.settings.scrubs:
             scrubbing = scrub_forever(host, self.disk, self.clock, self._worker)
             world.loop.spawn(process, scrubbing, "scrub")
@@ -404,7 +405,8 @@ class SimNode:
         guard = TopicGuard(broker, relay, tables)
         server.add(services["Admin"], AdminService(broker, limits, guard))
         self.world.loop.spawn(process, tables.run(), "tables")
-        port: Any = _PeerPort(controller, Introduction(self.node_id, CLUSTER_ID, self.address))
+        introduction = Introduction(self.node_id, self.world.cluster_id, self.address)
+        port: Any = _PeerPort(controller, introduction)
         server.add(peer_pb2.DESCRIPTOR.services_by_name["Peer"], PeerService(port))
         self.world.fabric.listen(self.address, server)
         self._serving = process

@@ -51,6 +51,10 @@ class MetadataChecker:
         """Nodes and groups whose replicas may be deleted."""
         self._deleted: set[tuple[NodeId, int]] = set()
 
+    def restore(self, snapshot: bytes) -> None:
+        """Begin with the metadata of a restored cluster."""
+        self._metadata.restore(snapshot)
+
     def committed(self, batch: Batch) -> None:
         """Apply a committed batch of the metadata.
 

@@ -16,6 +16,7 @@ from quorumlog.api.limits import Limits
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
 from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.log.config import LogConfig
+from quorumlog.node.identity import Identity
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members
@@ -35,7 +36,7 @@ from sim.keyed import KEYED_TOPIC, KeyedWriters
 from sim.loop import SimLoop, SimulationError
 from sim.machine_faults import AgeWatch, with_machine_faults
 from sim.machines import Machines, address_of
-from sim.membership import Roster, member
+from sim.membership import CLUSTER_ID, Roster, member
 from sim.network import SimNetwork
 from sim.node import NodeSettings, SimNode, World
 from sim.reassignment import Operator
@@ -119,7 +120,10 @@ def swarm_of(seed: int) -> Swarm:
 
 
 class Simulation:
-    def __init__(self, swarm: Swarm, echo: Callable[[str], None] | None = None) -> None:
+    def __init__(
+        self, swarm: Swarm, echo: Callable[[str], None] | None = None, first: Identity | None = None
+    ) -> None:
+        """``first`` is the only initial node of a restored cluster."""
         self.swarm = swarm
         self.loop = SimLoop()
         self.trace = Trace(self.loop.time, echo)
@@ -128,7 +132,8 @@ class Simulation:
         network = kind(self.loop, rng_for(swarm.seed, "network"), self.trace, QUIET_LINK)
         self._network = network
         names = [NodeId(f"n{number}") for number in range(1, swarm.nodes + 1)]
-        members = [member(name, address_of(name)) for name in names]
+        names, cluster_id = ([first.node_id], first.cluster_id) if first else (names, CLUSTER_ID)
+        members = [member(name, address_of(name), cluster_id) for name in names]
         self._world = World(
             loop=self.loop,
             trace=self.trace,
@@ -139,6 +144,7 @@ class Simulation:
                 self.loop, rng_for(swarm.seed, "gossip"), members, reports_failures=swarm.replaces
             ),
             voters=Members(tuple(names)),
+            cluster_id=cluster_id,
         )
         self._groups: dict[tuple[str, int], int] = {}
         self.machines = Machines(self._world, swarm.seed)
@@ -295,8 +301,13 @@ class Simulation:
         )
 
     async def _phases(self) -> None:
-        loop = self.loop
-        loop.end_s = START_S
+        await self._form()
+        self._start_clients()
+        await self._inject_faults()
+        await self._finish()
+
+    async def _form(self) -> None:
+        self.loop.end_s = START_S
         for node in self.nodes.values():
             node.start()
         while not all(self._knows_all(node) for node in self.nodes.values()):
@@ -309,7 +320,11 @@ class Simulation:
                 await asyncio.sleep(0.05)
         if self.swarm.replaces:
             await self.workload.set_cluster(REPLACED_AFTER_S)
-        loop.end_s = loop.time() + 100 * self.swarm.fault_duration_s
+        self.coordination.open_ledgers()
+        self.groups.open_ledgers()
+
+    def _start_clients(self) -> None:
+        self.loop.end_s = self.loop.time() + 100 * self.swarm.fault_duration_s
         self._network.quality = self.swarm.link
         self.workload.start()
         self.survey.start()
@@ -325,11 +340,15 @@ class Simulation:
             self.churn.start()
         if self.swarm.slow_disks:
             self.slow_disks.start(self.swarm.fault_duration_s)
+
+    async def _inject_faults(self) -> None:
         await self.nemesis.run()
-        loop.end_s = loop.time() + LIVENESS_S
+        self.loop.end_s = self.loop.time() + LIVENESS_S
         self.slow_disks.heal()
         self.nemesis.heal()
         self.groups.calm()
+
+    async def _finish(self) -> None:
         await self.operator.stop_draining()
         await self.churn.finish()
         await self.operator.finish()
@@ -431,10 +450,11 @@ class Simulation:
         ]
         committed = sum(len(history.records) for history in histories)
         acknowledged, given_up = self.workload.acknowledged, self.workload.given_up
-        if expected != acknowledged + given_up or not acknowledged <= committed <= expected:
+        appended = committed - self.workload.restored
+        if expected != acknowledged + given_up or not acknowledged <= appended <= expected:
             raise Violation(
                 f"{expected} records were sent, {acknowledged} acknowledged, {given_up} have an "
-                f"unknown outcome, {committed} are committed"
+                f"unknown outcome, {appended} are committed"
             )
         if self.workload.consumed + self.workload.skipped != committed * swarm.consumers:
             raise Violation(

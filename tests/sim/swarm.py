@@ -137,6 +137,9 @@ class Swarm:
     """The wall clock of one node is wrong by minutes to days."""
     real_transport: bool = False
     """Messages between nodes pass through the real streams (:mod:`sim.streams.cluster`)."""
+    era: str = ""
+    """Tells the cluster that is backed up from the restored one (:mod:`sim.restore.simulation`), so
+    that their values and request ids differ. Empty: the seed has no restore."""
 
     @staticmethod
     def drawn(seed: int) -> "Swarm":

@@ -47,6 +47,8 @@ class Workload:
         self.given_up = 0
         """The number of records with an unknown outcome, because all earlier records of their
         producer were deleted."""
+        self.restored = 0
+        """The number of records that the topic had before the producers started."""
         self.consumed = 0
         self.skipped = 0
         """The number of records that consumers skipped because they were deleted."""
@@ -78,6 +80,8 @@ class Workload:
         await self._loop.spawn(process, self._set_cluster(process, replace_failed_after_s), "set")
 
     def start(self) -> None:
+        histories = map(self._checker.history, map(self._group_of, range(self._swarm.partitions)))
+        self.restored = sum(len(history.records) for history in histories)
         for name in self.names:
             process = Process(name)
             kind = name.partition("-")[0]
@@ -139,7 +143,7 @@ class Workload:
                 for _ in range(
                     min(rng.randint(1, swarm.burst), swarm.records_per_producer - number)
                 ):
-                    value = f"{name}/{number}".encode().ljust(swarm.record_bytes, b".")
+                    value = f"{name}{swarm.era}/{number}".encode().ljust(swarm.record_bytes, b".")
                     partition = rng.randrange(swarm.partitions)
                     sent = await producer.submit(value, partition=partition)
                     pending.append(asyncio.ensure_future(self._acknowledge(sent, value)))

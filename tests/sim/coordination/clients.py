@@ -227,7 +227,8 @@ class Steps:
         else:
             producer = self._client.producer(FENCED, fencing_token=held.token, delivery_timeout_s=2)
             try:
-                await producer.send(value)
+                sent = await producer.send(value)
+                self._evidence.topics[FENCED].acknowledged(sent.offset, value)
             finally:
                 producer.abort()
 

@@ -3,6 +3,7 @@
 The rules of leases and locks are written here a second time, without the code of the product.
 """
 
+import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
@@ -52,6 +53,25 @@ class Ledger:
         self._clients: dict[int, AsyncLease] = {}
         history.on_append, history.on_commit = self._appended, self._committed
 
+    # -- rows of a restored table --------------------------------------------------------------
+
+    def take_over(self) -> None:
+        """Begin with the rows that the history has already. Their times are not known."""
+        for batch in self.history.committed:
+            for found in decode_rows(batch, 0):
+                self.rows.append(found)
+                if not found.key.startswith(OWN):
+                    self.changes.append(_change_of(found))
+                self._keep(found, -math.inf)
+        for found, _ in sorted(self._live.values(), key=lambda each: each[0].row.created_revision):
+            self._restored(found)
+
+    def _restored(self, found: StoredRow) -> None:
+        """Is called with each row that exists after a restore, the oldest first."""
+        if found.key.startswith(LEASE):
+            token = self._first_token + int(found.key[len(LEASE) :])
+            self._leases[token] = _lease_of(found, -math.inf)
+
     # -- new rows ------------------------------------------------------------------------------
 
     def _appended(self, batch: Batch) -> None:
@@ -60,24 +80,22 @@ class Ledger:
     def _committed(self, batch: Batch) -> None:
         appended_s = self._appended_s.get((batch.header.index, batch.header.term), self._now_s())
         for found in decode_rows(batch, 0):
-            key, row = found.key, found.row
             self.rows.append(found)
-            if key.startswith(LEASE):
+            if found.key.startswith(LEASE):
                 self._lease_changed(found, appended_s)
-            elif not key.startswith(OWN):
+            elif not found.key.startswith(OWN):
                 self._key_changed(found, appended_s)
-            if row.value is None:
-                self._live.pop(key, None)
-            else:
-                self._live[key] = found, appended_s
+            self._keep(found, appended_s)
+
+    def _keep(self, found: StoredRow, appended_s: float) -> None:
+        if found.row.value is None:
+            self._live.pop(found.key, None)
+        else:
+            self._live[found.key] = found, appended_s
 
     def _key_changed(self, found: StoredRow, appended_s: float) -> None:
         key, row = found.key.decode(), found.row
-        self.changes.append(
-            Change(
-                key, row.value, row.revision, found.timestamp_ms, row.value is None, found.expired
-            )
-        )
+        self.changes.append(_change_of(found))
         if row.lease and self._first_token + row.lease not in self._leases:
             raise Violation(f"{self.name}: {found} belongs to a lease that has ended")
         if key == OWNER and row.value and not self._holds(int(row.value.split()[0])):
@@ -99,8 +117,7 @@ class Ledger:
         if found.row.value is not None:
             if token not in self._leases and number != found.row.revision:
                 raise Violation(f"{self.name}: lease {token} is renewed after its end")
-            new = stored.Lease.FromString(found.row.value)
-            self._leases[token] = _Lease(new.lock, new.max_holders, new.ttl_ms / 1000, appended_s)
+            self._leases[token] = _lease_of(found, appended_s)
             return
         lease = self._leases.pop(token)
         if found.expired:
@@ -204,6 +221,18 @@ class Ledger:
                     f"{node}: table {self.name} has the {name} {part(state)} instead of "
                     f"{part(replayed)}"
                 )
+
+
+def _change_of(found: StoredRow) -> Change[bytes]:
+    key, row = found.key.decode(), found.row
+    return Change(
+        key, row.value, row.revision, found.timestamp_ms, row.value is None, found.expired
+    )
+
+
+def _lease_of(found: StoredRow, renewed_s: float) -> _Lease:
+    lease = stored.Lease.FromString(found.row.value or b"")
+    return _Lease(lease.lock, lease.max_holders, lease.ttl_ms / 1000, renewed_s)
 
 
 _PARTS_OF_STATE: Final[dict[str, Callable[[TableState], object]]] = {

@@ -129,7 +129,7 @@ class Coordination:
     @contextmanager
     def seeded_request_ids(self) -> Iterator[None]:
         """Request ids are stored, so the checksums in the trace depend on them."""
-        rng = rng_for(self._swarm.seed, "request ids")
+        rng = rng_for(self._swarm.seed, f"request ids{self._swarm.era}")
         seeded = (lambda: uuid.UUID(int=rng.getrandbits(128))) if self.names else uuid.uuid4
         with patch.object(uuid, "uuid4", seeded):
             yield
@@ -145,7 +145,7 @@ class Coordination:
 
     # -- clients -------------------------------------------------------------------------------
 
-    def start(self) -> None:
+    def open_ledgers(self) -> None:
         if not self.names:
             return
         self.evidence = Evidence(
@@ -154,6 +154,8 @@ class Coordination:
         )
         for history in self.evidence.topics.values():
             history.on_commit = self._part_committed
+
+    def start(self) -> None:
         for name in self.names:
             self._start(name)
 
@@ -164,7 +166,7 @@ class Coordination:
     def _start(self, name: str) -> None:
         self._started += 1
         process = Process(name)
-        work = self._work(process, f"{name}.{self._started}")
+        work = self._work(process, f"{name}.{self._started}{self._swarm.era}")
         self._tasks[name] = self._loop.spawn(process, work, "coordination")
 
     async def _work(self, process: Process, name: str) -> None:

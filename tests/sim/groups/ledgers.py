@@ -31,6 +31,11 @@ class _MembersLedger(Ledger):
     def report(self, event: str, at_s: float, *fields: Any) -> None:
         getattr(self.check, event)(at_s, *fields)
 
+    def _restored(self, found: StoredRow) -> None:
+        super()._restored(found)
+        if found.key.startswith(keys.POSITION.encode()):
+            self.positions[int(found.key.rpartition(b"/")[2])] = int(found.row.value)
+
     def _key_changed(self, found: StoredRow, appended_s: float) -> None:
         key = found.key.decode()
         # The keys of a static member's seat are the only ones with a time to live.
@@ -55,6 +60,12 @@ class GroupLedger(_MembersLedger):
 
     def got(self, consumer: GroupConsumer[bytes]) -> None:
         self._consumers.append(consumer)
+
+    def _restored(self, found: StoredRow) -> None:
+        super()._restored(found)
+        key = found.key.decode(errors="replace")
+        if key.startswith(keys.SEAT) and (seat := keys.parse_seat_key(key))[1] == keys.OWNS:
+            self._owner_changed(key, seat[2].partition, found)
 
     def report(self, event: str, at_s: float, *fields: Any) -> None:
         if event == "read":
@@ -112,6 +123,19 @@ class QueueLedger(_MembersLedger):
         self._deliveries: dict[tuple[int, int], int] = {}
         """The revision that has answered each request, by its token and its sequence."""
 
+    @property
+    def finished(self) -> set[Place]:
+        """The records that the queue never delivers again."""
+        positions = self.positions.items()
+        taken = {(partition, offset) for partition, end in positions for offset in range(end)}
+        return taken - self._pending.keys()
+
+    def _restored(self, found: StoredRow) -> None:
+        super()._restored(found)
+        if found.key.startswith(keys.PENDING.encode()):
+            self._chunks[found.key.decode()] = states = _states_in(found)
+            self._pending |= states
+
     def got(self, job: Job[bytes]) -> None:
         place = job.partition, job.offset
         stored = self._pending.get(place)
@@ -127,10 +151,9 @@ class QueueLedger(_MembersLedger):
             self._check_blocked(int(key.rpartition("/")[2]))
         if not key.startswith(keys.PENDING):
             return
-        source, chunk = keys.parse_numbered(key, keys.PENDING)
-        records = decode_chunk(source, chunk, found.row.value or b"")
+        source, _ = keys.parse_numbered(key, keys.PENDING)
         before = self._chunks.get(key, {})
-        after = self._chunks[key] = {(source.partition, each.offset): each for each in records}
+        after = self._chunks[key] = _states_in(found)
         for place in before | after:
             self._check_change(place, before.get(place), after.get(place), found.row.revision)
             self._pending.pop(place, None)
@@ -159,3 +182,9 @@ class QueueLedger(_MembersLedger):
             raise Violation(f"{self.name}: {self._jobs[place]} is held, but becomes {after}")
         if old != new and new[0] and self._deliveries.setdefault(new, revision) != revision:
             raise Violation(f"{self.name}: request {new} gets records for the second time")
+
+
+def _states_in(found: StoredRow) -> dict[Place, Pending]:
+    source, chunk = keys.parse_numbered(found.key.decode(), keys.PENDING)
+    records = decode_chunk(source, chunk, found.row.value or b"")
+    return {(source.partition, each.offset): each for each in records}

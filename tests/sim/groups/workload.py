@@ -3,7 +3,7 @@
 import asyncio
 import uuid
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from types import SimpleNamespace
@@ -19,7 +19,7 @@ from quorumlog.names import dead_letter_topic
 from sim.clock import SimClock
 from sim.coordination.workload import with_clients
 from sim.groups.ledgers import GroupLedger, QueueLedger
-from sim.history import GroupHistory
+from sim.history import GroupHistory, Violation
 from sim.loop import SimLoop
 from sim.machine_faults import FIRST_SEED
 from sim.machines import Machines
@@ -149,7 +149,7 @@ class Groups:
         self._history = history
         self._sizes = Counter(swarm.groups)
         self._limits = _queue_limits(swarm)
-        self._ends = [0] * INPUT_PARTITIONS
+        self.ends = [0] * INPUT_PARTITIONS
         self._is_calm = False
         self._started = 0
         self._members: dict[str, _Member] = {}
@@ -177,7 +177,7 @@ class Groups:
     def seeded_modules(self) -> Iterator[None]:
         """Set the limits of queues. Also set request ids, host names and process ids: they are
         stored, so the trace depends on them."""
-        rng = rng_for(self.swarm.seed, "request ids")
+        rng = rng_for(self.swarm.seed, f"request ids{self.swarm.era}")
         with ExitStack() as stack:
             if self.names:
                 for module, name, value in (
@@ -195,7 +195,7 @@ class Groups:
 
     # -- processes -----------------------------------------------------------------------------
 
-    def start(self) -> None:
+    def open_ledgers(self) -> None:
         for group in self._sizes:
             history = self._history(table_of(group), 0)
             if group in QUEUES:
@@ -203,6 +203,8 @@ class Groups:
                 self.ledgers[group] = QueueLedger(check, history, self.loop.time)
             else:
                 self.ledgers[group] = GroupLedger(GroupCheck(group), history, self.loop.time)
+
+    def start(self) -> None:
         for name in self.names:
             self._start(name)
         if self.names:
@@ -212,7 +214,8 @@ class Groups:
     def _start(self, name: str) -> None:
         self._started += 1
         process = Process(name)
-        member = self._members[name] = _Member(self, process, f"{name}.{self._started}")
+        unique = f"{name}.{self._started}{self.swarm.era}"
+        member = self._members[name] = _Member(self, process, unique)
         member.is_calm = self._is_calm
         self._tasks[name] = self.loop.spawn(process, self._run(process, member), "groups")
 
@@ -235,23 +238,34 @@ class Groups:
             self.loop.call_outside(0.1, self._start, process.name)
 
     async def _produce(self, process: Process) -> None:
-        swarm, rng = self.swarm, rng_for(self.swarm.seed, "feeder")
+        swarm, rng = self.swarm, rng_for(self.swarm.seed, f"feeder{self.swarm.era}")
         async with self._fabric.new_client(self._machines.servers, process, rng, 600.0) as client:
             producer = client.producer(INPUTS, delivery_timeout_s=600.0)
             share = 0.5 if self._limits else 0.1
-            while sum(self._ends) < _RECORDS:
+            total = sum(self.ends) + _RECORDS
+            while sum(self.ends) < total:
                 partition = rng.randrange(INPUT_PARTITIONS)
                 for _ in range(rng.randint(1, 5)):
-                    offset = self._ends[partition]
-                    self._ends[partition] += 1
+                    offset = self.ends[partition]
+                    self.ends[partition] += 1
                     await producer.submit(
                         value_at(partition, offset),
                         key=rng.choice((None, b"a", b"a", b"b")),
                         headers=self._delay(partition, offset) if rng.random() < share else {},
                         partition=partition,
                     )
+                if swarm.era:
+                    # Some producers must get their ids while a backup runs.
+                    await producer.close()
+                    self._check_appended(partition)
+                    producer = client.producer(INPUTS, delivery_timeout_s=600.0)
                 await asyncio.sleep(rng.uniform(0, 6 * swarm.fault_duration_s / _RECORDS))
             await producer.close()
+
+    def _check_appended(self, partition: int) -> None:
+        found, end = len(self._history(INPUTS, partition).records), self.ends[partition]
+        if found != end:
+            raise Violation(f"{INPUTS}/{partition} has {found} of {end} acknowledged records")
 
     def _delay(self, partition: int, offset: int) -> dict[str, bytes]:
         if "clock_jump" in self.swarm.faults:
@@ -285,16 +299,24 @@ class Groups:
         for member in self._members.values():
             member.is_over = True
         await asyncio.wait(self._tasks.values())
-        while any(each.has_undelivered for each in self.ledgers.values()):
-            await asyncio.sleep(_POLL_S)
+        await self.wait_until_delivered()
         for group, ledger in self.ledgers.items():
             if isinstance(ledger, QueueLedger):
-                ledger.check.check_end(self._ends, self._dead_letters(group))
+                ledger.check.check_end(self.ends, self.dead_letters(group))
             else:
-                ledger.check.check_end(self._ends)
+                ledger.check.check_end(self.ends)
         if COPIERS in self.ledgers:
-            copies = (self._history(COPIES, each).records for each in range(COPY_PARTITIONS))
-            check_copies([list(enumerate(each)) for each in copies], self._ends)
+            self.check_copies(self.ends)
+
+    async def wait_until_delivered(self) -> None:
+        """Wait until all outputs and dead letters are in their topics."""
+        while any(each.has_undelivered for each in self.ledgers.values()):
+            await asyncio.sleep(_POLL_S)
+
+    def check_copies(self, ends: Sequence[int]) -> None:
+        """Check that the records before ``ends`` have one copy each, and all others have none."""
+        copies = (self._history(COPIES, each).records for each in range(COPY_PARTITIONS))
+        check_copies([list(enumerate(each)) for each in copies], ends)
 
     async def _wait_until_settled(self, process: Process) -> None:
         rng = rng_for(self.swarm.seed, "observer")
@@ -302,7 +324,7 @@ class Groups:
             for group, size in self._sizes.items():
                 while True:
                     await asyncio.sleep(_POLL_S)
-                    if sum(self.ledgers[group].positions.values()) < sum(self._ends):
+                    if sum(self.ledgers[group].positions.values()) < sum(self.ends):
                         continue
                     try:
                         found = await client.group(group).describe()
@@ -312,7 +334,7 @@ class Groups:
                     if is_settled(found, size):
                         break
 
-    def _dead_letters(self, group: str) -> Iterator[tuple[bytes, int]]:
+    def dead_letters(self, group: str) -> Iterator[tuple[bytes, int]]:
         for batch in self._history(dead_letter_topic(INPUTS, group), 0).committed:
             if batch.header.kind is Kind.RECORDS:
                 for record in decode_records(batch.header, batch.body):

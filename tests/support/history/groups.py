@@ -86,6 +86,16 @@ class GroupCheck:
         known = self.partitions[partition]
         known.acknowledged = max(known.acknowledged, position)
 
+    def restore(self, old: "GroupCheck", positions: Sequence[int]) -> None:
+        """Begin with the positions of a restored cluster. ``old`` has all events before it."""
+        for partition, position in enumerate(positions):
+            if position > old.partitions[partition].processed:
+                raise Contradiction(
+                    f"{self.name}: the restored position {position} of {partition} skips: "
+                    f"{old.partitions[partition]}"
+                )
+            self.partitions[partition] = _Partition(processed=position, acknowledged=position)
+
     def check_end(self, ends: Sequence[int]) -> None:
         """``ends`` has the number of records in each partition."""
         found = [self.partitions[partition].processed for partition in range(len(ends))]
@@ -181,13 +191,33 @@ class QueueCheck:
         else:
             record.final = outcome
 
-    def check_end(self, ends: Sequence[int], dead: Iterable[tuple[bytes, int]]) -> None:
-        """``dead`` has the value and the attempts of each dead letter."""
+    def restore(
+        self, old: "QueueCheck", finished: set[Place], dead: Iterable[tuple[bytes, int]]
+    ) -> None:
+        """Begin with the finished records and the dead letters of a restored cluster. ``old`` has
+        all events before it."""
+        attempts = self._attempts_of(dead)
+        if both := sorted(attempts.keys() - finished):
+            raise Contradiction(f"{self.name}: the dead letters {both} are also in the queue")
+        for place in sorted(finished):
+            # The backup may have an outcome that the old cluster did not commit in the end.
+            final = "reject" if place in attempts else "accept"
+            record = _Record({1: 0.0}, sent=old.records[place].sent, final=final)
+            if fault := self._fault_of(record, attempts.get(place)):
+                raise Contradiction(f"{self.name}: the restored {place} {fault}: {record}")
+            self.records[place] = record
+
+    def _attempts_of(self, dead: Iterable[tuple[bytes, int]]) -> dict[Place, int]:
         attempts: dict[Place, int] = {}
         for value, count in dead:
             if place_of(value) in attempts:
                 raise Contradiction(f"{self.name}: {value!r} is a dead letter twice")
             attempts[place_of(value)] = count
+        return attempts
+
+    def check_end(self, ends: Sequence[int], dead: Iterable[tuple[bytes, int]]) -> None:
+        """``dead`` has the value and the attempts of each dead letter."""
+        attempts = self._attempts_of(dead)
         self.counts["dead letters"] = len(attempts)
         for partition, end in enumerate(ends):
             for offset in range(end):

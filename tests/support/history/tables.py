@@ -228,6 +228,12 @@ class Exclusion:
         self._newest_token = 0
         self._newest_exclusive_token = 0
 
+    def after_restore(self) -> "Exclusion":
+        """Return the lock in a restored cluster: it has no holders, and its tokens go on."""
+        restored = Exclusion(self._name)
+        restored._newest_token = restored._newest_exclusive_token = self._newest_token
+        return restored
+
     def acquired(self, held: AsyncHeldLock, permits: float) -> None:
         """Note a holder that tolerates ``permits`` holders. Raises Contradiction."""
         if not held.is_valid:

@@ -1,0 +1,123 @@
+"""What a restore promises: the checks of the restored data, before any client uses it."""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from quorumlog.log.batch import Batch
+from quorumlog.log.config import LogConfig
+from quorumlog.log.log import Log
+from quorumlog.ports import Clock
+from quorumlog.tables.rows import Row, decode_rows
+from quorumlog.types import GroupId
+from sim.coordination.clients import Evidence
+from sim.coordination.ledger import Ledger
+from sim.disk import SimDisk
+from sim.groups.ledgers import QueueLedger
+from sim.groups.workload import Groups
+from sim.history import GroupHistory, Violation
+from sim.node import DATA_DIRECTORY
+from sim.simulation import Simulation
+from support.faults.group_programs import COPIERS, INPUTS
+from support.history.groups import Place
+
+
+@dataclass(frozen=True, slots=True)
+class Promised:
+    """What the old cluster had committed when the last round of backups began."""
+
+    batches: Mapping[GroupId, int]
+    """The number of batches of each partition."""
+    positions: Mapping[str, Mapping[int, int]]
+    finished: Mapping[str, set[Place]]
+    refused: set[bytes]
+    """The transfers that the cluster had refused."""
+
+    @staticmethod
+    def of(old: Simulation) -> "Promised":
+        ledgers = old.groups.ledgers.items()
+        partitions = (each for topic in old.machines.metadata.topics() for each in topic.partitions)
+        return Promised(
+            {each.group: len(old.checker.history(each.group).committed) for each in partitions},
+            {name: dict(ledger.positions) for name, ledger in ledgers},
+            {name: each.finished for name, each in ledgers if isinstance(each, QueueLedger)},
+            set(old.coordination.evidence.refused),
+        )
+
+
+def read_restored(
+    disk: SimDisk, clock: Clock, old: GroupHistory, promised: int, *, is_table: bool
+) -> list[Batch]:
+    """Return the batches of a restored partition from index 1 on, with those of ``old`` in place
+    of deleted and compacted ones. Checks that it begins with the first ``promised`` of ``old``."""
+    log = Log.open(disk, f"{DATA_DIRECTORY}/{old.group}", LogConfig(), clock, is_complete=True)
+    try:
+        batches, stored = old.committed[: log.start_index - 1], list(log.batches(log.start_index))
+    finally:
+        log.close()
+    for batch in stored:
+        batches += old.originals("the restored node", batch) or [batch]
+    for index, batch in enumerate(old.committed[:promised]):
+        if index >= len(batches) or bytes(batches[index].head) != bytes(batch.head):
+            raise Violation(
+                f"group {old.group}: {batch.header} was committed before the backups, and is not "
+                "restored"
+            )
+    if is_table and (found := _keys_in(stored)) != (expected := _keys_in(batches)):
+        raise Violation(f"group {old.group}: the restored table has {found} instead of {expected}")
+    return batches
+
+
+def _keys_in(batches: Iterable[Batch]) -> dict[bytes, Row]:
+    newest = {each.key: each.row for batch in batches for each in decode_rows(batch, 0)}
+    return {key: row for key, row in newest.items() if row.value is not None}
+
+
+def check_positions(groups: Groups, promised: Promised) -> None:
+    """Check that no position is beyond the end of its partition, or has lost a commit."""
+    for name, ledger in groups.ledgers.items():
+        for partition, end in enumerate(groups.ends):
+            position = ledger.positions.get(partition, 0)
+            least = promised.positions[name].get(partition, 0)
+            if not least <= position <= end:
+                raise Violation(
+                    f"{name}: the restored position of {INPUTS}/{partition} is {position}, but the "
+                    f"partition ends at {end}, and {least} was committed before the backups"
+                )
+
+
+async def resume_groups(groups: Groups, old: Groups, promised: Promised) -> None:
+    """Check that outputs and dead letters agree with the restored positions, once the cluster has
+    delivered them. Then the checks of the members continue from these positions."""
+    await groups.wait_until_delivered()
+    for name, ledger in groups.ledgers.items():
+        if isinstance(ledger, QueueLedger):
+            if again := sorted(promised.finished[name] - ledger.finished):
+                raise Violation(
+                    f"{name}: {again} were finished before the backups, but are not now"
+                )
+            dead = groups.dead_letters(name)
+            ledger.check.restore(old.ledgers[name].check, ledger.finished, dead)
+            continue
+        positions = [ledger.positions.get(each, 0) for each in range(len(groups.ends))]
+        ledger.check.restore(old.ledgers[name].check, positions)
+        if name == COPIERS:
+            groups.check_copies(positions)
+
+
+async def resume_transactions(evidence: Evidence) -> None:
+    """Check that each transaction is whole or absent, once the cluster has delivered its parts."""
+    while any(ledger.has_pending_parts for ledger in evidence.ledgers.values()):
+        await asyncio.sleep(0.05)
+    evidence.check_parts(is_complete=True)
+
+
+def check_revisions(ledger: Ledger, restored: int, old: Ledger) -> None:
+    """Check that the rows after the first ``restored`` have revisions above all of ``old``."""
+    if old.rows and (first := ledger.rows[restored : restored + 1]):
+        revision, highest = first[0].row.revision, old.rows[-1].row.revision
+        if revision <= highest:
+            raise Violation(
+                f"{ledger.name}: the restored cluster gives out revision {revision}, but the old "
+                f"one has reached {highest}"
+            )

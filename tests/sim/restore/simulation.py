@@ -1,0 +1,266 @@
+"""Backs up a cluster under load and faults, restores it, and continues the load.
+
+1. The *old* cluster runs like that of any other seed, while an operator backs up its nodes.
+2. It works on for a while, and is lost.
+3. The restore creates the first node of the *new* cluster. :mod:`sim.restore.checks` checks it.
+4. The same kinds of clients continue, two nodes join, and the faults begin again. From here on,
+   this is a run like any other, whose histories begin with the restored batches.
+"""
+
+import asyncio
+import random
+import uuid
+from collections import Counter
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, Final, TypeVar
+from unittest.mock import patch
+
+from quorumlog.client.client import AsyncClient
+from quorumlog.errors import QuorumlogError, UnusableDirectory
+from quorumlog.log.state_snapshot import load_newest
+from quorumlog.node.backup.restore import restore
+from quorumlog.node.storage import DataDirectory
+from quorumlog.types import METADATA_GROUP
+from sim.clock import SimClock
+from sim.coordination.ledger import Ledger
+from sim.disk import SimDisk
+from sim.groups.workload import with_members
+from sim.history import Violation
+from sim.isolation import captured_logs, garbage_collector_disabled
+from sim.node import DATA_DIRECTORY
+from sim.process import Process
+from sim.restore import checks
+from sim.restore.backups import BACKUPS, DATA, Backups
+from sim.simulation import LIVENESS_S, START_S, Result, Simulation, SimulationFailed
+from sim.swarm import Swarm, rng_for
+from support.faults.group_programs import CONSUMER_GROUPS, COPIERS, INPUTS, QUEUES
+
+T = TypeVar("T")
+
+TELLERS: Final = ("teller", "teller")
+LOCKERS: Final = ("locker", "locker")
+
+_LATE_TABLE: Final = "late"
+"""A table that no backup has. Both clusters create it."""
+
+_NODES: Final = 3
+_DOWNTIMES_S: Final = (0.0, 1.0, 86_400.0)
+
+
+def with_restore(drawn: Swarm) -> Swarm:
+    """Draw the clients of a seed with a restore."""
+    rng = rng_for(drawn.seed, "restore")
+    groups = rng.sample((COPIERS, *CONSUMER_GROUPS, *QUEUES), rng.choice((0, 1, 1, 1, 2)))
+    kinds = rng.choice((TELLERS, TELLERS, LOCKERS, TELLERS + LOCKERS))
+    if groups and rng.random() < 0.7:
+        kinds = ()
+    return with_load(drawn, tuple(dict.fromkeys(groups)), kinds)
+
+
+def with_load(drawn: Swarm, groups: tuple[str, ...], kinds: tuple[str, ...]) -> Swarm:
+    """Use two members of each group, and these clients of tables."""
+    swarm = with_members(drawn, *groups, *groups)
+    return replace(swarm, coordination=kinds, slow_disks=False, era="old")
+
+
+def run(swarm: Swarm, echo: Callable[[str], None] | None = None) -> Result:
+    """Run both clusters of a seed. Raises SimulationFailed."""
+    with garbage_collector_disabled():
+        old = _OldCluster(swarm, echo)
+        before = old.run()
+        counts = Counter(before.coordination) + old.backups.counts
+        try:
+            with captured_logs(None):
+                new = _NewCluster(old, echo)
+        except Exception as error:
+            if isinstance(error, UnusableDirectory) and old.has_moved:
+                return replace(before, coordination={**counts, "refused restores": 1})
+            raise SimulationFailed(swarm, error, old.trace, "during the restore") from error
+        after = new.run()
+    return replace(
+        after,
+        digest=before.digest + after.digest,
+        virtual_s=after.virtual_s - new.downtime_s,
+        turns=before.turns + after.turns,
+        messages=before.messages + after.messages,
+        faults=before.faults + after.faults,
+        records=before.records + after.records,
+        elections=before.elections + after.elections,
+        coordination={**counts + Counter(after.coordination), "restores": 1},
+    )
+
+
+class _Cluster(Simulation):
+    """What the operator does in both clusters."""
+
+    async def _as_client(self, work: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> T:
+        process, rng = Process("admin"), rng_for(self.swarm.seed, "admin")
+
+        async def connected() -> T:
+            async with self._world.fabric.new_client(
+                self.machines.servers, process, rng, LIVENESS_S / 4
+            ) as client:
+                return await work(client)
+
+        return await self.loop.create_task(connected(), context=process.context())
+
+    async def _lock_late_table(self, client: AsyncClient) -> int:
+        await client.create_topic(_LATE_TABLE, config={"table": True})
+        async with client.table(_LATE_TABLE).lock("lock") as held:
+            return held.token
+
+
+class _OldCluster(_Cluster):
+    """
+    Attributes:
+        has_moved: replicas were reassigned during the last round of backups. So the backups may
+            lack a partition, and the restore may refuse them.
+        late_token: of a lock that was acquired after the backups. 0: none was.
+    """
+
+    def __init__(self, swarm: Swarm, echo: Callable[[str], None] | None) -> None:
+        super().__init__(swarm, echo)
+        self._rng = rng_for(swarm.seed, "backups")
+        self.backups = Backups(self.machines, self._rng, self.trace)
+        self.promised: checks.Promised
+        self.has_moved = False
+        self.late_token = 0
+
+    async def _phases(self) -> None:
+        await self._form()
+        self._start_clients()
+        backing_up = self.loop.spawn(Process("backups"), self._back_up(), "backups")
+        await self._inject_faults()
+        await backing_up
+        # A drained or lost node can prevent this.
+        with suppress(QuorumlogError):
+            self.late_token = await self._as_client(self._lock_late_table)
+        await asyncio.sleep(self._rng.uniform(0, 1))
+
+    async def _back_up(self) -> None:
+        rng, duration_s = self._rng, self.swarm.fault_duration_s
+        await asyncio.sleep(rng.uniform(0, duration_s / 2))
+        if rng.random() < 0.4:
+            await self.backups.take(between_nodes_s=0.0, between_logs_s=0.01)
+            await asyncio.sleep(rng.uniform(0, duration_s / 4))
+        self.trace.add("the last round of backups begins")
+        self.promised, replicas = checks.Promised.of(self), self._replicas()
+        await self.backups.take(
+            between_nodes_s=rng.choice((0.0, 0.3, duration_s / 2)),
+            between_logs_s=rng.choice((0.02, 0.2, 0.5)),
+        )
+        self.has_moved = replicas != self._replicas()
+
+    def _replicas(self) -> list[object]:
+        return [topic.partitions for topic in self.machines.metadata.topics()]
+
+
+class _NewCluster(_Cluster):
+    def __init__(self, old: _OldCluster, echo: Callable[[str], None] | None) -> None:
+        """Restore the backups of ``old``. Raises the errors of the restore, and Violation."""
+        self._old = old
+        self._rng = rng_for(old.swarm.seed, "new cluster")
+        self.downtime_s = self._rng.choice(_DOWNTIMES_S)
+        clock = SimClock(old.loop, skew_ms=int(self.downtime_s * 1000))
+        disk = _restored_disk(old.backups, clock, self._rng)
+        data = DataDirectory.open(disk, DATA)
+        data.release()
+        # Partitions have one replica at first, so no fault may destroy it.
+        faults = tuple(each for each in old.swarm.faults if each not in ("corruption", "outage"))
+        swarm = replace(
+            old.swarm, era="new", faults=faults, moves=False, churns=False, replaces=False
+        )
+        super().__init__(swarm, echo, data.identity)
+        self.loop.end_s = old.loop.time() + self.downtime_s + START_S
+        self.loop.jump(old.loop.time() + self.downtime_s)
+        self._first = self.nodes[data.identity.node_id]
+        self._first.disk = disk
+        self._restored_rows: dict[str, int] = {}
+
+    async def _phases(self) -> None:
+        self._read_disk(self._first.disk.copy())
+        self._resume_ledgers()
+        checks.check_positions(self.groups, self._old.promised)
+        self._first.start()
+        await checks.resume_groups(self.groups, self._old.groups, self._old.promised)
+        await checks.resume_transactions(self.coordination.evidence)
+        while not self._knows_all(self._first):
+            await asyncio.sleep(0.05)
+        self._start_clients()
+        await asyncio.sleep(self._rng.uniform(0, 1))
+        while len(self.nodes) < _NODES:
+            # Configurations in the restored logs name the old nodes.
+            self.machines.join(prefix="r")
+            await asyncio.sleep(self._rng.uniform(0.01, 0.3))
+        growing = self.loop.spawn(Process("growth"), self._as_client(self._replicate), "growth")
+        await self._inject_faults()
+        await growing
+        token = await self._as_client(self._lock_late_table)
+        await self._finish()
+        self._check_tokens(token)
+
+    def _read_disk(self, disk: SimDisk) -> None:
+        """Let the histories begin with the restored logs."""
+        old = self._old
+        snapshot = load_newest(disk, f"{DATA_DIRECTORY}/{METADATA_GROUP}", 1 << 63).snapshot
+        self.checker.restore_metadata(snapshot)
+        for topic in old.machines.metadata.topics():
+            for partition in topic.partitions if topic.name != _LATE_TABLE else ():
+                group = self._groups[topic.name, partition.partition] = partition.group
+                batches = checks.read_restored(
+                    disk,
+                    self._first.clock,
+                    old.checker.history(group),
+                    old.promised.batches[group],
+                    is_table=topic.config.table,
+                )
+                self.checker.history(group).restore(batches)
+
+    def _resume_ledgers(self) -> None:
+        self.coordination.open_ledgers()
+        self.groups.open_ledgers()
+        for name, ledger in _ledgers_of(self).items():
+            ledger.take_over()
+            self._restored_rows[name] = len(ledger.rows)
+        evidence, before = self.coordination.evidence, self._old.coordination.evidence
+        evidence.targets |= before.targets
+        evidence.refused |= self._old.promised.refused
+        evidence.locks |= {name: lock.after_restore() for name, lock in before.locks.items()}
+        for partition in range(len(self.groups.ends)) if self.groups.names else ():
+            history = self.checker.history(self._group_of(partition, INPUTS))
+            self.groups.ends[partition] = len(history.records)
+
+    async def _replicate(self, client: AsyncClient) -> None:
+        """Give each topic a replica on every node."""
+        while left := [each for each in self.machines.metadata.topics() if each.replicas < _NODES]:
+            try:
+                await client.alter_topic(left[0].name, replicas=_NODES)
+            except QuorumlogError as error:
+                self.trace.add(f"{left[0].name} is not replicated: {error}")
+                await asyncio.sleep(0.2)
+
+    def _check_tokens(self, late_token: int) -> None:
+        before = _ledgers_of(self._old)
+        for name, ledger in _ledgers_of(self).items():
+            checks.check_revisions(ledger, self._restored_rows[name], before[name])
+        if late_token <= self._old.late_token:
+            raise Violation(
+                f"a table that was created after the backups has token {late_token} after "
+                f"{self._old.late_token}"
+            )
+
+
+def _ledgers_of(cluster: Simulation) -> dict[str, Ledger]:
+    return {**cluster.coordination.evidence.ledgers, **cluster.groups.ledgers}
+
+
+def _restored_disk(backups: Backups, clock: SimClock, rng: random.Random) -> SimDisk:
+    """Run the restore, and cut the power: its result must be durable."""
+    disk = backups.storage.copy()
+    with patch.object(uuid, "uuid4", lambda: uuid.UUID(int=rng.getrandbits(128))):
+        restore(disk, list(backups.paths.values()), DATA, clock)
+    disk.crash()
+    disk.remove_directory(BACKUPS)
+    return disk
