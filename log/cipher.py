@@ -124,22 +124,23 @@ class SegmentCipher:
         stamp = header.key
         if stamp is None:
             return None
-        key = None if ring is None else ring.key(stamp.key_id)
-        if ring is None or key is None:
+        keys = [] if ring is None else ring.keys_named(stamp.key_id)
+        if ring is None or not keys:
             have = "none was given" if ring is None else f"which has {', '.join(ring.names)}"
             raise KeyMissing(
                 f"{path} is encrypted with key {stamp.key_id!r}, which is not in the key ring "
                 f"({have}): open it with the key file that has this key"
             )
-        segment_key, tag = _derived(key, header)
         import hmac
 
-        if not hmac.compare_digest(tag, stamp.tag):
-            raise WrongKey(
-                f"{path} was encrypted with another key than {stamp.key_id!r} in the key ring, "
-                "or its header was changed: open it with the key file that it was written with"
-            )
-        return SegmentCipher(stamp.key_id, segment_key, ring.random_bytes)
+        for key in keys:
+            segment_key, tag = _derived(key, header)
+            if hmac.compare_digest(tag, stamp.tag):
+                return SegmentCipher(stamp.key_id, segment_key, ring.random_bytes)
+        raise WrongKey(
+            f"{path} was encrypted with another key than {stamp.key_id!r} in the key ring, "
+            "or its header was changed: open it with the key file that it was written with"
+        )
 
     def encrypt(self, batch: Batch) -> Batch:
         """Encrypt ``batch``. It gets ``ENCRYPTION_OVERHEAD_BYTES`` longer. A GAP batch is returned

@@ -116,6 +116,11 @@ class KeyRing:
         """The key with this name, or None. It is secret. Derive other keys from it."""
         return self._keys.get(name)
 
+    def keys_named(self, name: str) -> list[bytes]:
+        """The keys that a segment with this name in its header may need."""
+        key = self.key(name)
+        return [] if key is None else [key]
+
     def random_bytes(self, size_bytes: int) -> bytes:
         """Random bytes for salts and nonces."""
         return self._random_bytes(size_bytes)
@@ -177,7 +182,8 @@ def write_new_key(path: PathArgument, name: str | None, today: date) -> str:
 
     Args:
         path: the key file. A symbolic link is followed.
-        name: the name of the key. None: the date, with a number if that name is used.
+        name: the name of the key. None: the date and a random part, so that the keys of different
+            files have different names.
         today: the date for a key without a name.
 
     Raises:
@@ -283,11 +289,7 @@ def _extended(path: str, name: str | None, today: date) -> tuple[KeyRing, str]:
     """The ring in the file at ``path``, if it exists, with a new key, and the name of that key."""
     ring = KeyRing.load(path) if os.path.lexists(path) else None
     if name is None:
-        name = day = today.isoformat()
-        number = 1
-        while ring is not None and ring.key(name) is not None:
-            number += 1
-            name = f"{day}-{number}"
+        name = f"{today.isoformat()}-{os.urandom(4).hex()}"
     if ring is None:
         return KeyRing.generate(name), name
     return ring.with_new_key(name), name

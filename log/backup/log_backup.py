@@ -1,5 +1,6 @@
 """Backs up and restores one log."""
 
+from collections.abc import Callable
 from typing import Any
 
 from quorumlog.errors import UnusableDirectory
@@ -38,9 +39,18 @@ def back_up_log(disk: Disk, source: str, target: str, clock: Clock) -> CopiedLog
         return copied
 
 
-def restore_log(disk: Disk, backup: str, target: str) -> CopiedLog:
+def restore_log(
+    disk: Disk,
+    backup: str,
+    target: str,
+    complete: Callable[[str, CopiedLog, int], CopiedLog] | None = None,
+) -> CopiedLog:
     """Copy the log in ``backup`` to ``target``, which must be empty or not exist. Durable on
     return.
+
+    Args:
+        complete: gets the directory of the copy, its description and the time of the backup, before
+            ``target`` appears. It may append to the copy, and returns the new description.
 
     Raises:
         UnusableDirectory: ``backup`` is not a backup of a log, or ``target`` is not empty.
@@ -51,6 +61,8 @@ def restore_log(disk: Disk, backup: str, target: str) -> CopiedLog:
         raise UnusableDirectory(f"{backup} is a backup of a {manifest.get('kind')}, not of a log")
     with Destination(disk, target, replaces=False) as destination:
         copied = LogCopy(disk, backup, destination.path).run()
+        if complete is not None:
+            copied = complete(destination.path, copied, manifest["created_ms"])
         destination.finish()
         return copied
 

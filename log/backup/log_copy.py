@@ -130,7 +130,10 @@ class LogCopy:
             names = self._disk.list_directory(self._source)
             paths, _ = segments_among(self._disk, self._source, names)
             if not paths:
-                raise UnusableDirectory(f"{self._source} contains no log: there is nothing to copy")
+                raise UnusableDirectory(
+                    f"{self._source} contains no log: name the directory of one log. In a "
+                    "directory of `open_tables`, each table is a log"
+                )
             last = max(paths)
             return {
                 first_index: self._read_source(path, is_last=first_index == last)

@@ -567,16 +567,17 @@ class ComparisonFailed(QuorumlogError):
 
 
 class RevisionCompacted(QuorumlogError, LookupError):
-    """Compaction has removed changes that a watch from ``revision`` would need.
+    """Compaction or a restore has removed changes that a watch from ``revision`` would need.
 
     The table has all changes from ``resume_revision`` on.
     """
 
     reason = "REVISION_COMPACTED"
 
-    def __init__(self, revision: int, resume_revision: int) -> None:
+    def __init__(self, revision: int, resume_revision: int, *, is_restored: bool = False) -> None:
+        cause = "a restore from a backup" if is_restored else "compaction"
         super().__init__(
-            f"compaction has removed changes after revision {revision}, and the table has all from "
+            f"{cause} has removed changes after revision {revision}, and the table has all from "
             f"revision {resume_revision} on: list the keys again, and watch from the revision "
             "after that of the list"
         )

@@ -170,12 +170,12 @@ def test_a_new_key_file_is_accessible_only_to_its_owner(tmp_path: Path) -> None:
     path = str(tmp_path / "keys.toml")
     mask = os.umask(0)
     try:
-        assert write_new_key(path, None, TODAY) == "2026-11-21"
+        name = write_new_key(path, None, TODAY)
     finally:
         os.umask(mask)
     assert stat.S_IMODE(os.stat(path).st_mode) == 0o600
     ring = KeyRing.load(path)
-    assert (ring.active, ring.names) == ("2026-11-21", ("2026-11-21",))
+    assert (ring.active, ring.names) == (name, (name,))
     assert os.listdir(tmp_path) == ["keys.toml"]
 
 
@@ -189,11 +189,11 @@ def test_an_added_key_is_active_and_the_others_stay(tmp_path: Path) -> None:
     assert ring.key("next") not in (None, FIRST, SECOND)
 
 
-def test_keys_of_one_day_are_numbered(tmp_path: Path) -> None:
-    path = str(tmp_path / "keys.toml")
-    names = [write_new_key(path, None, TODAY) for _ in range(3)]
-    assert names == ["2026-11-21", "2026-11-21-2", "2026-11-21-3"]
-    assert KeyRing.load(path).active == names[-1]
+def test_keys_of_one_day_have_different_names_also_in_different_files(tmp_path: Path) -> None:
+    names = [write_new_key(tmp_path / file, None, TODAY) for file in ("a", "b", "b")]
+    assert len(set(names)) == 3
+    assert all(name.startswith("2026-11-21-") for name in names)
+    assert KeyRing.load(tmp_path / "b").active == names[-1]
 
 
 def test_a_file_keeps_its_permissions_and_a_link_its_target(tmp_path: Path) -> None:

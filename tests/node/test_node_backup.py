@@ -15,16 +15,11 @@ import quorumlog
 from quorumlog.errors import DiskFull, InvalidArgument, KeyMissing, NotFound, UnusableDirectory
 from quorumlog.log.key_ring import write_new_key
 from quorumlog.node.backup import back_up_node, restore_node, restore_partition
-from quorumlog.node.config import NodeConfig
 from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.node.node import Node
 from quorumlog.system import SystemDisk
 from quorumlog.types import NodeId
-
-
-def config_in(directory: Path, **settings: object) -> NodeConfig:
-    values = {"listen": "127.0.0.1:0", "gossip": "127.0.0.1:0", **settings}
-    return NodeConfig(data_dir=str(directory), **values)
+from support.local_nodes import config_in, produce, read_all
 
 
 @asynccontextmanager
@@ -40,20 +35,6 @@ async def cluster_of(size: int, directory: Path) -> AsyncIterator[list[Node]]:
         for node in nodes:
             await node.wait_ready(30)
         yield nodes
-
-
-async def produce(client: quorumlog.AsyncClient, topic: str, begin: int, end: int) -> None:
-    async with client.producer(topic) as producer:
-        for number in range(begin, end):
-            await producer.send(b"%d" % number, key=b"%d" % (number % 50))
-
-
-async def read_all(client: quorumlog.AsyncClient, topic: str) -> dict[tuple[int, int], bytes]:
-    found: dict[tuple[int, int], bytes] = {}
-    async with client.consumer(topic, start="earliest", follow=False) as consumer:
-        async for record in consumer:
-            found[record.partition, record.offset] = record.value or b""
-    return found
 
 
 def raise_no_space(*_: object) -> None:

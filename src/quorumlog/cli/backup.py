@@ -67,11 +67,18 @@ def _print_backup(context: CliContext, target: str, copied: "CopiedLog | NodeBac
     metavar="TOPIC/NUMBER",
     help="Restore one partition of a node's backup as a log, for quorumlog.open.",
 )
-@click.option("--keys", metavar="FILE", help="Key file of the nodes, if their logs are encrypted.")
+@click.option(
+    "--keys",
+    metavar="FILE",
+    multiple=True,
+    help="Read encrypted backups with this key file. Repeat it for nodes with files of their own. "
+    "The new node needs only the last file.",
+)
 @click.option(
     "--allow-missing",
     is_flag=True,
-    help="Create partitions that are missing in all backups as empty ones.",
+    help="Create partitions that are missing in all backups as empty ones, and keep older "
+    "segments whose key is missing.",
 )
 @json_option
 @pass_context
@@ -80,7 +87,7 @@ def restore(
     sources: tuple[str, ...],
     target: str,
     partition: str | None,
-    keys: str | None,
+    keys: tuple[str, ...],
     allow_missing: bool,
 ) -> None:
     """Create the directory DIR from BACKUP, which is not changed.
@@ -103,7 +110,7 @@ def restore(
         if partition is None:
             copied = restore_log(sources[0], target)
         else:
-            copied = restore_partition(sources[0], partition, target)
+            copied = restore_partition(sources[0], partition, target, keys=keys)
         if context.json:
             print_json({"directory": target, **asdict(copied)})
         else:
@@ -116,6 +123,7 @@ def restore(
         print_json({"directory": target, **asdict(restored)})
         return
     _print_restored_node(target, restored)
+    print_next_steps(target, keys)
 
 
 def _print_restored_node(target: str, restored: "RestoredNode") -> None:
@@ -126,12 +134,12 @@ def _print_restored_node(target: str, restored: "RestoredNode") -> None:
     )
     if restored.missing:
         print(f"empty, because no backup contains them: {', '.join(restored.missing)}")
-    print_next_steps(target)
 
 
-def print_next_steps(data_dir: str) -> None:
+def print_next_steps(data_dir: str, keys: tuple[str, ...]) -> None:
     """Print how to continue with ``data_dir``, the first node of a new cluster."""
+    flags = f"--data-dir {data_dir}" + (f" --keys {keys[-1]}" if keys else "")
     print(
-        f"start the node with `quorumlog serve --data-dir {data_dir}`; once other nodes have "
+        f"start the node with `quorumlog serve {flags}`; once other nodes have "
         "joined, raise the replicas of each topic with `quorumlog topic alter NAME --replicas N`"
     )

@@ -173,9 +173,9 @@ def is_repaired(report: "RepairReport") -> bool:
 def new_key(file: str, name: str | None) -> None:
     """Add a key to FILE, creating the file if necessary, and make it the active key.
 
-    NAME is today's date by default. New segments are encrypted with the new key. Existing segments
-    need the key that they were written with: remove a key from FILE only when no segment and no
-    backup uses it.
+    NAME is today's date and a random part by default. New segments are encrypted with the new key.
+    Existing segments need the key that they were written with: remove a key from FILE only when no
+    segment and no backup uses it.
     """
     from datetime import UTC, datetime
 

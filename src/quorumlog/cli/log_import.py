@@ -23,7 +23,13 @@ from quorumlog.cli.output import print_json
 @click.option(
     "--data-dir", metavar="NEW", required=True, help="Create this directory for the new node."
 )
-@click.option("--keys", metavar="FILE", help="Key file of the logs, if they are encrypted.")
+@click.option(
+    "--keys",
+    metavar="FILE",
+    multiple=True,
+    help="Read encrypted logs with this key file. Repeat it for logs with files of their own. The "
+    "new node needs only the last file.",
+)
 @json_option
 @pass_context
 def import_(
@@ -31,7 +37,7 @@ def import_(
     sources: tuple[str, ...],
     topics: tuple[str, ...],
     data_dir: str,
-    keys: str | None,
+    keys: tuple[str, ...],
 ) -> None:
     """Create a new cluster with the records of the embedded log or event store in DIR.
 
@@ -50,4 +56,4 @@ def import_(
     for topic in imported.topics:
         records = f"offsets [{topic.start_offset}, {topic.end_offset})"
         print(f"imported {records} as topic {topic.name}")
-    print_next_steps(data_dir)
+    print_next_steps(data_dir, keys)

@@ -30,6 +30,7 @@ from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
 from quorumlog.ports import Lock
 from quorumlog.system import PathArgument, SystemClock, SystemDisk, ThreadWorker, real_path
 from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables.commands import TOKENS_PER_TABLE
 from quorumlog.tables.limits import MIN_COMPACTION_LAG_MS, SEGMENT_BYTES
 from quorumlog.tables.server import TableServer
 from quorumlog.tasks import Tasks
@@ -182,19 +183,26 @@ class _Store:
     async def _open_table(self, worker: ThreadWorker, name: str, number: int) -> None:
         log = EmbeddedTableLog(await worker.run(partial(self._open_log, name, number)), worker)
         self._logs[number] = log
+        if log.end >= TOKENS_PER_TABLE:
+            # After a restore, its tokens have reached those of later numbers.
+            await worker.run(partial(self._use_number, number + log.end // TOKENS_PER_TABLE))
         self.servers[name] = server = TableServer(name, number, log, self, self.clock)
         self.tasks.start(server.run(), f"table {name}")
 
     def _open_log(self, name: str, number: int) -> EmbeddedLog:
-        path = None
-        if self._directory is not None:
-            path, disk = f"{self._directory}/{number}-{name}", SystemDisk()
-            with typed_errors(self._directory):
-                disk.open(f"{self._directory}/{number}.used", create=True).close()
-                disk.sync_directory(self._directory)
+        self._use_number(number)
+        path = None if self._directory is None else f"{self._directory}/{number}-{name}"
         return open_log(
             path, fsync=self._fsync, segment_bytes=SEGMENT_BYTES, compaction=_COMPACTION
         )
+
+    def _use_number(self, number: int) -> None:
+        self._last_number = max(self._last_number, number)
+        if self._directory is not None:
+            disk = SystemDisk()
+            with typed_errors(self._directory):
+                disk.open(f"{self._directory}/{number}.used", create=True).close()
+                disk.sync_directory(self._directory)
 
     async def close(self) -> None:
         if self._affinity.was_forked:

@@ -1,8 +1,14 @@
 """``quorumlog.backup`` and ``quorumlog.restore``: copies of a log that may be in use."""
 
+from contextlib import closing
+from dataclasses import replace
+
 from quorumlog.embedded.opening import typed_errors
+from quorumlog.errors import KeyMissing
 from quorumlog.log.backup.log_backup import back_up_log, restore_log
 from quorumlog.log.backup.log_copy import CopiedLog
+from quorumlog.log.config import LogConfig
+from quorumlog.log.log import Log
 from quorumlog.system import PathArgument, SystemClock, SystemDisk, real_path
 
 
@@ -37,7 +43,9 @@ def backup(source: PathArgument, target: PathArgument) -> CopiedLog:
 def restore(backup: PathArgument, target: PathArgument) -> CopiedLog:
     """Copy the log in directory ``backup`` to the new directory ``target``, and check it.
 
-    A backup can also be opened directly. Restoring leaves the backup unchanged.
+    A backup can also be opened directly. Restoring leaves the backup unchanged. The log of a
+    table of :func:`quorumlog.open_tables` continues above the revisions and tokens that were given
+    out after the backup.
 
     Raises:
         UnusableDirectory: ``backup`` is not a backup of a log, or ``target`` is not empty.
@@ -46,4 +54,22 @@ def restore(backup: PathArgument, target: PathArgument) -> CopiedLog:
     """
     path, copy = real_path("backup", backup), real_path("target", target)
     with typed_errors(copy):
-        return restore_log(SystemDisk(), path, copy)
+        return restore_log(SystemDisk(), path, copy, _continue_table)
+
+
+def _continue_table(directory: str, copied: CopiedLog, backup_ms: int) -> CopiedLog:
+    """Skip the lost revisions, if the log is that of a table."""
+    # Not at the top: a backup does not need the engine of tables.
+    from quorumlog.tables.restoring import LostTime, is_table, skip_lost_revisions
+
+    clock = SystemClock()
+    try:
+        log = Log.open(SystemDisk(), directory, LogConfig(), clock, is_complete=True)
+    except KeyMissing:
+        return copied  # embedded tables are not encrypted
+    with closing(log):
+        if not is_table(log):
+            return copied
+        skip_lost_revisions(log, log.last_term, LostTime(backup_ms, clock.wall_ms()))
+        log.advance_commit_floor(log.last_index)
+        return replace(copied, end_offset=log.end_offset, last_index=log.last_index)

@@ -1,6 +1,7 @@
 """The settings of an embedded log, and checks of the arguments of programs."""
 
 import os
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from operator import index
@@ -14,6 +15,7 @@ from quorumlog.scalars import argument, convert_fields
 from quorumlog.system import PathArgument
 
 if TYPE_CHECKING:
+    from quorumlog.log.backup.key_files import KeyFiles
     from quorumlog.log.cleaning.compaction_plan import Compaction
     from quorumlog.log.cleaning.retention import Retention
     from quorumlog.log.key_ring import KeyRing
@@ -108,3 +110,18 @@ def key_ring(keys: "KeyRing | PathArgument | None") -> "KeyRing | None":
             f"keys must be a KeyRing or the name of its file, not {type(keys).__name__}"
         )
     return keys
+
+
+def key_files(
+    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None",
+) -> "KeyFiles | None":
+    """As :func:`key_ring`, but ``keys`` can also be a list of rings and paths."""
+    from quorumlog.log.backup.key_files import KeyFiles
+
+    files: dict[str, KeyRing] = {}
+    for number, each in enumerate(keys if isinstance(keys, list | tuple) else [keys], start=1):
+        if (ring := key_ring(each)) is not None:
+            name = f"key ring {number}" if ring is each else f"key file {each}"
+            files.pop(name, None)  # the last place of a file counts
+            files[name] = ring
+    return KeyFiles(files) if files else None

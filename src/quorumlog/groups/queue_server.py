@@ -251,7 +251,7 @@ class QueueServer:
         while True:
             await replica.log.confirm()
             await replica.lead()
-            if lease - self._first_token not in replica.state.leases:
+            if replica.state.usable_lease(lease - self._first_token) is None:
                 await replica.committed()
                 raise LeaseEnded(lease)
             queue = self._current(topic)

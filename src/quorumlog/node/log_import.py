@@ -9,7 +9,7 @@ cluster. Its records are written again without them.
 """
 
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -20,9 +20,10 @@ from quorumlog.broker.metadata.snapshot import Contents
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
 from quorumlog.embedded.opening import typed_errors
-from quorumlog.embedded.options import key_ring
+from quorumlog.embedded.options import key_files
 from quorumlog.errors import ConfigError, LogLocked, OwnedByNode
 from quorumlog.log.backup.destination import Destination
+from quorumlog.log.backup.key_files import KeyFiles, check_keys
 from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.batch import MAX_GAP, Batch, BatchHeader, Draft, Kind, gap_batch
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
@@ -70,7 +71,7 @@ def import_logs(
     logs: Mapping[str, PathArgument],
     data_dir: PathArgument,
     *,
-    keys: "KeyRing | PathArgument | None" = None,
+    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
 ) -> ImportedLogs:
     """Create the new directory ``data_dir`` for the first node of a new cluster, with the records
     of embedded logs and event stores.
@@ -82,8 +83,8 @@ def import_logs(
     Args:
         logs: the directory of the log for each topic. The topic has one partition, and a key index
             if the log has one. Backups of logs can be imported too.
-        keys: encryption keys, or the path of their file. Required if a log is encrypted. The node
-            needs the same keys.
+        keys: encryption keys, or the path of their file. Required if a log is encrypted. If the
+            logs have different ones, pass a list. The node needs only the last of them.
 
     Raises:
         LogLocked: a log is open: close it, or import a backup of it.
@@ -99,12 +100,13 @@ def import_logs(
     sources = {name: real_path("logs", source) for name, source in logs.items()}
     target = real_path("data_dir", data_dir)
     with typed_errors(target):
-        return _Import(SystemDisk(), SystemClock(), key_ring(keys)).run(sources, target)
+        return _Import(SystemDisk(), SystemClock(), key_files(keys)).run(sources, target)
 
 
 class _Import:
-    def __init__(self, disk: Disk, clock: Clock, keys: "KeyRing | None") -> None:
+    def __init__(self, disk: Disk, clock: Clock, keys: KeyFiles | None) -> None:
         self._disk = disk
+        self._keys = keys
         self._clock = clock
         # Closing a log syncs all of it.
         self._config = LogConfig(fsync=FSYNC_NEVER, keys=keys)
@@ -146,6 +148,9 @@ class _Import:
         disk.make_directory(path)
         with _kept_closed(disk, source):
             copied = LogCopy(disk, source, path).run()
+            check_keys(disk, source, self._keys)
+            if self._keys is not None:
+                self._keys.adopt(disk, path)
             has_file = disk.exists(f"{source}/{KEY_INDEX_NAME}")
             with closing(self._open(path)) as log:
                 is_foreign = any(map(_is_of_a_cluster, log.headers(log.start_index)))

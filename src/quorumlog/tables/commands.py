@@ -171,7 +171,7 @@ class Commands:
         _write_lease(changes, number, lease)
 
     def _existing(self, state: TableState, token: int) -> int:
-        if token - self.first_token not in state.leases:
+        if state.usable_lease(token - self.first_token) is None:
             raise LeaseEnded(token)
         return token - self.first_token
 

@@ -107,7 +107,7 @@ class TableReplica:
             rows = list(decode_rows(batch, state.end))
             for key, row, _, request_id, _, _, _ in rows:
                 if row.offset > state.end:
-                    self._last_missing = row.offset - 1
+                    self._pass_gap(row.offset)
                 state.set(key, row)
                 state.end = row.offset + 1
                 if request_id:
@@ -115,8 +115,14 @@ class TableReplica:
             if rows:
                 self.clock.continue_from(rows[0].time_ms, rows[0].stamp)
         if end > state.end:
-            self._last_missing, state.end = end - 1, end
+            self._pass_gap(end)
         self._on_change()
+
+    def _pass_gap(self, end: int) -> None:
+        """Move the state over offsets without rows. Those that a restore has skipped had none."""
+        if end > self.state.skipped.stop:
+            self._last_missing = end - 1
+        self.state.end = end
 
     async def catch_up(self) -> None:
         """Return when the state has all that this replica knows to be committed.

@@ -10,6 +10,7 @@ key                    value
 0xFF ``x`` revision    the parts of a transaction for other partitions: ``stored.Parts``
 0xFF ``d`` source      the revision of the last part from this ``DeliverRequest.source``
 0xFF ``f`` key         empty. Its header has the fencing token of a key that was deleted
+0xFF ``r``             the revision that a restore has skipped to. Gaps up to it follow the record
 0xFF ``t``             empty. Its header has the time
 0xFF ``w``             empty. It expires after the last delay of a queue
 =====================  ==========================================================================
@@ -36,6 +37,7 @@ LEASE: Final = OWN + b"l"
 PARTS: Final = OWN + b"x"
 DELIVERED: Final = OWN + b"d"
 FENCE: Final = OWN + b"f"
+RESTORED: Final = OWN + b"r"
 TIME: Final = OWN + b"t"
 WAIT: Final = OWN + b"w"
 

@@ -16,6 +16,7 @@ from quorumlog.errors import (
     OutcomeUnknown,
     Overloaded,
     QuorumlogError,
+    RevisionCompacted,
     StaleFencingToken,
     TableFull,
     Unavailable,
@@ -173,7 +174,11 @@ class TableServer:
             )
         while True:
             if revision <= log.end:
-                response = self._events.watched(request, revision)
+                try:
+                    response = self._events.watched(request, revision)
+                except RevisionCompacted as error:
+                    await self._check_not_restored(error)
+                    raise
                 if response.events:
                     return response
                 revision = response.next_revision
@@ -183,6 +188,13 @@ class TableServer:
             keys = Selector(request.prefix.encode(), is_prefix=not request.exact)
             revision = await self._watches.wait(keys, revision, remaining_s)
 
+    async def _check_not_restored(self, error: RevisionCompacted) -> None:
+        """Name the restore if the watch is from before it."""
+        await self.replica.catch_up()
+        if error.revision <= (restored := self.replica.state.skipped.stop):
+            resume_revision = max(self._log.compacted_to, restored) + 1
+            raise RevisionCompacted(error.revision, resume_revision, is_restored=True) from None
+
     async def read_lock(self, request: pb.ReadLockRequest) -> pb.ReadLockResponse:
         """Raises LeaseEnded."""
         limits.check_key(request.lock, "the name of a lock")
@@ -191,7 +203,7 @@ class TableServer:
         number = request.lease and request.lease - self.first_token
         while True:
             await self._before_read()
-            lease = self.replica.state.leases.get(number)
+            lease = self.replica.state.usable_lease(number)
             if request.lease and (lease is None or lease.lock != request.lock):
                 await self._read_is_committed()
                 raise LeaseEnded(request.lease)

@@ -8,7 +8,7 @@ from quorumlog.errors import ProtocolError
 from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.tables.containers import Recent, SortedKeys, SortedSet
 from quorumlog.tables.lock_queue import LockQueue
-from quorumlog.tables.rows import LEASE, OWN, PARTS, Row, number_in
+from quorumlog.tables.rows import LEASE, OWN, PARTS, RESTORED, Row, number_in
 
 M = TypeVar("M", bound=Message)
 
@@ -32,6 +32,8 @@ class TableState:
         """Without tombstones."""
         self.end = 0
         """The offset after the last row. No revision is greater."""
+        self.skipped = range(0)
+        """The offsets that the last restore has skipped. Its end is the revision of the restore."""
         self.size_bytes = 0
         self.keys = SortedKeys()
         """Those of programs."""
@@ -112,6 +114,8 @@ class TableState:
                 self.parts.pop(revision, None)
             else:
                 self.parts[revision] = _parse(stored.Parts, value)
+        elif key == RESTORED and after is not None:
+            self.skipped = range(after.offset + 1, number_in(value or b""))
 
     # -- locks ---------------------------------------------------------------------------------
 
@@ -136,9 +140,14 @@ class TableState:
     def queue(self, lock: str) -> LockQueue:
         return self.queues.get(lock) or LockQueue()
 
+    def usable_lease(self, number: int) -> stored.Lease | None:
+        """The lease, unless it has ended or is from before a restore. Such a lease only waits for
+        its expiry: its holder may have lost it in the history that the backup lacks."""
+        return self.leases.get(number) if number > self.skipped.stop else None
+
     def is_holder(self, number: int) -> bool:
-        """Whether the lease exists, and holds its lock if it has one."""
-        lease = self.leases.get(number)
+        """Whether the lease is usable, and holds its lock if it has one."""
+        lease = self.usable_lease(number)
         return lease is not None and (not lease.lock or self.queue(lease.lock).is_holder(number))
 
 

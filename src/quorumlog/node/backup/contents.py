@@ -17,8 +17,9 @@ from quorumlog.log.state_snapshot import (
     load_newest,
     snapshot_index_of,
 )
+from quorumlog.node.new_cluster import GROUPS
 from quorumlog.ports import Clock, Disk
-from quorumlog.types import Offset
+from quorumlog.types import METADATA_GROUP, Offset
 
 KIND: Final = "node"
 SCRATCH: Final = "metadata"
@@ -58,6 +59,19 @@ def read_metadata(
         log.close()
     disk.remove_directory(scratch)
     return metadata, end
+
+
+def names_in(
+    disk: Disk, backup: str, scratch: str, config: LogConfig, clock: Clock
+) -> dict[str, int]:
+    """Return the group of each partition in the backup, by name. As :func:`read_metadata`."""
+    metadata, _ = read_metadata(disk, f"{backup}/{GROUPS}/{METADATA_GROUP}", scratch, config, clock)
+    return {
+        f"{topic.name}/{each.partition}": each.group
+        for topic in metadata.topics()
+        for each in topic.partitions
+        if disk.exists(f"{backup}/{GROUPS}/{each.group}")
+    }
 
 
 def copy_states(disk: Disk, source: str, target: str) -> None:

@@ -23,7 +23,7 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.state_snapshot import (
     load_newest,
 )
-from quorumlog.node.backup.contents import KIND, SCRATCH, copy_states, read_metadata
+from quorumlog.node.backup.contents import KIND, SCRATCH, copy_states, names_in
 from quorumlog.node.identity import IDENTITY_NAME, Identity, IdentityFile
 from quorumlog.node.new_cluster import GROUPS
 from quorumlog.ports import Clock, Disk
@@ -128,18 +128,12 @@ def copy_node(disk: Disk, source: str, target: str, clock: Clock) -> NodeBackup:
 def _names_in(disk: Disk, backup: str, clock: Clock) -> dict[str, int]:
     """Return the group of each partition in the backup, by name. Empty if the metadata is
     encrypted."""
-    directory, scratch = f"{backup}/{GROUPS}/{METADATA_GROUP}", f"{backup}/{SCRATCH}"
+    scratch = f"{backup}/{SCRATCH}"
     try:
-        metadata, _ = read_metadata(disk, directory, scratch, LogConfig(), clock)
+        return names_in(disk, backup, scratch, LogConfig(), clock)
     except KeyMissing:
         disk.remove_directory(scratch)
         return {}
-    return {
-        f"{topic.name}/{each.partition}": each.group
-        for topic in metadata.topics()
-        for each in topic.partitions
-        if disk.exists(f"{backup}/{GROUPS}/{each.group}")
-    }
 
 
 def _identity_in(disk: Disk, source: str) -> Identity:
