@@ -19,6 +19,7 @@ from quorumlog.api.checked_call import CheckedCall
 from quorumlog.api.duplex_handler import duplex_handler
 from quorumlog.api.gate import Gate
 from quorumlog.api.status import CANCELLED, abort, reason_of
+from quorumlog.api.unknown_fields import decode_known
 from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.logger import get_logger
 from quorumlog.metrics import RequestMetrics
@@ -38,7 +39,8 @@ _log = get_logger(__name__)
 
 class HandlerRegistry:
     """Adds handlers to ``server``. A request that cannot be decoded gets the status
-    INVALID_ARGUMENT. Each call must pass the rule of its method (``call_rules.py``).
+    INVALID_ARGUMENT, and one with an unknown field UNIMPLEMENTED (``unknown_fields.py``). Each call
+    must pass the rule of its method (``call_rules.py``).
 
     If the request is part of a stream, the service gets the error when it reads the stream.
     """
@@ -49,8 +51,11 @@ class HandlerRegistry:
         listener: StreamListener | None = None,
         requests: RequestMetrics | None = None,
         gate: Gate | None = None,
+        node: str = "this node",
     ) -> None:
-        """Clients can move the messages of duplex methods to the port of ``listener``."""
+        """Clients can move the messages of duplex methods to the port of ``listener``. ``node``
+        names this node and its release in errors."""
+        self._node = node
         self.undecodable = 0
         """The number of requests that could not be decoded."""
         self._server = server
@@ -185,6 +190,8 @@ class HandlerRegistry:
 
     def _checked_decoder(self, method: str, decode: _Decode) -> _Decode:
         is_for_anyone = rule_of(method).callers in (Callers.ALL, Callers.IDENTIFIED)
+        # Others define the messages of the health service, of reflection and of `log.v1`.
+        is_ours, node = method.startswith("/quorumlog."), self._node
 
         def decoded(encoded: bytes) -> Any:
             try:
@@ -193,7 +200,7 @@ class HandlerRegistry:
                         f"a request of {method} must have at most {_MAX_OPEN_REQUEST_BYTES} bytes, "
                         f"not {len(encoded)}"
                     )
-                return decode(encoded)
+                return decode_known(decode, encoded, node) if is_ours else decode(encoded)
             except QuorumlogError as error:
                 self._count_refusal(method, error, len(encoded))
                 raise

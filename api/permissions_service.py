@@ -42,7 +42,10 @@ _ORDER: Final = attrgetter("principal", "operation", "resource", "effect")
 
 
 class PermissionsService(permissions_pb2_grpc.PermissionsServicer):
-    def __init__(self, broker: BrokerPort, gate: Gate, await_change: AwaitChange) -> None:
+    def __init__(
+        self, broker: BrokerPort, gate: Gate, await_change: AwaitChange, release: str
+    ) -> None:
+        self._release = release
         self._broker = broker
         self._gate = gate
         self._await_change = await_change
@@ -50,7 +53,8 @@ class PermissionsService(permissions_pb2_grpc.PermissionsServicer):
     @aborting
     async def WhoAmI(self, request: pb.WhoAmIRequest, context: CallContext) -> pb.Identity:
         is_on = self._broker.metadata.policy.is_on
-        return pb.Identity(**asdict(self._identity(context)) | {"permissions": is_on})
+        identity = asdict(self._identity(context)) | {"permissions": is_on}
+        return pb.Identity(**identity, release=self._release)
 
     @aborting
     async def Decide(self, request: pb.DecideRequest, context: CallContext) -> pb.DecideResponse:

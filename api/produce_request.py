@@ -9,6 +9,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
+from quorumlog.api.wire_fields import fields_in
 from quorumlog.errors import InvalidArgument
 from quorumlog.types import MAX_PACKED_REQUESTS
 
@@ -21,8 +22,6 @@ _OWN_FIELDS: Final = 16
 more."""
 
 _MORE: Final = pb.ProduceRequest.MORE_FIELD_NUMBER
-_VARINT, _FIXED64, _LENGTH_DELIMITED, _FIXED32 = 0, 1, 2, 5
-_LONGEST_VARINT: Final = 10
 
 
 def parse_request(encoded: bytes) -> pb.ProduceRequest:
@@ -58,39 +57,9 @@ def _more_in(encoded: bytes, at: int, end: int, most_fields: int) -> list[tuple[
         InvalidArgument: there are more than ``most_fields`` fields, or the message is malformed.
     """
     found: list[tuple[int, int]] = []
-    for _ in range(most_fields):
-        if at == end:
-            return found
-        tag, begin = _varint(encoded, at, end)
-        at = _end_of_field(encoded, tag & 7, begin, end)
-        if tag == _MORE << 3 | _LENGTH_DELIMITED:
-            found.append((_varint(encoded, begin, end)[1], at))
-    if at < end:
-        raise bad_pack()
+    for count, (number, content) in enumerate(fields_in(encoded, at, end)):
+        if count == most_fields:
+            raise bad_pack()
+        if number == _MORE and content is not None:
+            found.append(content)
     return found
-
-
-def _end_of_field(encoded: bytes, wire_type: int, begin: int, end: int) -> int:
-    if wire_type == _LENGTH_DELIMITED:
-        length, begin = _varint(encoded, begin, end)
-        after = begin + length
-    elif wire_type == _VARINT:
-        _, after = _varint(encoded, begin, end)
-    elif wire_type in (_FIXED64, _FIXED32):
-        after = begin + (8 if wire_type == _FIXED64 else 4)
-    else:
-        raise InvalidArgument(f"a field of a produce request has the wire type {wire_type}")
-    if after > end:
-        raise InvalidArgument("a produce request ends within a field")
-    return after
-
-
-def _varint(encoded: bytes, at: int, end: int) -> tuple[int, int]:
-    """Return the number at ``at``, and the position after it."""
-    value = 0
-    for position in range(at, min(end, at + _LONGEST_VARINT)):
-        byte = encoded[position]
-        value |= (byte & 0x7F) << 7 * (position - at)
-        if byte < 0x80:
-            return value, position + 1
-    raise InvalidArgument("a produce request has a number that does not end")

@@ -11,20 +11,22 @@ class WhoAmIRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class Identity(_message.Message):
-    __slots__ = ("principal", "method", "token", "subject", "expires_ms", "permissions")
+    __slots__ = ("principal", "method", "token", "subject", "expires_ms", "permissions", "release")
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
     METHOD_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
     PERMISSIONS_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     principal: str
     method: str
     token: str
     subject: str
     expires_ms: int
     permissions: bool
-    def __init__(self, principal: _Optional[str] = ..., method: _Optional[str] = ..., token: _Optional[str] = ..., subject: _Optional[str] = ..., expires_ms: _Optional[int] = ..., permissions: bool = ...) -> None: ...
+    release: str
+    def __init__(self, principal: _Optional[str] = ..., method: _Optional[str] = ..., token: _Optional[str] = ..., subject: _Optional[str] = ..., expires_ms: _Optional[int] = ..., permissions: bool = ..., release: _Optional[str] = ...) -> None: ...
 
 class Question(_message.Message):
     __slots__ = ("operation", "resource")

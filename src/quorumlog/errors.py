@@ -66,6 +66,7 @@
     │   └── NodeRemoved            the node was removed from the cluster permanently
     ├── AddressInUse               the port is in use
     ├── ProtocolError              a peer sent invalid data
+    │   ├── NodeTooOld             the request needs a newer release on the node
     │   ├── ForeignPeer            it has another label, or none of our keys
     │   ├── ReplayedPacket         a packet that was received before
     │   ├── OversizedMessage       the message exceeds its limit
@@ -919,6 +920,13 @@ class AddressInUse(QuorumlogError):
 
 class ProtocolError(QuorumlogError):
     reason = "PROTOCOL_ERROR"
+
+
+class NodeTooOld(ProtocolError):
+    """A node lacks a call or an option that the request needs, and has not carried it out. The
+    message names the node and what it lacks."""
+
+    reason = "NODE_TOO_OLD"
 
 
 class ForeignPeer(ProtocolError):

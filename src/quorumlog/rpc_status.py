@@ -35,6 +35,7 @@ from quorumlog.errors import (
     InvalidArgument,
     LeaseEnded,
     LockLost,
+    NodeTooOld,
     NotFound,
     NotLeader,
     OffsetOutOfRange,
@@ -98,6 +99,7 @@ STATUS_CODES: Final[Mapping[type[QuorumlogError], grpc.StatusCode]] = {
     Unauthenticated: grpc.StatusCode.UNAUTHENTICATED,
     UnsafeChange: grpc.StatusCode.FAILED_PRECONDITION,
     ProtocolError: grpc.StatusCode.INVALID_ARGUMENT,
+    NodeTooOld: grpc.StatusCode.UNIMPLEMENTED,
 }
 """Status codes by class. The most specific class of an error counts."""
 

@@ -1,5 +1,6 @@
 """Extracts the data of an earlier release, and its source from the history of this repository."""
 
+import os
 import subprocess
 import tarfile
 import tempfile
@@ -10,6 +11,7 @@ import pytest
 
 RELEASE_0_1: Final = "c6cea4ed"
 RELEASE_0_2: Final = "7de5bd52"
+RELEASES: Final = {(0, 1): RELEASE_0_1, (0, 2): RELEASE_0_2}
 
 _PARTS: Final = ("src", "api", "log", "replication", "discovery", "tests/sim")
 _ROOT: Final = Path(__file__).parents[2]
@@ -21,8 +23,14 @@ def extract_data(release: str, target: Path) -> None:
         archive.extractall(target, filter="data")
 
 
+def environment_of(commit: str | None) -> dict[str, str]:
+    """The variables with which a Python process runs that release. None: this tree."""
+    return {"PYTHONPATH": str(source_of(commit))} if commit else {}
+
+
 def source_of(commit: str) -> Path:
-    """Return the directory for ``PYTHONPATH``. Skips the test if the history lacks ``commit``.
+    """Return the directory for ``PYTHONPATH``. If the history lacks ``commit``, the test is
+    skipped, or fails with ``REQUIRE_RELEASES=1``.
 
     ``tests/sim`` of the release is in ``tests`` next to this directory.
     """
@@ -33,7 +41,8 @@ def source_of(commit: str) -> Path:
             capture_output=True,
         )
         if packed.returncode:
-            pytest.skip(f"the git history lacks release {commit}: use a complete clone")
+            give_up = pytest.fail if os.environ.get("REQUIRE_RELEASES") else pytest.skip
+            give_up(f"the git history lacks release {commit}: use a complete clone")
         target.parent.mkdir(exist_ok=True)
         # Several test processes may extract it at the same time. The first one renames its copy.
         with tempfile.TemporaryDirectory(dir=target.parent) as directory:

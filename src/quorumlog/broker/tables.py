@@ -19,7 +19,7 @@ from quorumlog.groups.keys import Source
 from quorumlog.groups.ports import Layout
 from quorumlog.groups.queue_server import QueueServer
 from quorumlog.log.batch import Draft
-from quorumlog.names import GROUP_TABLE, QUEUE_TABLE
+from quorumlog.names import GROUP_TABLE, QUEUE_TABLE, is_internal_table
 from quorumlog.ports import Clock, ClockReading
 from quorumlog.replication.host import GroupHost
 from quorumlog.tables._pb import stored_pb2 as stored
@@ -140,10 +140,7 @@ class NodeTables:
             InvalidArgument: the topic is not a table.
         """
         if not self._metadata().topic(name).config.table:
-            raise InvalidArgument(
-                f"topic {name!r} is not a table: use another name, or create the table with "
-                "`quorumlog topic create NAME --table on`"
-            )
+            raise _no_table(name, "use another name")
         partition = self._hosted(name, 0, topic_id)
         known = self._open.get(partition.group)
         if known is not None and known.log.replica is partition.replica:
@@ -225,11 +222,9 @@ class NodeTables:
 
     def _check_kind(self, part: pb.Part) -> None:
         if self._metadata().topic(part.topic).config.table != bool(part.changes):
-            raise InvalidArgument(
-                f"topic {part.topic!r} is not a table: append records to it"
-                if part.changes
-                else f"topic {part.topic!r} is a table: put keys into it"
-            )
+            if part.changes:
+                raise _no_table(part.topic, "append records to it")
+            raise InvalidArgument(f"topic {part.topic!r} is a table: put keys into it")
 
     async def deliver(self, request: pb.DeliverRequest) -> bool:
         metadata, first = self._metadata(), request.parts[0]
@@ -269,6 +264,16 @@ class NodeTables:
             await shielded(self._append_moving(led, draft, CheckpointMove(name, has, last)))
         elif led.machine.client_state.checkpoints.get(name, 0) < last:
             raise Unavailable("the records of the transaction are appended, but not committed yet")
+
+
+def _no_table(name: str, advice: str) -> InvalidArgument:
+    """Nodes of release 0.1 created an ordinary topic if a client of 0.2 asked for a table."""
+    if is_internal_table(name):
+        advice = "quorumlog needs a table of this name"
+    return InvalidArgument(
+        f"topic {name!r} is not a table: {advice}. If the topic has no records that you need, "
+        f"delete it with `quorumlog topic delete {name}`, and the next write creates the table"
+    )
 
 
 def _writer_of(node: NodeId) -> int:

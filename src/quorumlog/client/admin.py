@@ -31,7 +31,6 @@ from quorumlog.doubt import Doubt
 from quorumlog.errors import (
     InvalidArgument,
     OutcomeUnknown,
-    ProtocolError,
     QuorumlogError,
     TopicExists,
     TopicRecreated,
@@ -94,6 +93,7 @@ class AdminClient:
 
         Raises:
             TopicExists, InvalidArgument.
+            NodeTooOld: no node that answers knows one of the settings.
             OutcomeUnknown: no answer within the time limit. The topic may have been created.
         """
         _check_partitions(partitions)
@@ -356,18 +356,12 @@ class AdminClient:
 
         Raises:
             NotFound: there is no such node.
-            ProtocolError: only nodes of release 0.1 answer.
+            NodeTooOld: only nodes of release 0.1 answer.
         """
         request = pb.CanStopRequest(node=node, allow_unavailable=allow_unavailable)
-        try:
-            answer = await self._nodes.call(
-                ADMIN_SERVICE + "CanStop", request, pb.CanStopResponse, self._request_timeout_s
-            )
-        except ProtocolError as error:
-            raise ProtocolError(
-                f"the node that was asked cannot tell whether {node} can be stopped ({error}): it "
-                "runs a release before 0.2, upgrade it or ask another one"
-            ) from error
+        answer = await self._nodes.call(
+            ADMIN_SERVICE + "CanStop", request, pb.CanStopResponse, self._request_timeout_s
+        )
         return stop_info(answer)
 
     async def assign_replicas(

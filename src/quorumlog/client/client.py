@@ -829,7 +829,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
 
         Raises:
             StaleFencingToken: a partition has a newer token. Its checkpoint is unchanged.
-            ProtocolError: a node runs release 0.1, which cannot check the token of a commit.
+            NodeTooOld: a node runs release 0.1, which cannot check the token of a commit.
             InvalidArgument: ``name`` must have 1 to 200 bytes; a partition has at most 1,000
                 checkpoints.
             OffsetOutOfRange: an offset is beyond the last committed record.

@@ -12,7 +12,7 @@ from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
-from quorumlog.errors import InvalidArgument, ProtocolError
+from quorumlog.errors import InvalidArgument
 from quorumlog.scalars import argument
 
 
@@ -132,23 +132,15 @@ class ClientStateCalls:
         )
         # SetCheckpoint of release 0.1 would ignore the token and store a stale commit.
         method = "SetFencedCheckpoint" if fencing_token else "SetCheckpoint"
-        try:
-            return await self._leader_calls.write(
-                topic,
-                partition,
-                LOG_SERVICE + method,
-                request,
-                pb.SetCheckpointResponse,
-                self._request_timeout_s,
-                topic_id=topic_id,
-            )
-        except ProtocolError as error:
-            if not fencing_token:
-                raise
-            raise ProtocolError(
-                f"a node of {topic}/{partition} did not accept a commit with a fencing token: "
-                f"{error}. Upgrade the nodes that run release 0.1"
-            ) from error
+        return await self._leader_calls.write(
+            topic,
+            partition,
+            LOG_SERVICE + method,
+            request,
+            pb.SetCheckpointResponse,
+            self._request_timeout_s,
+            topic_id=topic_id,
+        )
 
     async def forget(self, topic: str, name: str) -> None:
         """Implement ``AsyncClient.forget_checkpoint``."""

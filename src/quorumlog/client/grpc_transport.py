@@ -10,11 +10,14 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
+from quorumlog.api._pb import permissions_pb2
 from quorumlog.channels import CLIENT_OPTIONS, Metadata, NodeChannel, other_port, reader_of
-from quorumlog.client.transport import Connection, MessageT, Stream
+from quorumlog.client.older_nodes import CHECKED_SERVICES, lacks_call, need_of
+from quorumlog.client.transport import PERMISSIONS_SERVICE, Connection, MessageT, Stream
 from quorumlog.errors import (
     Closed,
     InvariantViolation,
+    NodeTooOld,
     OutcomeUnknown,
     ProtocolError,
     QuorumlogError,
@@ -79,6 +82,11 @@ class GrpcConnection:
     async def unary(
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
     ) -> MessageT:
+        if method.startswith(CHECKED_SERVICES) and (need := need_of(request)) is not None:
+            loop = asyncio.get_running_loop()
+            deadline_s = loop.time() + timeout_s
+            need.check(self._address, await self._release(timeout_s))
+            timeout_s = max(deadline_s - loop.time(), 0.001)
         call = self._current().unary_unary(
             method,
             request_serializer=_serialize,
@@ -94,7 +102,7 @@ class GrpcConnection:
             # use.
             error.with_traceback(None)
             await self._diagnosis.check(error.details())
-            raise error_from_rpc(error) from error
+            raise _error_of(error, self._address, method) from error
         except grpc.aio.UsageError as error:
             raise Unavailable("this connection is closed") from error
         except TimeoutError as error:
@@ -115,6 +123,23 @@ class GrpcConnection:
             )
         return response
 
+    async def _release(self, timeout_s: float) -> str:
+        """Ask the node for its release. The answer is not kept: before the next call, the node may
+        go back to an older release, or a load balancer may choose another node."""
+        request, kind = permissions_pb2.WhoAmIRequest(), permissions_pb2.Identity
+        try:
+            identity = await self.unary(PERMISSIONS_SERVICE + "WhoAmI", request, kind, timeout_s)
+        except NodeTooOld:
+            return "0.1"
+        except OutcomeUnknown as error:
+            unsent = Unavailable(f"{self._address} did not tell its release: {error}")
+            unsent.is_definite = True
+            raise unsent from error
+        except Unavailable as error:
+            error.is_definite = True  # the request itself was not sent
+            raise
+        return identity.release or "0.2"
+
     def stream(
         self, method: str, response_type: type[MessageT], request: Message | None = None
     ) -> Stream[MessageT]:
@@ -123,10 +148,12 @@ class GrpcConnection:
             call = channel.unary_stream(method)(
                 request.SerializeToString(), metadata=self._metadata()
             )
-            return GrpcStream(call, response_type, reader_of(call), self._diagnosis)
+            return GrpcStream(
+                call, response_type, reader_of(call), self._diagnosis, self._address, method
+            )
         call = channel.stream_stream(method)(metadata=((METADATA_KEY, "1"), *self._metadata()))
         stream = DuplexStream(
-            call, response_type, self._address, self._diagnosis, self._certificates
+            call, response_type, self._address, method, self._diagnosis, self._certificates
         )
         self._duplex[stream.messages] = ref(call)
         return stream
@@ -158,8 +185,12 @@ class GrpcStream(Generic[MessageT]):
         response_type: type[MessageT],
         read: Callable[[], Awaitable[bytes | None]],
         diagnosis: Diagnosis,
+        address: str,
+        method: str,
     ) -> None:
         self._call = call
+        self._address = address
+        self._method = method
         self._diagnosis = diagnosis
         self._decode = response_type.FromString
         self._read = read
@@ -188,7 +219,7 @@ class GrpcStream(Generic[MessageT]):
         """Raise the error of ``quorumlog.errors`` for one of ``_FAILURES``."""
         if isinstance(error, grpc.aio.AioRpcError):
             await self._diagnosis.check(error.details())
-            raise error_from_rpc(error) from error
+            raise _error_of(error, self._address, self._method) from error
         if isinstance(error, asyncio.CancelledError):
             # gRPC also raises this if the call was cancelled. Without this distinction, the task
             # that uses a broken stream would end as if it had been cancelled itself.
@@ -198,6 +229,8 @@ class GrpcStream(Generic[MessageT]):
             # gRPC reports the use of a call after its end without the cause.
             code, details = await self._call.code(), await self._call.details()
             await self._diagnosis.check(details)
+            if code is grpc.StatusCode.UNIMPLEMENTED:
+                raise lacks_call(self._address, self._method) or NodeTooOld(details) from error
             ended = Unavailable(f"the stream has ended: {details or code.name}")
             ended.is_definite = is_not_connected(details or "")
             raise ended from error
@@ -214,15 +247,15 @@ class DuplexStream(GrpcStream[MessageT]):
         call: Any,
         response_type: type[MessageT],
         address: str,
+        method: str,
         diagnosis: Diagnosis,
         certificates: Certificates | None,
     ) -> None:
         log = partial(_log.debug, "stream_switched", address=address)
         messages = SwitchingStream(reader_of(call), call.write, is_caller=True, on_switch=log)
         self.messages = messages
-        super().__init__(call, response_type, messages.receive, diagnosis)
+        super().__init__(call, response_type, messages.receive, diagnosis, address, method)
         self._certificates = certificates
-        self._address = address
         self._responses = 0
         call.add_done_callback(lambda _: messages.close())
 
@@ -242,6 +275,13 @@ class DuplexStream(GrpcStream[MessageT]):
                 offer, partial(other_port, self._address), _log_no_tcp, self._certificates
             )
         return response
+
+
+def _error_of(error: grpc.aio.AioRpcError, address: str, method: str) -> QuorumlogError:
+    failure = error_from_rpc(error)
+    if error.code() is grpc.StatusCode.UNIMPLEMENTED and not failure.is_answer:
+        return lacks_call(address, method) or failure
+    return failure
 
 
 def _log_no_tcp(address: str, error: Exception) -> None:

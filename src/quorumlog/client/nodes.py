@@ -16,7 +16,14 @@ from quorumlog.client.metrics import Recorder
 from quorumlog.client.retry import Backoff, can_retry
 from quorumlog.client.transport import Connection, Connector, MessageT
 from quorumlog.doubt import Doubt
-from quorumlog.errors import Closed, InvalidArgument, OutcomeUnknown, QuorumlogError, Unavailable
+from quorumlog.errors import (
+    Closed,
+    InvalidArgument,
+    NodeTooOld,
+    OutcomeUnknown,
+    QuorumlogError,
+    Unavailable,
+)
 from quorumlog.tls.diagnosis import tls_failure
 
 FIRST_ATTEMPT_TIMEOUT_S: Final = 2.5
@@ -197,11 +204,14 @@ class Nodes:
         deadline_s = start_s + timeout_s
         backoff = Backoff(self._rng)
         rounds = 0
+        too_old: NodeTooOld | None = None
         while True:
             for address in self.candidates():
                 limit_s = attempt_limit_s(rounds, deadline_s - clock.time())
                 try:
                     return await self.call_once(address, method, request, response_type, limit_s)
+                except NodeTooOld as error:
+                    too_old = error  # another node may be upgraded already
                 except QuorumlogError as error:
                     if doubt is not None:
                         doubt.note(error)
@@ -210,6 +220,8 @@ class Nodes:
                     last_error = error
                 if clock.time() >= deadline_s:
                     break
+            if too_old is not None:
+                raise too_old
             delay_s = backoff.next_s()
             if clock.time() + delay_s >= start_s + self.retry_budget_s(timeout_s):
                 raise self.exhausted(last_error) from last_error

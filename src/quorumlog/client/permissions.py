@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import asdict
-from typing import Any, Final
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -10,6 +10,7 @@ from quorumlog.api._pb import permissions_pb2 as pb
 from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.nodes import Nodes
+from quorumlog.client.transport import PERMISSIONS_SERVICE
 from quorumlog.doubt import Doubt
 from quorumlog.errors import InvalidArgument, NotFound
 from quorumlog.logger import get_logger
@@ -17,8 +18,6 @@ from quorumlog.permissions.answers import Decision, Identity, PermissionsInfo
 from quorumlog.permissions.rules import Rule, check_question
 from quorumlog.permissions.subjects import SubjectRule
 from quorumlog.permissions.tokens import DEFAULT_TTL_S, MAX_TTL_S, Token, digest_of, new_secret
-
-_SERVICE: Final = "/quorumlog.permissions.v1.Permissions/"
 
 _log = get_logger(__name__)
 
@@ -151,11 +150,15 @@ class Permissions:
     async def _call(
         self, method: str, request: Message, kind: Any, doubt: Doubt | None = None
     ) -> Any:
-        return await self._nodes.call(_SERVICE + method, request, kind, self._timeout_s, doubt)
+        return await self._nodes.call(
+            PERMISSIONS_SERVICE + method, request, kind, self._timeout_s, doubt
+        )
 
 
 async def whoami(nodes: Nodes, timeout_s: float) -> Identity:
-    found = await nodes.call(_SERVICE + "WhoAmI", pb.WhoAmIRequest(), pb.Identity, timeout_s)
+    found = await nodes.call(
+        PERMISSIONS_SERVICE + "WhoAmI", pb.WhoAmIRequest(), pb.Identity, timeout_s
+    )
     return Identity(
         found.principal,
         found.method,

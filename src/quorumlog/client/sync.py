@@ -157,6 +157,7 @@ class Client(Coordinator):
 
         Raises:
             TopicExists, InvalidArgument.
+            NodeTooOld: no node that answers knows one of the settings.
             OutcomeUnknown: no answer within the time limit. The topic may have been created.
         """
         return self._background.run(
@@ -286,7 +287,7 @@ class Client(Coordinator):
 
         Raises:
             NotFound: there is no such node.
-            ProtocolError: only nodes of release 0.1 answer.
+            NodeTooOld: only nodes of release 0.1 answer.
         """
         return self._background.run(
             self._client.can_stop(node, allow_unavailable=allow_unavailable)
@@ -891,7 +892,7 @@ class Client(Coordinator):
 
         Raises:
             StaleFencingToken: a partition has a newer token. Its checkpoint is unchanged.
-            ProtocolError: a node runs release 0.1, which cannot check the token of a commit.
+            NodeTooOld: a node runs release 0.1, which cannot check the token of a commit.
             InvalidArgument: ``name`` must have 1 to 200 bytes; a partition has at most 1,000
                 checkpoints.
             OffsetOutOfRange: an offset is beyond the last committed record.

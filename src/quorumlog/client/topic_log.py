@@ -148,7 +148,7 @@ class AsyncTopicLog:
         if not topic.config.key_index or not await self._uses_one_partition(topic):
             raise InvalidArgument(
                 f"topic {self._topic} cannot hold an event store: it must have one partition and "
-                "a key index (`quorumlog topic alter --key-index on`)"
+                f"a key index (`quorumlog topic alter {self._topic} --key-index on`)"
             )
         return topic.id
 

@@ -17,6 +17,7 @@ ResponseT_co = TypeVar("ResponseT_co", bound=Message, covariant=True)
 LOG_SERVICE: Final = "/quorumlog.v1.Log/"
 TABLES_SERVICE: Final = "/quorumlog.tables.v1.Tables/"
 ADMIN_SERVICE: Final = "/quorumlog.v1.Admin/"
+PERMISSIONS_SERVICE: Final = "/quorumlog.permissions.v1.Permissions/"
 
 
 class Stream(Protocol[ResponseT_co]):
@@ -48,6 +49,7 @@ class Connection(Protocol):
 
         Raises:
             OutcomeUnknown: no response within ``timeout_s``.
+            NodeTooOld: the node lacks the method, or would ignore a field (``older_nodes.py``).
         """
         ...
 

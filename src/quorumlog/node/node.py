@@ -278,7 +278,7 @@ class Node:
         )
         replication = self._peers.rpc_handler()
         await self._server.start(
-            self.broker, peer_port, self._calls, replication, listener, self.gate, config
+            self.broker, peer_port, self._calls, replication, listener, self.gate, config, self.name
         )
         self.http_address = self._console_url = ""
         if http_socket is not None:

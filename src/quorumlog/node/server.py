@@ -7,6 +7,7 @@ import grpc
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
+import quorumlog
 from quorumlog.addresses import parse_address
 from quorumlog.api import permissions_service
 from quorumlog.api._pb import (
@@ -93,10 +94,13 @@ class NodeServer:
         listener: StreamListener,
         gate: Gate,
         config: NodeConfig,
+        name: str,
     ) -> None:
         server = self._endpoint.server
         limits = Limits(max_record_bytes=config.max_record_bytes)
-        registry = HandlerRegistry(server, listener, self.requests, gate)
+        release = quorumlog.__version__
+        node = f"node {name} (release {release})"
+        registry = HandlerRegistry(server, listener, self.requests, gate, node)
         relay = LeaderRelay(broker, calls)
         add_log_service(LogService(broker, limits, self.requests, gate), registry)
         add_records_service(RecordsService(broker, relay, limits), registry)
@@ -106,7 +110,9 @@ class NodeServer:
         add_table_service(self.tables, registry)
         admin = AdminService(broker, limits, TopicGuard(broker, relay, self.tables))
         quorumlog_pb2_grpc.add_AdminServicer_to_server(admin, registry)
-        permissions = permissions_service.PermissionsService(broker, gate, calls.await_change)
+        permissions = permissions_service.PermissionsService(
+            broker, gate, calls.await_change, release
+        )
         permissions_pb2_grpc.add_PermissionsServicer_to_server(permissions, registry)
         proglog = ProglogService(broker, relay, limits, self.requests)
         proglog_pb2_grpc.add_LogServicer_to_server(proglog, registry)

@@ -1,0 +1,106 @@
+"""What a request needs of the node that gets it (decision 0038).
+
+Every node refuses a call that it lacks. But nodes before release 0.3 drop a field that they do not
+know, and carry out the rest. So the client asks a node for its release before it sends such a
+field. ``tests/upgrade/test_new_fields.py`` fails if a call or a field is missing here.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict, dataclass
+from typing import Final
+
+from google.protobuf.message import Message
+
+from quorumlog.broker.metadata import levels
+from quorumlog.broker.metadata.levels import Level, level_text, release_of
+from quorumlog.broker.metadata.model import ClusterSettings, TopicConfig
+from quorumlog.client.transport import (
+    ADMIN_SERVICE,
+    LOG_SERVICE,
+    PERMISSIONS_SERVICE,
+    TABLES_SERVICE,
+)
+from quorumlog.errors import NodeTooOld
+
+CALLS: Final[Mapping[str, Level]] = {
+    ADMIN_SERVICE + "CanStop": (0, 2),
+    LOG_SERVICE + "AppendKeyed": (0, 2),
+    LOG_SERVICE + "AppendKeyedGroup": (0, 2),
+    LOG_SERVICE + "ListKeys": (0, 2),
+    LOG_SERVICE + "ReadKey": (0, 2),
+    LOG_SERVICE + "SetFencedCheckpoint": (0, 2),
+    LOG_SERVICE + "Tail": (0, 2),
+    LOG_SERVICE + "TruncateKey": (0, 2),
+    PERMISSIONS_SERVICE: (0, 2),
+    TABLES_SERVICE: (0, 2),
+    LOG_SERVICE + "ConsumeSelected": (0, 3),
+    TABLES_SERVICE + "Seal": (0, 3),
+}
+"""The release that added each call, or all other calls of a service. Without those of 0.1."""
+
+CHECKED_SERVICES: Final = (ADMIN_SERVICE, PERMISSIONS_SERVICE)
+"""Their calls are rare, so that a further round trip does no harm, and no node forwards them."""
+
+_TOPIC_CONFIG: Final = "quorumlog.v1.TopicConfig."
+_ALTER_CLUSTER: Final = "quorumlog.v1.AlterClusterRequest."
+
+FIELDS: Final[Mapping[str, Level]] = {
+    **{
+        _TOPIC_CONFIG + name: release
+        for release, names in levels.FIELDS["TopicConfig"].items()
+        for name in names.split()
+        if release > (0, 1)
+    },
+    _ALTER_CLUSTER + "metadata_voters": (0, 2),
+}
+"""The fields of ``CHECKED_SERVICES`` that a node must not ignore, and the release of each."""
+
+_DEFAULTS: Final = {
+    prefix + name: value
+    for prefix, settings in ((_TOPIC_CONFIG, TopicConfig()), (_ALTER_CLUSTER, ClusterSettings()))
+    for name, value in asdict(settings).items()
+}
+"""Programs may pass all settings. A release without a setting behaves as with its default."""
+
+
+@dataclass(frozen=True, slots=True)
+class Need:
+    """``feature`` is an option or a call, as the error names it."""
+
+    feature: str
+    release: Level
+
+    def check(self, address: str, version: str) -> None:
+        """Raise NodeTooOld unless the node at ``address``, which runs ``version``, has it."""
+        if (release := release_of(version)) < self.release:
+            raise self.refusal(address, f"release {level_text(release)}")
+
+    def refusal(self, address: str, runs: str) -> NodeTooOld:
+        return NodeTooOld(
+            f"{self.feature} needs release {level_text(self.release)} or later, but the node at "
+            f"{address} runs {runs}: upgrade the nodes of the cluster first"
+        )
+
+
+def need_of(request: Message) -> Need | None:
+    """Return the newest of the ``FIELDS`` that ``request`` uses, or None if it uses none."""
+    return max(_needs_in(request), key=lambda need: need.release, default=None)
+
+
+def lacks_call(address: str, method: str) -> NodeTooOld | None:
+    """Return the error for a node without ``method``, or None if all releases have that."""
+    service, _, name = method.rpartition("/")
+    release = CALLS.get(method) or CALLS.get(f"{service}/")
+    if release is None:
+        return None
+    call = f"the call {service.rpartition('.')[2]}/{name}"
+    return Need(call, release).refusal(address, "an older release")
+
+
+def _needs_in(message: Message) -> Iterator[Need]:
+    for field, value in message.ListFields():
+        if field.full_name in FIELDS and value != _DEFAULTS.get(field.full_name):
+            yield Need(f"the option `{field.name}`", FIELDS[field.full_name])
+        if field.message_type is not None and not field.message_type.GetOptions().map_entry:
+            for each in [value] if isinstance(value, Message) else value:
+                yield from _needs_in(each)

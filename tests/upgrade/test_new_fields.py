@@ -1,0 +1,132 @@
+"""Each call, field and value of an enum that an earlier release lacks has a decision.
+
+Nodes before release 0.3 ignore what they do not know in a request (decision 0038).
+"""
+
+import ast
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+
+import pytest
+from google.protobuf.descriptor import Descriptor, MethodDescriptor
+from google.protobuf.descriptor_pool import DescriptorPool
+
+from quorumlog.api.unknown_fields import FIRST_HINT
+from quorumlog.client.older_nodes import CALLS, CHECKED_SERVICES, FIELDS
+from upgrade.release import RELEASES, source_of
+
+_NO_TOPIC_IDS = (
+    "Release 0.1 uses the topic that has the name, as its own clients expect. Every request has "
+    "an id, so a refusal would make such nodes unusable. upgrade.md says so."
+)
+_NO_EPOCHS = "The response has no epoch, so the client does not trust a refusal after a retry."
+_ALWAYS_FORCED = "Release 0.2 makes every change, as with force. upgrade.md says so."
+_ONE_PAGE = "The response has everything, and names no further page."
+
+HARMLESS = {
+    "quorumlog.v1.AlterTopicRequest.topic_id": _NO_TOPIC_IDS,
+    "quorumlog.v1.ConsumeRequest.topic_id": _NO_TOPIC_IDS,
+    "quorumlog.v1.DeleteBeforeRequest.topic_id": _NO_TOPIC_IDS,
+    "quorumlog.v1.DeleteTopicRequest.topic_id": _NO_TOPIC_IDS,
+    "quorumlog.v1.FenceRequest.topic_id": _NO_TOPIC_IDS,
+    "quorumlog.v1.FetchRequest.topic_id": _NO_TOPIC_IDS,
+    "quorumlog.v1.ForgetCheckpointRequest.topic_id": _NO_TOPIC_IDS,
+    "quorumlog.v1.ListOffsetsRequest.topic_id": _NO_TOPIC_IDS,
+    "quorumlog.v1.NotesRequest.topic_id": _NO_TOPIC_IDS,
+    "quorumlog.v1.ProduceAtRequest.topic_id": _NO_TOPIC_IDS,
+    "quorumlog.v1.ProduceRequest.topic_id": _NO_TOPIC_IDS,
+    "quorumlog.v1.SetCheckpointRequest.topic_id": _NO_TOPIC_IDS,
+    "quorumlog.v1.TransferLeadershipRequest.topic_id": _NO_TOPIC_IDS,
+    "quorumlog.v1.FetchRequest.allow_follower": "A follower names the leader, which responds.",
+    "quorumlog.v1.FetchRequest.omit_batches": "The response has batches, which nothing reads.",
+    "quorumlog.v1.SetCheckpointRequest.consumer_id": "Only a warning depends on it.",
+    "quorumlog.v1.SetCheckpointRequest.fencing_token": "It is sent only to SetFencedCheckpoint.",
+    "quorumlog.peer.v1.BootstrapProposal.level": "It is set only if all founding nodes know it.",
+    "quorumlog.peer.v1.BootstrapQuery.node_id": "The caller waits for the coordinator instead.",
+    "quorumlog.peer.v1.IdentifyRequest.node_id": "The response names no unreachable nodes.",
+    "quorumlog.v1.AppendKeyedRequest.attempt": _NO_EPOCHS,
+    "quorumlog.v1.AppendKeyedGroupRequest.attempt": _NO_EPOCHS,
+    "quorumlog.tables.v1.WriteRequest.attempt": _NO_EPOCHS,
+    "quorumlog.v1.AlterTopicRequest.force": _ALWAYS_FORCED,
+    "quorumlog.v1.DeleteBeforeRequest.force": _ALWAYS_FORCED,
+    "quorumlog.v1.DeleteTopicRequest.force": _ALWAYS_FORCED,
+    "quorumlog.v1.ListTopicsRequest.cursor": _ONE_PAGE,
+    "quorumlog.permissions.v1.DescribeRequest.after": _ONE_PAGE,
+}
+"""Fields and values of enums that an older node may ignore or never gets, with the reason."""
+
+_WHAT_TO_DO = """
+A node of release {release} would ignore {name} in {method}. Choose one:
+- The result is still correct, or the field is only sent at a feature level that has no such node:
+  add it to HARMLESS in this file, with the reason.
+- It is in a call of Admin or Permissions: add it to FIELDS in client/older_nodes.py. The client
+  then raises NodeTooOld instead of sending it to such a node.
+- Otherwise send it with a new method, as SetFencedCheckpoint does, and add it to HARMLESS.
+"""
+_NOT_FOR_THE_CLIENT = ("/quorumlog.peer.", "/quorumlog.v1.Records/")
+_FIRST_STRICT_RELEASE = (0, 3)
+_SOURCE = Path(__file__).parents[2] / "src"
+
+
+@cache
+def _methods(release=None) -> dict[str, MethodDescriptor]:
+    """All methods of a release, or of this tree. It reads the generated code, because one process
+    cannot import that of two releases."""
+    root = (source_of(RELEASES[release]) if release else _SOURCE) / "quorumlog"
+    pool, methods = DescriptorPool(), {}
+    for path in [*root.glob("api/_pb/*_pb2.py"), *root.glob("tables/_pb/table_pb2.py")]:
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Call) and getattr(node.func, "attr", "") == "AddSerializedFile":
+                file = pool.AddSerializedFile(ast.literal_eval(node.args[0]))
+                for service in file.services_by_name.values():
+                    methods |= {f"/{service.full_name}/{m.name}": m for m in service.methods}
+    assert methods
+    return methods
+
+
+def _lacking(new: Descriptor, old: Descriptor, above=()) -> Iterator[tuple[str, int]]:
+    """The name and number of each field and value of an enum that ``old`` lacks."""
+    for field in new.fields:
+        known = old.fields_by_number.get(field.number)
+        if known is None:
+            yield field.full_name, field.number
+        elif field.enum_type is not None:
+            for value in field.enum_type.values:
+                if value.number not in known.enum_type.values_by_number:
+                    yield f"{field.enum_type.full_name}.{value.name}", FIRST_HINT
+        elif field.message_type not in (None, new, *above):
+            yield from _lacking(field.message_type, known.message_type, (new, *above))
+
+
+def _ignored_by(release) -> Iterator[tuple[str, str, int]]:
+    for method, old in _methods(release).items():
+        for name, number in _lacking(_methods()[method].input_type, old.input_type):
+            yield method, name, number
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_each_field_that_a_release_lacks_is_harmless_or_not_sent(release):
+    for method, name, number in _ignored_by(release):
+        is_not_sent = FIELDS.get(name, release) > release and method.startswith(CHECKED_SERVICES)
+        text = ".".join(map(str, release))
+        if not is_not_sent and name not in HARMLESS:
+            pytest.fail(_WHAT_TO_DO.format(release=text, name=name, method=method))
+        if not is_not_sent and release >= _FIRST_STRICT_RELEASE and number < FIRST_HINT:
+            pytest.fail(f"release {text} would refuse {name}: number it from {FIRST_HINT}")
+
+
+def test_no_decision_is_about_a_field_that_all_releases_have():
+    lacking = {name for release in RELEASES for _, name, _ in _ignored_by(release)}
+    assert HARMLESS.keys() - lacking == set()
+    assert not HARMLESS.keys() & FIELDS.keys()
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_the_client_knows_which_calls_a_release_lacks(release):
+    for method in _methods():
+        if not method.startswith(_NOT_FOR_THE_CLIENT):
+            added = CALLS.get(method) or CALLS.get(method.rpartition("/")[0] + "/", (0, 1))
+            assert (added <= release) == (method in _methods(release)), (
+                f"give {method} its release in CALLS in client/older_nodes.py"
+            )

@@ -1,0 +1,104 @@
+"""A client does not let an older node ignore what it asks for (decision 0038)."""
+
+from contextlib import contextmanager
+
+import pytest
+
+from examples.local_cluster import NodeProcess, free_address
+from quorumlog import (
+    Client,
+    NodeTooOld,
+    RecordData,
+    TopicConfig,
+)
+from quorumlog.cli.main import run
+from quorumlog.client import older_nodes
+from quorumlog.eventstore import NewEvent
+from upgrade.release import RELEASE_0_1, RELEASE_0_2, environment_of
+
+pytestmark = pytest.mark.slow
+
+
+@contextmanager
+def running(directory, commit=None, listen=None):
+    listen = listen or free_address()
+    node = NodeProcess("node", directory, listen=listen, gossip=free_address())
+    node.start(environment_of(commit))
+    try:
+        node.wait_serving()
+        yield node
+    finally:
+        node.terminate()
+
+
+def entered(manager):
+    with manager:
+        pass
+
+
+def test_a_node_of_release_0_1_is_left_as_it_was(tmp_path, capsys):
+    with running(tmp_path, RELEASE_0_1) as node, Client(node.listen) as client:
+        client.create_topic("plain", config=TopicConfig(retention_ms=1000))
+        client.alter_topic("plain", config=TopicConfig())
+        client.alter_cluster(metadata_voters=0)
+        before = [(each.name, each.config) for each in client.list_topics()]
+        calls = [
+            ("`table`", lambda: entered(client.lock("l"))),
+            ("`table`", lambda: client.table("t").put("k", b"")),
+            ("`table`", lambda: entered(client.group_consumer(["plain"], "g"))),
+            ("`table`", lambda: client.append_once("plain", {"id": b""}, window_s=60)),
+            ("`key_index`", lambda: client.event_store("s").append("a", NewEvent(1, "e"))),
+            ("`key_index`", lambda: client.alter_topic("plain", config={"key_index": True})),
+            ("`cleanup`", lambda: client.create_topic("c", cleanup="compact")),
+            ("`cleanup`", lambda: client.alter_topic("plain", retention_ms=5, cleanup="compact")),
+            ("`metadata_voters`", lambda: client.alter_cluster(metadata_voters=3)),
+            ("Tables/GetStream", lambda: client.table("plain").get("k")),
+            ("Log/AppendKeyed", lambda: client.append_keyed("plain", [RecordData(b"", b"k")])),
+            ("Admin/CanStop", lambda: client.can_stop("node")),
+            ("Permissions/WhoAmI", client.whoami),
+            (
+                "Log/SetFencedCheckpoint",
+                lambda: client.commit_checkpoint("plain", "c", {0: 0}, fencing_token=1),
+            ),
+        ]
+        for feature, call in calls:
+            with pytest.raises(NodeTooOld, match=f"{feature} needs release 0.2 .* {node.listen} "):
+                call()
+        for command in ("create keyed --key-index on", "alter plain --key-index on"):
+            assert run(["topic", *command.split(), "--server", node.listen]) == 1
+            assert "runs release 0.1: upgrade" in capsys.readouterr().err
+        assert [(each.name, each.config) for each in client.list_topics()] == before
+        assert client.offsets("plain")[0].end == 0
+
+
+def test_a_node_that_goes_back_between_two_calls_is_asked_again(tmp_path):
+    listen = free_address()
+    with Client(listen) as client:
+        with running(tmp_path / "new", listen=listen):
+            client.create_topic("first", cleanup="compact")
+        with running(tmp_path / "old", RELEASE_0_1, listen):
+            with pytest.raises(NodeTooOld):
+                client.create_topic("second", cleanup="compact")
+            assert client.list_topics() == []
+
+
+def test_an_attempt_at_an_older_node_is_repeated_at_a_newer_one(tmp_path):
+    with (
+        running(tmp_path / "old", RELEASE_0_1) as old,
+        running(tmp_path / "new", RELEASE_0_2) as new,
+        Client(old.listen, new.listen) as client,
+        Client(old.listen) as of_old,
+    ):
+        assert client.create_topic("keyed", config={"key_index": True}).config.key_index
+        assert of_old.list_topics() == []
+
+
+def test_a_field_of_this_release_is_not_sent_to_release_0_2(tmp_path, monkeypatch):
+    """No field needs that yet, so the test treats `force` as one."""
+    monkeypatch.setitem(older_nodes.FIELDS, "quorumlog.v1.DeleteTopicRequest.force", (0, 3))
+    with running(tmp_path, RELEASE_0_2) as node, Client(node.listen) as client:
+        client.create_topic("t")
+        with pytest.raises(NodeTooOld, match=r"`force` needs release 0\.3 .* runs release 0\.2"):
+            client.delete_topic("t", force=True)
+    with running(tmp_path) as node, Client(node.listen) as client:
+        client.delete_topic("t", force=True)
