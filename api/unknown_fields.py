@@ -19,10 +19,10 @@ FIRST_HINT: Final = 1000
 
 MAX_FIELDS: Final = 20_000
 """A request with more fields, counting those of nested messages, can have no unknown hints.
-Looking at them takes about 20 ms."""
+Looking at them takes about 50 ms."""
 
-_LARGE_BYTES: Final = 64 * 1024
-_BYTES_PER_FIELD: Final = 4096
+_LARGE_BYTES: Final = 128 * 1024
+_BYTES_PER_FIELD: Final = 8192
 """Looking at one field in Python takes as long as encoding this many bytes."""
 
 

@@ -83,7 +83,7 @@ async def test_a_topic_with_an_unknown_setting_is_not_created(quorumlog_server):
         await client.delete_topic("later")
 
 
-@pytest.mark.parametrize("body_bytes", [10, 70_000, 1_000_000])
+@pytest.mark.parametrize("body_bytes", [10, 140_000, 1_000_000])
 @pytest.mark.parametrize("packed", [0, 100])
 def test_only_hints_are_ignored_in_requests_of_any_size(body_bytes, packed):
     more = [pb.ProduceRequest(topic="t", batch=pb.Batch(body=b"x"))] * packed
