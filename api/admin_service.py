@@ -1,6 +1,7 @@
 """``quorumlog.v1.Admin``: topics, cluster status, routing, leadership."""
 
 import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from quorumlog.api._pb import quorumlog_pb2
@@ -28,7 +29,7 @@ from quorumlog.broker.metadata.model import NodeInfo, PartitionInfo, check_parti
 from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.port import BrokerPort, ClusterView
-from quorumlog.broker.reconcilers.gossip_view import claims_of
+from quorumlog.broker.reconcilers.gossip_view import RUNNING, claims_of
 from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.reconcilers.safety import check_reassignments, names_of
 from quorumlog.broker.status.stopping import check_stop
@@ -43,6 +44,11 @@ DEFAULT_REPLICAS: Final = 3
 
 _PREFER_TIMEOUT_S: Final = 2.0
 
+AskProblems = Callable[
+    [Sequence[NodeId]], Awaitable[Mapping[NodeId, Sequence[quorumlog_pb2.Problem]]]
+]
+"""Returns the problems of this node, and of those of these nodes that report them."""
+
 _log = get_logger(__name__)
 
 
@@ -51,10 +57,15 @@ class AdminService(ClusterChanges):
     this node's copy."""
 
     def __init__(
-        self, broker: BrokerPort, limits: Limits | None = None, guard: TopicGuard | None = None
+        self,
+        broker: BrokerPort,
+        limits: Limits | None = None,
+        guard: TopicGuard | None = None,
+        problems: AskProblems | None = None,
     ) -> None:
         """Without ``guard``, all changes of topics are made as with ``force``."""
         self._guard = guard
+        self._ask_problems = problems
         self._broker = broker
         self._limits = limits or Limits()
 
@@ -172,9 +183,11 @@ class AdminService(ClusterChanges):
         """
         view = self._broker.cluster_status()
         metadata = self._broker.known_metadata
-        # Concurrently, because both call other nodes, which may hang.
-        states, replacements = await asyncio.gather(
-            self._broker.replica_states(may_be_recent=True), self._replacements()
+        # Concurrently, because they call other nodes, which may hang.
+        states, replacements, problems = await asyncio.gather(
+            self._broker.replica_states(may_be_recent=True),
+            self._replacements(),
+            self._problems(view),
         )
         summary = ReplicationSummary(self._broker, metadata, states if metadata.nodes() else None)
         nodes = nodes_of(view, metadata)
@@ -201,6 +214,8 @@ class AdminService(ClusterChanges):
             others=others_of(view),
             has_majority=view.leader is not None,
             permissions=metadata.policy.is_on,
+            problems=[each for found in problems.values() for each in found],
+            reporting_nodes=problems,
         )
         summary.fill_status(status)
         return status
@@ -275,6 +290,21 @@ class AdminService(ClusterChanges):
                 await self._apply_command(metadata_pb2.Command(assign_replicas=command))
         except (QuorumlogError, TimeoutError) as error:
             _log.warning("leader_not_preferred", group=partition.group, error=str(error))
+
+    async def _problems(
+        self, view: ClusterView
+    ) -> Mapping[NodeId, Sequence[quorumlog_pb2.Problem]]:
+        if self._ask_problems is None:
+            return {}
+        claims = claims_of(view.members, view.cluster_id).items()
+        is_removed = self._broker.known_metadata.is_removed
+        return await self._ask_problems(
+            [
+                node
+                for node, members in claims
+                if members[0].state in RUNNING and not is_removed(node)
+            ]
+        )
 
     async def _replacements(self) -> dict[str, Replacement]:
         """Return the replacements of failed nodes, by node. Empty if this node does not know the

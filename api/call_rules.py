@@ -266,7 +266,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         (
             *("Announce", "Identify", "Join", "Propose"),
             *("BootstrapPrepare", "BootstrapDecide", "BootstrapAbort", "BootstrapStatus"),
-            *("Replacements", "LedGroups", "ReplicaStates", "Backlogs"),
+            *("Replacements", "LedGroups", "ReplicaStates", "Backlogs", "Problems"),
         ),
         _NODES,
     ),

@@ -9,7 +9,13 @@ from typing import Any
 import grpc
 from google.protobuf.message_factory import GetMessageClass
 
-from quorumlog.api._pb import peer_pb2, peer_pb2_grpc, permissions_pb2_grpc, quorumlog_pb2_grpc
+from quorumlog.api._pb import (
+    peer_pb2,
+    peer_pb2_grpc,
+    permissions_pb2_grpc,
+    quorumlog_pb2,
+    quorumlog_pb2_grpc,
+)
 from quorumlog.api.peer_messages import (
     introduction_of,
     led_groups_of,
@@ -112,17 +118,13 @@ class GrpcPeerCalls:
         self, peer: NodeId, groups: Sequence[GroupId]
     ) -> Mapping[GroupId, LedGroup]:
         """Return those of ``groups`` that ``peer`` leads."""
-        address = self._resolve(peer)
-        if address is None:
-            raise Unavailable(f"the address of {peer} is not known yet")
+        address = self._address_of(peer)
         request = peer_pb2.LedGroupsRequest(groups=groups)
         return led_groups_of(await self.call(address, "LedGroups", request, _READ_TIMEOUT_S))
 
     async def replica_states(self, peer: NodeId, groups: Sequence[GroupId]) -> NodeReport:
         """Return the state of the replicas of ``groups`` that ``peer`` leads."""
-        address = self._resolve(peer)
-        if address is None:
-            raise Unavailable(f"the address of {peer} is not known yet")
+        address = self._address_of(peer)
         request = peer_pb2.ReplicaStatesRequest(groups=groups)
         reply = await self.call(address, "ReplicaStates", request, _SURVEY_TIMEOUT_S)
         return node_report_of(peer, reply)
@@ -131,9 +133,7 @@ class GrpcPeerCalls:
         self, peer: NodeId, positions: Sequence[Position]
     ) -> Mapping[Position, Backlog]:
         """Return the backlogs in the partitions that ``peer`` leads."""
-        address = self._resolve(peer)
-        if address is None:
-            raise Unavailable(f"the address of {peer} is not known yet")
+        address = self._address_of(peer)
         request = peer_pb2.BacklogsRequest()
         for group, offset in positions:
             request.positions.add(group=group, offset=offset)
@@ -142,6 +142,18 @@ class GrpcPeerCalls:
             (each.group, each.offset): Backlog(each.start, each.end, each.age_ms)
             for each in reply.backlogs
         }
+
+    async def problems(self, peer: NodeId) -> Sequence[quorumlog_pb2.Problem]:
+        """Return the problems that ``peer`` finds in its metrics."""
+        request = peer_pb2.ProblemsRequest()
+        reply = await self.call(self._address_of(peer), "Problems", request, _SURVEY_TIMEOUT_S)
+        return list(reply.problems)
+
+    def _address_of(self, peer: NodeId) -> str:
+        address = self._resolve(peer)
+        if address is None:
+            raise Unavailable(f"the address of {peer} is not known yet")
+        return address
 
     async def identify(self, address: str, caller: NodeId | None = None) -> Introduction:
         """Return the identity of the node that responds at ``address``."""

@@ -1,9 +1,9 @@
 """The Peer service: the unary calls between nodes. Replication has its own stream."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Protocol
 
-from quorumlog.api._pb import peer_pb2, peer_pb2_grpc
+from quorumlog.api._pb import peer_pb2, peer_pb2_grpc, quorumlog_pb2
 from quorumlog.api.peer_messages import (
     introduction_message,
     led_groups_reply,
@@ -56,6 +56,9 @@ class PeerPort(Protocol):
     async def replica_states(self, groups: Sequence[GroupId]) -> NodeReport: ...
 
     async def backlogs(self, positions: Sequence[Position]) -> Mapping[Position, Backlog]: ...
+
+    @property
+    def problems(self) -> Callable[[], Awaitable[Sequence[quorumlog_pb2.Problem]]]: ...
 
 
 class PeerService(peer_pb2_grpc.PeerServicer):
@@ -120,6 +123,11 @@ class PeerService(peer_pb2_grpc.PeerServicer):
     ) -> peer_pb2.ReplicaStatesReply:
         groups = [GroupId(group) for group in request.groups]
         return replica_states_reply(await self._port.replica_states(groups))
+
+    async def Problems(
+        self, request: peer_pb2.ProblemsRequest, context: CallContext
+    ) -> peer_pb2.ProblemsReply:
+        return peer_pb2.ProblemsReply(problems=await self._port.problems())
 
     @aborting
     async def Backlogs(

@@ -1,10 +1,13 @@
 # Alert rules for Prometheus. Each cluster needs its own job. The first rule expects the name
-# "quorumlog".
+# "quorumlog". `quorumlog cluster status` shows the same conditions.
 groups:
   - name: quorumlog
     rules:
+      # If all nodes of the cluster respond, the target is that of a removed node.
       - alert: QuorumlogNodeDown
-        expr: up{job="quorumlog"} == 0
+        expr: >-
+          up{job="quorumlog"} == 0
+          unless on (job) count by (job) (quorumlog_node_ready == 1) >= max by (job) (quorumlog_cluster_nodes > 0)
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -139,13 +142,51 @@ groups:
           summary: "{{ $labels.instance }} has nearly reached its limit of open files."
           description: "Raise the limit, and restart the node."
 
+      # In the last 14 days, or in the last fifth of a shorter lifetime. Tools renew before that.
+      - alert: QuorumlogCertificateExpires
+        expr: >-
+          quorumlog_certificate_expiry_timestamp_seconds - time()
+          < clamp_max(
+            (quorumlog_certificate_expiry_timestamp_seconds - quorumlog_certificate_start_timestamp_seconds) / 5,
+            14 * 86400
+          )
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate on {{ $labels.instance }} expires soon, or has expired."
+          description: "Replace it. Remove an authority that is no longer used from the file of tls_ca."
+
+      - alert: QuorumlogCertificatesNotReloaded
+        expr: quorumlog_certificate_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its new files for TLS, and would not start with them."
+          description: "See the cause in `quorumlog cluster status`, and correct the files."
+
+      - alert: QuorumlogTokensExpire
+        expr: max by (job) (quorumlog_tokens_expiring) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Some tokens expire soon, or have just expired."
+          description: "See `quorumlog token list`. Give the programs new tokens, and revoke the old ones."
+
       - alert: QuorumlogGroupLags
         expr: max by (job, group, topic) (quorumlog_group_lag_seconds) > 600
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.group }} is more than ten minutes behind in {{ $labels.topic }}."
-          description: "See `quorumlog group describe`, and check or add members."
+          description: "See `quorumlog group describe`. Check or add members, or delete the group if it is not used."
+
+      - alert: QuorumlogCheckpointLags
+        expr: max by (job, checkpoint, topic) (quorumlog_checkpoint_lag_seconds) > 600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Checkpoint {{ $labels.checkpoint }} is more than ten minutes behind in {{ $labels.topic }}."
+          description: "Check its consumer, or run `quorumlog checkpoint delete` if it is not used."
 
       - alert: QuorumlogDeadLetters
         expr: max by (job, group, topic) (quorumlog_queue_dead_letters) > 0

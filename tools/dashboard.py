@@ -54,6 +54,7 @@ OVERVIEW = {
 REQUESTS = f"quorumlog_request_duration_seconds_bucket{{{WAITING}}}"
 FLUSHES = "quorumlog_disk_flush_duration_seconds_bucket"
 GROUP = "group, topic"
+CHECKPOINT = "checkpoint, topic"
 
 ROWS = {
     "Requests": [
@@ -73,6 +74,10 @@ ROWS = {
         total(GROUP, "Jobs at workers", "short", "quorumlog_queue_delivered_records"),
         total(GROUP, "Jobs that wait", "short", "quorumlog_queue_waiting_records"),
         total(GROUP, "Dead letters", "short", "quorumlog_queue_dead_letters"),
+    ],
+    "Checkpoints": [
+        total(CHECKPOINT, "Lag in records", "short", "quorumlog_checkpoint_lag_records"),
+        total(CHECKPOINT, "Lag in seconds", "s", "quorumlog_checkpoint_lag_seconds", "max"),
     ],
     "Raft and gossip": [
         total("instance", "Leaders", "short", 'quorumlog_replicas{state="leader"}'),
@@ -110,6 +115,20 @@ ROWS = {
         total("table", "Leases", "short", "quorumlog_table_leases"),
         per_second("table", "Expired leases", "cps", "quorumlog_table_expired_leases_total"),
         total("table", "Waiting for locks", "short", "quorumlog_table_lock_waiters"),
+    ],
+    "Certificates and tokens": [
+        by(
+            "instance, certificate",
+            "Time until certificates expire",
+            "s",
+            "quorumlog_certificate_expiry_timestamp_seconds - time()",
+        ),
+        Panel(
+            "Time until a token expires",
+            "s",
+            {"first token": "min(quorumlog_token_expiry_timestamp_seconds) - time()"},
+        ),
+        total("instance", "Failed reloads", "short", "quorumlog_certificate_reload_failed"),
     ],
     "Processes": [
         per_second("instance", "CPU", "percentunit", "process_cpu_seconds_total"),

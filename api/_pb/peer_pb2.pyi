@@ -1,3 +1,4 @@
+from quorumlog.api._pb import quorumlog_pb2 as _quorumlog_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
@@ -277,3 +278,13 @@ class BacklogsReply(_message.Message):
     BACKLOGS_FIELD_NUMBER: _ClassVar[int]
     backlogs: _containers.RepeatedCompositeFieldContainer[BacklogsReply.Backlog]
     def __init__(self, backlogs: _Optional[_Iterable[_Union[BacklogsReply.Backlog, _Mapping]]] = ...) -> None: ...
+
+class ProblemsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ProblemsReply(_message.Message):
+    __slots__ = ("problems",)
+    PROBLEMS_FIELD_NUMBER: _ClassVar[int]
+    problems: _containers.RepeatedCompositeFieldContainer[_quorumlog_pb2.Problem]
+    def __init__(self, problems: _Optional[_Iterable[_Union[_quorumlog_pb2.Problem, _Mapping]]] = ...) -> None: ...

@@ -94,6 +94,11 @@ class PeerStub(object):
                 request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BacklogsRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BacklogsReply.FromString,
                 _registered_method=True)
+        self.Problems = channel.unary_unary(
+                '/quorumlog.peer.v1.Peer/Problems',
+                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ProblemsRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ProblemsReply.FromString,
+                _registered_method=True)
 
 
 class PeerServicer(object):
@@ -172,6 +177,12 @@ class PeerServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Problems(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_PeerServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -234,6 +245,11 @@ def add_PeerServicer_to_server(servicer, server):
                     servicer.Backlogs,
                     request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BacklogsRequest.FromString,
                     response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BacklogsReply.SerializeToString,
+            ),
+            'Problems': grpc.unary_unary_rpc_method_handler(
+                    servicer.Problems,
+                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ProblemsRequest.FromString,
+                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ProblemsReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -560,6 +576,33 @@ class Peer(object):
             '/quorumlog.peer.v1.Peer/Backlogs',
             quorumlog_dot_api_dot___pb_dot_peer__pb2.BacklogsRequest.SerializeToString,
             quorumlog_dot_api_dot___pb_dot_peer__pb2.BacklogsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Problems(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorumlog.peer.v1.Peer/Problems',
+            quorumlog_dot_api_dot___pb_dot_peer__pb2.ProblemsRequest.SerializeToString,
+            quorumlog_dot_api_dot___pb_dot_peer__pb2.ProblemsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -695,7 +695,7 @@ class ClusterStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ClusterStatus(_message.Message):
-    __slots__ = ("cluster_id", "node_id", "version", "nodes", "leader", "term", "commit_index", "topics", "partitions", "partitions_without_leader", "partitions_moving", "settings", "others", "has_majority", "partitions_under_replicated", "partitions_unknown", "closed", "replicas_closed", "permissions")
+    __slots__ = ("cluster_id", "node_id", "version", "nodes", "leader", "term", "commit_index", "topics", "partitions", "partitions_without_leader", "partitions_moving", "settings", "others", "has_majority", "partitions_under_replicated", "partitions_unknown", "closed", "replicas_closed", "permissions", "problems", "reporting_nodes")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -715,6 +715,8 @@ class ClusterStatus(_message.Message):
     CLOSED_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_CLOSED_FIELD_NUMBER: _ClassVar[int]
     PERMISSIONS_FIELD_NUMBER: _ClassVar[int]
+    PROBLEMS_FIELD_NUMBER: _ClassVar[int]
+    REPORTING_NODES_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node_id: str
     version: str
@@ -734,7 +736,27 @@ class ClusterStatus(_message.Message):
     closed: _containers.RepeatedCompositeFieldContainer[ClosedReplica]
     replicas_closed: int
     permissions: bool
-    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., version: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., topics: _Optional[int] = ..., partitions: _Optional[int] = ..., partitions_without_leader: _Optional[int] = ..., partitions_moving: _Optional[int] = ..., settings: _Optional[_Union[ClusterSettings, _Mapping]] = ..., others: _Optional[_Iterable[_Union[GossipMember, _Mapping]]] = ..., has_majority: bool = ..., partitions_under_replicated: _Optional[int] = ..., partitions_unknown: _Optional[int] = ..., closed: _Optional[_Iterable[_Union[ClosedReplica, _Mapping]]] = ..., replicas_closed: _Optional[int] = ..., permissions: bool = ...) -> None: ...
+    problems: _containers.RepeatedCompositeFieldContainer[Problem]
+    reporting_nodes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., version: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., topics: _Optional[int] = ..., partitions: _Optional[int] = ..., partitions_without_leader: _Optional[int] = ..., partitions_moving: _Optional[int] = ..., settings: _Optional[_Union[ClusterSettings, _Mapping]] = ..., others: _Optional[_Iterable[_Union[GossipMember, _Mapping]]] = ..., has_majority: bool = ..., partitions_under_replicated: _Optional[int] = ..., partitions_unknown: _Optional[int] = ..., closed: _Optional[_Iterable[_Union[ClosedReplica, _Mapping]]] = ..., replicas_closed: _Optional[int] = ..., permissions: bool = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., reporting_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class Problem(_message.Message):
+    __slots__ = ("name", "severity", "message", "action", "node", "topic", "group")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SEVERITY_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    ACTION_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    severity: str
+    message: str
+    action: str
+    node: str
+    topic: str
+    group: str
+    def __init__(self, name: _Optional[str] = ..., severity: _Optional[str] = ..., message: _Optional[str] = ..., action: _Optional[str] = ..., node: _Optional[str] = ..., topic: _Optional[str] = ..., group: _Optional[str] = ...) -> None: ...
 
 class ClosedReplica(_message.Message):
     __slots__ = ("node", "topic", "partition", "reason")

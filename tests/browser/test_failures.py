@@ -32,8 +32,32 @@ def test_the_tail_misses_nothing_when_the_leader_is_killed(console, cluster):
     console.link("Cluster").click()
     expect(console.figure("Nodes alive")).to_have_text("2 of 3")
     expect(console.figure("Under-replicated")).to_have_text("1")
+    expect(console.text("Warning: node-2 is down: it has failed")).to_be_visible()
     leader.restart()
     expect(console.figure("Nodes alive")).to_have_text("3 of 3")
+    expect(console.text("node-2 is down")).to_be_hidden()
+
+
+def test_the_cluster_view_shows_what_nodes_report_and_no_removed_node(console, cluster):
+    client = cluster.client()
+    client.create_topic("orders", replicas=1)
+    with client.producer("orders") as producer:
+        producer.send(b"order")
+    client.remove_node("node-3")
+    console.open("cluster")
+    expect(console.rows("Nodes")).to_have_count(2)
+    expect(console.rows("Members")).to_have_count(2)
+    expect(console.text("node-3")).to_have_count(0)
+    with client.queue("orders", group="shipping") as queue:
+        queue.get().reject("no such street")
+    notice = console.page.locator(".notice", has_text="dead letter")
+    expect(notice).to_contain_text("Warning: queue shipping has 1 dead letter of orders")
+    expect(notice.locator("code")).to_have_text(
+        "quorumlog dead-letters list shipping --topic orders"
+    )
+    assert console.accessibility_violations() == []
+    client.group("shipping").redrive("orders")
+    expect(notice).to_have_count(0)
 
 
 def test_the_console_says_that_its_node_is_gone_and_continues_when_it_is_back(console, cluster):

@@ -212,7 +212,7 @@ def test_members_distinguishes_an_emptied_machine_from_the_earlier_node(
 def test_status_shows_when_a_node_was_last_seen(cluster: FakeCluster) -> None:
     cluster.known["node2"] = {"presence": "left", "absent_since_ms": 1_700_000_000_000}
     assert "active, left" in invoke(cluster, "cluster", "members").out
-    last = invoke(cluster, "cluster", "status").out.splitlines()[-1]
+    last = invoke(cluster, "cluster", "status").out.splitlines()[-2]
     reported = datetime.fromisoformat(last.removeprefix("node2 has left, and was last seen "))
     assert reported == datetime.fromtimestamp(1_700_000_000, UTC)
 
@@ -221,7 +221,8 @@ def test_status_shows_when_a_node_was_last_seen(cluster: FakeCluster) -> None:
 def test_racks_are_shown_if_a_node_has_one(cluster: FakeCluster, command: str) -> None:
     assert "RACK" not in invoke(cluster, "cluster", command).out
     cluster.racks["node2"] = "eu-1b"
-    header, *rows = invoke(cluster, "cluster", command).out.splitlines()[-4:]
+    table = invoke(cluster, "cluster", command).out.removesuffix("no problems\n")
+    header, *rows = table.splitlines()[-4:]
     start = header.index("RACK")
     assert [row[start:].split()[0] for row in rows] == ["-", "eu-1b", "-"]
     shown = json.loads(invoke(cluster, "cluster", command, "--json").out)
@@ -296,7 +297,7 @@ def test_status_shows_the_replacement_of_a_failed_node(
     cluster: FakeCluster, found: pb.Replacement, line: str
 ) -> None:
     cluster.replacements["node3"] = found
-    assert invoke(cluster, "cluster", "status").out.splitlines()[-1] == line
+    assert invoke(cluster, "cluster", "status").out.splitlines()[-2] == line
     status = json.loads(invoke(cluster, "cluster", "status", "--json").out)
     reported = {node["id"]: node["replacement"] for node in status["nodes"]}
     assert reported["node1"] is None

@@ -208,6 +208,18 @@ def test_status_and_members_print_the_nodes(cluster: FakeCluster) -> None:
     assert [member["state"] for member in members] == ["alive"] * 3
 
 
+def test_status_lists_problems_and_keeps_its_exit_code(cluster: FakeCluster) -> None:
+    assert invoke(cluster, "cluster", "status").out.endswith("\nno problems\n")
+    problem = {"name": "DiskFull", "severity": "critical", "message": "it is full", "node": "node2"}
+    cluster.status.problems.add(**problem, action="Free space.")
+    outcome = invoke(cluster, "cluster", "status")
+    assert outcome.code == 0
+    assert outcome.out.endswith("\n\n1 problem:\ncritical  it is full\n          Free space.\n")
+    assert json_of(cluster, "cluster", "status")["problems"] == [
+        problem | {"action": "Free space.", "topic": "", "group": ""}
+    ]
+
+
 def test_status_without_a_majority_is_an_error(cluster: FakeCluster) -> None:
     cluster.add_topic("t", 3)
     cluster.status.has_majority = False

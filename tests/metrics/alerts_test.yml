@@ -20,6 +20,31 @@ tests:
       - eval_time: 30m
         alertname: QuorumlogNodeDown
         exp_alerts: []
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="quorumlog",instance="a"}', values: 0x60}
+      - {series: 'up{job="quorumlog",instance="b"}', values: 1x60}
+      - {series: 'quorumlog_node_ready{job="quorumlog",instance="b"}', values: 1x60}
+      - {series: 'quorumlog_cluster_nodes{job="quorumlog",instance="b"}', values: 2x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogNodeDown
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a does not respond to scrapes."
+              description: "Start the node, or check its HTTP port."
+  # The node was removed, and is still a target.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="quorumlog",instance="a"}', values: 0x60}
+      - {series: 'up{job="quorumlog",instance="b"}', values: 1x60}
+      - {series: 'quorumlog_node_ready{job="quorumlog",instance="b"}', values: 1x60}
+      - {series: 'quorumlog_cluster_nodes{job="quorumlog",instance="b"}', values: 1x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogNodeDown
+        exp_alerts: []
 
   - interval: 1m
     input_series:
@@ -347,7 +372,7 @@ tests:
           - exp_labels: {job: quorumlog, group: g, topic: t, severity: warning}
             exp_annotations:
               summary: "Group g is more than ten minutes behind in t."
-              description: "See `quorumlog group describe`, and check or add members."
+              description: "See `quorumlog group describe`. Check or add members, or delete the group if it is not used."
   - interval: 1m
     input_series:
       - {series: 'quorumlog_group_lag_seconds{job="quorumlog",instance="a",group="g",topic="t"}', values: 30x60}
@@ -411,4 +436,109 @@ tests:
     alert_rule_test:
       - eval_time: 30m
         alertname: QuorumlogMetricsIncomplete
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_checkpoint_lag_seconds{job="quorumlog",instance="a",checkpoint="c",topic="t"}', values: 900x60}
+      - {series: 'quorumlog_checkpoint_lag_seconds{job="quorumlog",instance="b",checkpoint="c",topic="t"}', values: 700x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogCheckpointLags
+        exp_alerts:
+          - exp_labels: {job: quorumlog, checkpoint: c, topic: t, severity: warning}
+            exp_annotations:
+              summary: "Checkpoint c is more than ten minutes behind in t."
+              description: "Check its consumer, or run `quorumlog checkpoint delete` if it is not used."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_checkpoint_lag_seconds{job="quorumlog",instance="a",checkpoint="c",topic="t"}', values: 590x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogCheckpointLags
+        exp_alerts: []
+
+  # 13 of 365 days are left.
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_certificate_start_timestamp_seconds{job="quorumlog",instance="a",certificate="node"}', values: -30412800x60}
+      - {series: 'quorumlog_certificate_expiry_timestamp_seconds{job="quorumlog",instance="a",certificate="node"}', values: 1123200x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogCertificateExpires
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, certificate: node, severity: warning}
+            exp_annotations:
+              summary: "The node certificate on a expires soon, or has expired."
+              description: "Replace it. Remove an authority that is no longer used from the file of tls_ca."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_certificate_start_timestamp_seconds{job="quorumlog",instance="a",certificate="node"}', values: -30240000x60}
+      - {series: 'quorumlog_certificate_expiry_timestamp_seconds{job="quorumlog",instance="a",certificate="node"}', values: 1296000x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogCertificateExpires
+        exp_alerts: []
+  # One that lasts an hour and was not renewed.
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_certificate_start_timestamp_seconds{job="quorumlog",instance="a",certificate="authority"}', values: -1500x60}
+      - {series: 'quorumlog_certificate_expiry_timestamp_seconds{job="quorumlog",instance="a",certificate="authority"}', values: 2100x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogCertificateExpires
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, certificate: authority, severity: warning}
+            exp_annotations:
+              summary: "The authority certificate on a expires soon, or has expired."
+              description: "Replace it. Remove an authority that is no longer used from the file of tls_ca."
+  # The same after three quarters of its lifetime.
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_certificate_start_timestamp_seconds{job="quorumlog",instance="a",certificate="node"}', values: -900x60}
+      - {series: 'quorumlog_certificate_expiry_timestamp_seconds{job="quorumlog",instance="a",certificate="node"}', values: 2700x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogCertificateExpires
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_certificate_reload_failed{job="quorumlog",instance="a"}', values: 1x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogCertificatesNotReloaded
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a cannot use its new files for TLS, and would not start with them."
+              description: "See the cause in `quorumlog cluster status`, and correct the files."
+  # The key was replaced a moment before the certificate.
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_certificate_reload_failed{job="quorumlog",instance="a"}', values: 0x27 1 0x30}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogCertificatesNotReloaded
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_tokens_expiring{job="quorumlog",instance="a"}', values: 2x60}
+      - {series: 'quorumlog_tokens_expiring{job="quorumlog",instance="b"}', values: 2x60}
+    alert_rule_test:
+      - eval_time: 45m
+        alertname: QuorumlogTokensExpire
+        exp_alerts:
+          - exp_labels: {job: quorumlog, severity: warning}
+            exp_annotations:
+              summary: "Some tokens expire soon, or have just expired."
+              description: "See `quorumlog token list`. Give the programs new tokens, and revoke the old ones."
+  # A token for one hour that is left to expire.
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_tokens_expiring{job="quorumlog",instance="a"}', values: 0x10 1x23 0x25}
+    alert_rule_test:
+      - eval_time: 45m
+        alertname: QuorumlogTokensExpire
         exp_alerts: []

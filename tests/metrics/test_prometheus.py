@@ -16,6 +16,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from quorumlog import AsyncClient, ClientMetrics, UnknownTopic, rpc_status
 from quorumlog.node.metrics.families import CATALOG
 from quorumlog.testing.ports import reserve_port, text_of
+from support.certificates import Issuer, settings_of
 from support.scrapes import get, node_in, scrape, three_nodes
 from support.waiting import until
 
@@ -47,6 +48,7 @@ async def use_everything(client):
     async with client.group_consumer("t", "g") as consumer, client.queue("t", "q") as queue:
         await anext(consumer)
         await (await anext(queue)).reject("bad")
+    await client.commit_checkpoint("t", "c", {0: 0})
     async with client.lock("lock"):
         with suppress(UnknownTopic):
             await client.describe_topic("missing")
@@ -126,8 +128,9 @@ async def prometheus_for(nodes, directory):
 @pytest.mark.cluster
 @pytest.mark.slow
 async def test_every_query_has_data_from_a_real_cluster(tmp_path):
+    tls = settings_of(Issuer(tmp_path / "certs").node)
     async with (
-        three_nodes(tmp_path) as nodes,
+        three_nodes(tmp_path, tls_mode="accept", **tls) as nodes,
         AsyncClient(*(node.address for node in nodes)) as client,
         prometheus_for(nodes, tmp_path) as call,
     ):
@@ -148,6 +151,7 @@ async def test_every_query_has_data_from_a_real_cluster(tmp_path):
         async def active():
             return {rule["name"] for rule in await rules() if rule["alerts"]}
 
+        await client.permissions.create_token("shop")
         # A healthy cluster has none of the errors that the rule selects.
         selectors = re.findall(SELECTOR, RULES.read_text())
         missing = [*QUERIES, *(name + rest * ("reason" not in rest) for name, rest in selectors)]

@@ -306,6 +306,7 @@ class FakeCluster:
             topics=len(self.topics),
             partitions=len(self.partitions()),
             others=self.others,
+            reporting_nodes=[node.id for node in nodes],
         )
         more = pb.ClusterStatus.FromString(self.status.SerializeToString())
         for extra in more.nodes:

@@ -24,12 +24,12 @@ def node_in(directory: Path, **settings: Any) -> Node:
 
 
 @asynccontextmanager
-async def three_nodes(directory: Path) -> AsyncIterator[list[Node]]:
+async def three_nodes(directory: Path, **settings: Any) -> AsyncIterator[list[Node]]:
     async with AsyncExitStack() as stack:
         nodes: list[Node] = []
         for name in "abc":
             join = tuple(each.gossip_address for each in nodes)
-            node = node_in(directory / name, name=name, bootstrap_expect=3, join=join)
+            node = node_in(directory / name, name=name, bootstrap_expect=3, join=join, **settings)
             nodes.append(await stack.enter_async_context(node))
         for node in nodes:
             await node.wait_ready(30)

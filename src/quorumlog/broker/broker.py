@@ -30,7 +30,7 @@ from quorumlog.broker.port import (
     RecordPage,
     Start,
 )
-from quorumlog.broker.reconcilers.gossip_view import RUNNING
+from quorumlog.broker.reconcilers.gossip_view import RUNNING, without_removed
 from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.reconcilers.retention import log_deletion
 from quorumlog.broker.reconcilers.safety import names_of
@@ -538,7 +538,7 @@ class Broker:
             term=replica.core.term,
             commit_index=replica.core.commit_index,
             roles=roles,
-            members=self._membership.members(),
+            members=without_removed(self._membership.members(), self._metadata.is_removed),
             clock_offsets_s=self._host.clock_offsets_s,
             unreachable=self._controller.unreachable_nodes(),
         )

@@ -4,6 +4,7 @@ the other commands."""
 import asyncio
 import dataclasses
 import sys
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
         ClusterInfo,
         ClusterSettings,
         NodeInfo,
+        ProblemInfo,
         ReplacementInfo,
         StopInfo,
     )
@@ -46,10 +48,11 @@ for each in (add, remove, drain, move):
 @client_options
 @pass_context
 def status(context: CliContext) -> None:
-    """Show the nodes of the cluster and problems with partitions.
+    """Show the nodes of the cluster, and all problems that have an alert.
 
     The exit code is 1 if no node has a leader of the cluster's metadata. A majority of its voters
-    is then down or unreachable, and the information may be outdated.
+    is then down or unreachable, and the information may be outdated. Other problems do not change
+    the exit code: scripts find them in `problems` of --json.
     """
     info = with_client(context, lambda client: client.cluster_status())
     if context.json:
@@ -91,14 +94,9 @@ def _print_status(info: "ClusterInfo") -> None:
             print(f"other nodes cannot connect to {node.name or node.id} at {node.unreachable}")
         if node.exposed or node.unauthenticated:
             print(f"{node.name or node.id} {_exposure(node)}")
-        if node.clock == "disputed":
-            print(
-                f"the clock of {node.name or node.id} differs from those of most "
-                f"nodes{_ahead(node, info)}"
-            )
     if info.permissions:
         print("permissions are on")
-    _print_closed(info)
+    _print_problems(info.problems)
 
 
 def _exposure(node: "NodeInfo") -> str:
@@ -109,22 +107,10 @@ def _exposure(node: "NodeInfo") -> str:
     return f"accepts clear text from other machines, {risk}: {remedy}"
 
 
-def _ahead(node: "NodeInfo", info: "ClusterInfo") -> str:
-    if node.clock_ahead_ms is None:
-        return ""
-    other = next((each.name or each.id for each in info.nodes if each.id == info.node_id), "")
-    where = "ahead of" if node.clock_ahead_ms >= 0 else "behind"
-    return f": {abs(node.clock_ahead_ms) / 1000:,.1f} s {where} {other}"
-
-
-def _print_closed(info: "ClusterInfo") -> None:
-    names = {node.id: node.name or node.id for node in info.nodes}
-    for each in info.closed[:MAX_NAMED]:
-        what = f"{each.topic}/{each.partition}" if each.topic else "the cluster's metadata"
-        print(f"{names.get(each.node, each.node)} has closed its replica of {what}: {each.reason}")
-    more = info.replicas_closed - min(len(info.closed), MAX_NAMED)
-    if more:
-        print(f"{plural(more, 'more replica')} closed")
+def _print_problems(problems: "Sequence[ProblemInfo]") -> None:
+    print(f"\n{plural(len(problems), 'problem')}:" if problems else "no problems")
+    for each in problems:
+        print(f"{each.severity:<8}  {each.message}\n{'':<8}  {each.action}")
 
 
 def _no_majority(info: "ClusterInfo") -> Exception:

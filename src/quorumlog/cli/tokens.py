@@ -14,6 +14,7 @@ from quorumlog.cli.output import local_time, print_json, print_table
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.permissions import Permissions
+    from quorumlog.permissions.tokens import Token
 
 T = TypeVar("T")
 
@@ -91,16 +92,20 @@ def list_tokens(context: CliContext) -> None:
     print_table(
         ["TOKEN", "PRINCIPAL", "CREATED", "EXPIRES"],
         [
-            [each.name, each.principal, local_time(each.created_ms), _expiry(each.expires_ms)]
+            [each.name, each.principal, local_time(each.created_ms), _expiry(each)]
             for each in tokens
         ],
     )
 
 
-def _expiry(expires_ms: int | None) -> str:
-    if expires_ms is None:
+def _expiry(token: "Token") -> str:
+    from quorumlog.permissions.tokens import lifetime_of
+
+    if token.expires_ms is None:
         return "never"
-    return local_time(expires_ms) + (" (expired)" if expires_ms <= time.time() * 1000 else "")
+    if token.is_expired(time.time() * 1000):
+        return f"{local_time(token.expires_ms)} (expired)"
+    return local_time(token.expires_ms) + " (soon)" * (time.time() > lifetime_of(token).warning_s)
 
 
 @token.command()

@@ -19,12 +19,12 @@ from quorumlog.client.models import (
     ClusterSettings,
     StopInfo,
     TopicInfo,
-    cluster_info,
     cluster_settings,
     stop_info,
     topic_info,
 )
 from quorumlog.client.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
+from quorumlog.client.problems import status_of
 from quorumlog.client.routes import Routes
 from quorumlog.client.transport import ADMIN_SERVICE
 from quorumlog.doubt import Doubt
@@ -312,7 +312,7 @@ class AdminClient:
     # ------------------------------------------------------------------------------ the cluster
 
     async def cluster_status(self) -> ClusterInfo:
-        """Return the nodes of the cluster, their state, and problems with partitions.
+        """Return the nodes of the cluster, their state, and all that needs an operator.
 
         If the node that answers cannot reach a majority, other nodes are asked as well, and the
         most complete answer is returned.
@@ -321,7 +321,7 @@ class AdminClient:
         first = await self._nodes.call(
             ADMIN_SERVICE + "Status", request, pb.ClusterStatus, self._request_timeout_s
         )
-        info = cluster_info(first)
+        info = status_of(first)
         if info.has_majority and not info.partitions_unknown:
             return info
         # This client may reach nodes that the first one cannot reach.
@@ -341,7 +341,7 @@ class AdminClient:
             )
         except QuorumlogError:
             return None
-        return cluster_info(status)
+        return status_of(status)
 
     async def can_stop(self, node: str, *, allow_unavailable: bool = False) -> StopInfo:
         """Return whether ``node`` (name or id) can be stopped now without interrupting the cluster.

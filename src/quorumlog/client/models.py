@@ -256,6 +256,27 @@ class ClosedReplicaInfo:
 
 
 @dataclass(frozen=True, slots=True)
+class ProblemInfo:
+    """A condition that needs an operator.
+
+    - ``name``: that of its alert without ``Quorumlog``, such as ``DiskFull``; or
+      ``ProblemsUnknown``. Later releases may add names.
+    - ``severity``: critical or warning.
+    - ``message``, ``action``: what is wrong and where, and what to do. The words may change.
+    - ``node`` (an id), ``topic``, ``group`` (also a queue or a checkpoint): what it is about. Each
+      can be empty.
+    """
+
+    name: str
+    severity: str
+    message: str
+    action: str
+    node: str = ""
+    topic: str = ""
+    group: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class StopInfo:
     """The result of ``AsyncClient.can_stop``.
 
@@ -283,6 +304,8 @@ class ClusterInfo:
     - ``closed``: some of the ``replicas_closed`` closed replicas.
     - ``others``: gossip members that are not in ``nodes``.
     - ``permissions``: whether permissions are on.
+    - ``problems``: all that needs an operator, the critical ones first. Empty only if every node
+      has reported, and none has found any.
     """
 
     cluster_id: str
@@ -304,6 +327,7 @@ class ClusterInfo:
     closed: tuple[ClosedReplicaInfo, ...] = ()
     replicas_closed: int = 0
     permissions: bool = False
+    problems: tuple[ProblemInfo, ...] = field(default=(), kw_only=True)
 
 
 def partition_info(message: pb.Partition) -> PartitionInfo:

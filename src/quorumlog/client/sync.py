@@ -267,7 +267,7 @@ class Client(Coordinator):
         return self._background.run(self._client.list_topics())
 
     def cluster_status(self) -> ClusterInfo:
-        """Return the nodes of the cluster, their state, and problems with partitions.
+        """Return the nodes of the cluster, their state, and all that needs an operator.
 
         If the node that answers cannot reach a majority, other nodes are asked as well, and the
         most complete answer is returned.

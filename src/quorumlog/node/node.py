@@ -51,6 +51,7 @@ from quorumlog.node.http_access import HttpAccess
 from quorumlog.node.http_port import HttpPaths, address_of, bind_http, console_url
 from quorumlog.node.identity import Seat
 from quorumlog.node.lifecycle import Lifecycle
+from quorumlog.node.metrics.node_metrics import NodeMetrics
 from quorumlog.node.peer_port import NodePeerPort
 from quorumlog.node.scrubbing import Scrubbing
 from quorumlog.node.server import Health, bind_server, load_certificates
@@ -273,28 +274,9 @@ class Node:
             seeds=self._gossip.seeds,
             level=parse_level(self._initial_level),
         )
-        peer_port = NodePeerPort(
-            self._peers, self._bootstrap, self._controller, self._calls, self.host
-        )
-        replication = self._peers.rpc_handler()
-        await self._server.start(
-            self.broker, peer_port, self._calls, replication, listener, self.gate, config, self.name
-        )
-        self.http_address = self._console_url = ""
-        if http_socket is not None:
-            self._serve_http(stack, http_socket, disk, worker)
-
-    def _serve_http(
-        self, stack: contextlib.AsyncExitStack, listening: socket.socket, disk: Disk, worker: Worker
-    ) -> None:
-        """Called last. So the port closes first, and never reports a stopped node as ready."""
-        # Here, because a node without the port starts faster without these modules.
-        from quorumlog.http_server.server import HttpServer
-        from quorumlog.node.metrics.node_metrics import NodeMetrics
-
-        metrics = NodeMetrics(
+        self._metrics = NodeMetrics(
             name=self.name,
-            config=self.config,
+            config=config,
             server=self._server,
             host=self.host,
             controller=self._controller,
@@ -304,8 +286,38 @@ class Node:
             calls=self._calls,
             disk=disk,
             worker=worker,
+            clock=SystemClock(),
+            certificates=certificates,
         )
-        stack.push_async_callback(metrics.scraper.close)
+        stack.push_async_callback(self._metrics.close)
+        problems = self._metrics.problems
+        peer_port = NodePeerPort(
+            self._peers, self._bootstrap, self._controller, self._calls, self.host, problems.here
+        )
+        replication = self._peers.rpc_handler()
+        await self._server.start(
+            self.broker,
+            peer_port,
+            self._calls,
+            replication,
+            listener,
+            self.gate,
+            config,
+            self.name,
+            problems.of_nodes,
+        )
+        self.http_address = self._console_url = ""
+        if http_socket is not None:
+            self._serve_http(stack, http_socket, worker)
+
+    def _serve_http(
+        self, stack: contextlib.AsyncExitStack, listening: socket.socket, worker: Worker
+    ) -> None:
+        """Called last. So the port closes first, and never reports a stopped node as ready."""
+        # Here, because a node without the port starts faster without this module.
+        from quorumlog.http_server.server import HttpServer
+
+        metrics = self._metrics
         context = None
         if self._certificates is not None and not self._certificates.accepts_clear_text:
             context = self._certificates.server_context(ssl.CERT_OPTIONAL)
@@ -364,6 +376,7 @@ class Node:
             *([asyncio.create_task(self._certificates.watch())] if self._certificates else []),
             asyncio.create_task(self._enter_cluster()),
             asyncio.create_task(self._controller.watch.run()),
+            asyncio.create_task(self._metrics.problems.run()),
             asyncio.create_task(self._report_health()),
             asyncio.create_task(self._run_tables()),
             asyncio.create_task(

@@ -1,10 +1,10 @@
 """Handles the requests of other nodes."""
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
-from quorumlog.api._pb import peer_pb2
+from quorumlog.api._pb import peer_pb2, quorumlog_pb2
 from quorumlog.api.peers import GrpcPeers
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.model import NodeInfo
@@ -29,6 +29,7 @@ class NodePeerPort:
         controller: Controller,
         calls: PeerCalls,
         host: GroupHost,
+        problems: Callable[[], Awaitable[Sequence[quorumlog_pb2.Problem]]],
     ) -> None:
         self._peers = peers
         self._bootstrap = bootstrap
@@ -37,6 +38,7 @@ class NodePeerPort:
         self.led_groups = controller.survey.here
         self.replica_states = controller.survey.states_here
         self.backlogs = partial(backlogs_here, host)
+        self.problems = problems
         self.announce = peers.answer
         self.bootstrap_prepare = bootstrap.prepare
         self.bootstrap_decide = bootstrap.decide

@@ -20,7 +20,7 @@ from quorumlog.api._pb import (
     quorumlog_pb2,
     quorumlog_pb2_grpc,
 )
-from quorumlog.api.admin_service import AdminService
+from quorumlog.api.admin_service import AdminService, AskProblems
 from quorumlog.api.gate import Gate
 from quorumlog.api.handler_registry import HandlerRegistry
 from quorumlog.api.leader_relay import LeaderRelay
@@ -95,6 +95,7 @@ class NodeServer:
         gate: Gate,
         config: NodeConfig,
         name: str,
+        problems: AskProblems,
     ) -> None:
         server = self._endpoint.server
         limits = Limits(max_record_bytes=config.max_record_bytes)
@@ -108,7 +109,7 @@ class NodeServer:
             broker, broker.tables, relay, calls.call_tables, limits, self.requests
         )
         add_table_service(self.tables, registry)
-        admin = AdminService(broker, limits, TopicGuard(broker, relay, self.tables))
+        admin = AdminService(broker, limits, TopicGuard(broker, relay, self.tables), problems)
         quorumlog_pb2_grpc.add_AdminServicer_to_server(admin, registry)
         permissions = permissions_service.PermissionsService(
             broker, gate, calls.await_change, release

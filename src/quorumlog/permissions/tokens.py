@@ -2,6 +2,7 @@
 
 import hashlib
 import hmac
+import math
 import os
 import re
 import secrets
@@ -10,6 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.errors import ConfigError, InvalidArgument
+from quorumlog.lifetimes import Lifetime
 from quorumlog.names import check_name
 from quorumlog.permissions.rules import check_principal
 
@@ -39,6 +41,11 @@ class Token:
 
     def is_expired(self, now_ms: float) -> bool:
         return self.expires_ms is not None and now_ms >= self.expires_ms
+
+
+def lifetime_of(token: Token) -> Lifetime:
+    end_s = math.inf if token.expires_ms is None else token.expires_ms / 1000
+    return Lifetime(token.created_ms / 1000, end_s)
 
 
 def check_token(name: str, principal: str, digest: str) -> None:

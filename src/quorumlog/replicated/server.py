@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import grpc
 
-from quorumlog.api._pb import peer_pb2, peer_pb2_grpc
+from quorumlog.api._pb import peer_pb2, peer_pb2_grpc, quorumlog_pb2
 from quorumlog.api.handler_registry import HandlerRegistry
 from quorumlog.api.peer_service import PeerPort, PeerService
 from quorumlog.api.peers import GrpcPeers
@@ -56,6 +56,9 @@ class GroupPeerPort:
     async def replica_states(self, groups: Sequence[GroupId]) -> NodeReport:
         """Return nothing: only a cluster reports the state of replicas."""
         return NodeReport()
+
+    async def problems(self) -> Sequence[quorumlog_pb2.Problem]:
+        return ()
 
     async def backlogs(self, positions: Sequence[Position]) -> Mapping[Position, Backlog]:
         """Return nothing: only a cluster has partitions."""

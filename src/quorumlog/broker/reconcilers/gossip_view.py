@@ -32,6 +32,17 @@ def claims_of(members: Iterable[Member], cluster_id: str) -> dict[NodeId, list[M
     return {node: _running(claimed) or _latest(claimed) for node, claimed in claims.items()}
 
 
+def without_removed(
+    members: Iterable[Member], is_removed: Callable[[NodeId], bool]
+) -> list[Member]:
+    """Leave out removed nodes that have stopped. Gossip keeps them as failed for a long time."""
+    return [
+        member
+        for member in members
+        if member.state in RUNNING or not is_removed(NodeId(member.tags.get("id", "")))
+    ]
+
+
 def _running(members: list[Member]) -> list[Member]:
     return [member for member in members if member.state in RUNNING]
 

@@ -37,7 +37,7 @@ _MEMBER: Final = {
 
 @route("GET", "/v1/cluster", needs=["Admin/Status"], returns=schema_of(ClusterInfo))
 async def cluster_status(call: Call) -> object:
-    """Return the nodes of the cluster and problems with partitions."""
+    """Return the nodes of the cluster, and all that needs an operator."""
     return await call.client.cluster_status()
 
 

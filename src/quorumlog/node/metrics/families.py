@@ -74,6 +74,7 @@ METADATA_TERM = _gauge("quorumlog_metadata_term", "Raft term of the metadata.")
 METADATA_COMMIT_INDEX = _gauge(
     "quorumlog_metadata_commit_index", "Commit index of the metadata on this node."
 )
+CLUSTER_NODES = _gauge("quorumlog_cluster_nodes", "Nodes of the cluster, without removed ones.")
 CLUSTER_TOPICS = _gauge("quorumlog_cluster_topics", "Topics and tables of the cluster.")
 CLUSTER_PARTITIONS = _gauge("quorumlog_cluster_partitions", "Partitions of the cluster.")
 REPLICAS = _gauge(
@@ -146,7 +147,8 @@ CLEANING_FAILURES = _counter(
 CATALOG.begin_section("Gossip and peers")
 GOSSIP_MEMBERS = _gauge(
     "quorumlog_gossip_members",
-    "Members that gossip knows. The state is alive, suspect, failed or left.",
+    "Members that gossip knows, without removed nodes that have stopped. The state is alive, "
+    "suspect, failed or left.",
     "state",
 )
 GOSSIP_REJECTED = _counter(
@@ -203,6 +205,16 @@ LAG_AGE = _gauge(
     "Age of the oldest of these figures. It grows if the groups have to take turns.",
 )
 
+CATALOG.begin_section("Checkpoints")
+CHECKPOINT_LAG_RECORDS = _gauge(
+    "quorumlog_checkpoint_lag_records",
+    "Records after the checkpoint, in the partitions that this node leads and in which it is set.",
+    *("checkpoint", "topic"),
+)
+CHECKPOINT_LAG_SECONDS = _gauge(
+    "quorumlog_checkpoint_lag_seconds", "Age of the oldest of these records.", "checkpoint", "topic"
+)
+
 CATALOG.begin_section("Tables, leases and locks")
 TABLE_KEYS = _gauge("quorumlog_table_keys", "Keys of the table, at its leader.", "table")
 TABLE_MEMORY = _gauge(
@@ -226,6 +238,29 @@ TRANSACTIONS = _gauge(
     "quorumlog_table_undelivered_transactions",
     "Committed transactions whose parts have not reached other partitions, at the leader.",
     "table",
+)
+
+CATALOG.begin_section("Certificates and tokens")
+CERTIFICATE_EXPIRY = _gauge(
+    "quorumlog_certificate_expiry_timestamp_seconds",
+    "Expiry of a certificate in use, since the Unix epoch. The certificate is node (its own, or an "
+    "intermediate one that ends earlier) or authority (the trusted one to replace first).",
+    "certificate",
+)
+CERTIFICATE_START = _gauge(
+    "quorumlog_certificate_start_timestamp_seconds", "Start of its validity.", "certificate"
+)
+CERTIFICATES_REFUSED = _gauge(
+    "quorumlog_certificate_reload_failed",
+    "1 while the node keeps its old certificates, because it cannot use the present files.",
+)
+TOKENS = _gauge("quorumlog_tokens", "Tokens of the cluster, including expired ones.")
+EXPIRING_TOKENS = _gauge(
+    "quorumlog_tokens_expiring", "Tokens that may be in use, and expire soon or have just expired."
+)
+TOKEN_EXPIRY = _gauge(
+    "quorumlog_token_expiry_timestamp_seconds",
+    "First expiry of these tokens, or else of any that may be in use, since the Unix epoch.",
 )
 
 CATALOG.begin_section("Scrapes")

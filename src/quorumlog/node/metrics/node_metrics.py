@@ -2,32 +2,39 @@
 
 import time
 from collections import Counter
+from typing import TYPE_CHECKING
 
 import quorumlog
 from quorumlog.api.peer_calls import GrpcPeerCalls
 from quorumlog.api.peers import GrpcPeers
 from quorumlog.broker.controller import Controller
+from quorumlog.broker.reconcilers.gossip_view import without_removed
 from quorumlog.broker.tables import NodeTables
 from quorumlog.discovery.gossip import Gossip
-from quorumlog.http_server.server import HttpServer
 from quorumlog.metrics import Samples
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.metrics import families as f
+from quorumlog.node.metrics.checkpoint_lag import CheckpointLagMetrics
+from quorumlog.node.metrics.expiry import add_certificates, add_tokens
 from quorumlog.node.metrics.files import FileMetrics
 from quorumlog.node.metrics.group_lag import GroupLagMetrics
 from quorumlog.node.metrics.partitions import PartitionMetrics, peer_labels
+from quorumlog.node.metrics.problems import ProblemWatch
 from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.node.server import NodeServer
-from quorumlog.ports import Disk, MemberState, Worker
+from quorumlog.ports import Clock, Disk, MemberState, Worker
 from quorumlog.replication.host import GroupHost
 from quorumlog.system import descriptor_limit
 from quorumlog.time_slices import TimeSlices
+from quorumlog.tls.certificates import NodeCertificates
 from quorumlog.types import METADATA_GROUP
+
+if TYPE_CHECKING:
+    from quorumlog.http_server.server import HttpServer
 
 
 class NodeMetrics:
-    """Does nothing between two scrapes.
-
+    """
     Attributes:
         http: the server whose connections and responses it reports.
     """
@@ -46,6 +53,8 @@ class NodeMetrics:
         calls: GrpcPeerCalls,
         disk: Disk,
         worker: Worker,
+        clock: Clock,
+        certificates: NodeCertificates | None,
     ) -> None:
         self.http: HttpServer | None = None
         self._started_s = time.time()
@@ -55,6 +64,8 @@ class NodeMetrics:
         self._controller = controller
         self._gossip = gossip
         self._peers = peers
+        self._clock = clock
+        self._certificates = certificates
         limit = config.metrics_max_names
         partitions = PartitionMetrics(host, controller, tables, limit)
         groups = GroupLagMetrics(host, controller.metadata, tables, calls.backlogs, limit)
@@ -65,13 +76,36 @@ class NodeMetrics:
                 "partitions": partitions.collect,
                 "files": files.collect,
                 "groups": groups.collect,
+                "checkpoints": CheckpointLagMetrics(host, controller.metadata, limit).collect,
+                "tokens": self._tokens,
             }
         )
+        self.problems = ProblemWatch(
+            node_id=host.node_id,
+            name=name,
+            clock=clock,
+            scraper=self.scraper,
+            read_node=self._read_node,
+            refusal=lambda: certificates.refusal if certificates is not None else "",
+            ask_peer=calls.problems,
+        )
+
+    async def close(self) -> None:
+        await self.problems.close()
+        await self.scraper.close()
 
     async def _collect(self, samples: Samples, slices: TimeSlices) -> None:
+        self._read_node(samples)
+
+    def _read_node(self, samples: Samples) -> None:
         for add in (self._process, self._requests, self._metadata, self._disk, self._network):
             add(samples)
-            await slices.pause_if_due()
+        if self._certificates is not None:
+            add_certificates(samples, self._certificates, self._clock.wall_ms() / 1000)
+
+    async def _tokens(self, samples: Samples, slices: TimeSlices) -> None:
+        tokens = self._controller.metadata.policy.tokens.values()
+        await add_tokens(samples, slices, tokens, self._clock.wall_ms() / 1000)
 
     def _process(self, samples: Samples) -> None:
         samples.set(f.NODE_INFO, 1, *self._identity, self._controller.cluster_id)
@@ -99,6 +133,7 @@ class NodeMetrics:
             samples.set(f.METADATA_TERM, replica.core.term)
             samples.set(f.METADATA_COMMIT_INDEX, replica.core.commit_index)
         topics = self._controller.metadata.topics()
+        samples.set(f.CLUSTER_NODES, len(self._controller.metadata.nodes()))
         samples.set(f.CLUSTER_TOPICS, len(topics))
         samples.set(f.CLUSTER_PARTITIONS, sum(len(topic.partitions) for topic in topics))
         counts = self._host.counts
@@ -118,7 +153,8 @@ class NodeMetrics:
         samples.set(f.CLEANING_FAILURES, cleaned.failures)
 
     def _network(self, samples: Samples) -> None:
-        states = Counter(member.state for member in self._gossip.members())
+        members = without_removed(self._gossip.members(), self._controller.metadata.is_removed)
+        states = Counter(member.state for member in members)
         for state in MemberState:
             samples.set(f.GOSSIP_MEMBERS, states[state], state.value)
         for reason, count in self._gossip.rejected.items():

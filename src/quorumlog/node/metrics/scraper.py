@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorumlog.logger import error_text, get_logger
 from quorumlog.metrics import Samples, exposition
@@ -24,10 +24,17 @@ Part = Callable[[Samples, TimeSlices], Awaitable[None]]
 _log = get_logger(__name__)
 
 
+class Collection(NamedTuple):
+    samples: Samples
+    took_s: float
+    ended_s: float
+
+
 class Scraper:
-    """Runs one collection at a time, and only if a scrape waits for it."""
+    """Runs one collection at a time, and only on request."""
 
     def __init__(self, parts: Mapping[str, Part]) -> None:
+        self.latest: Collection | None = None
         self._parts = parts
         self._failures = dict.fromkeys(parts, 0)
         self._warnings = RateLimit(_LOG_INTERVAL_S)
@@ -35,13 +42,19 @@ class Scraper:
         self._running = asyncio.Lock()
         self._next: asyncio.Task[bytes] | None = None
         """The collection that has not begun yet. All scrapes that arrive share it."""
+        self._needs_text = False
         self._rested_s = 0.0
 
     async def scrape(self) -> bytes:
         """Return the text of a collection that begins after this call."""
+        self._needs_text = True
+        return await shielded(self.collect())
+
+    def collect(self) -> "asyncio.Task[bytes]":
+        """Return the next collection, which sets ``latest``. It must not be cancelled."""
         if self._next is None:
             self._next = self._tasks.start(self._collect_next(), "metrics")
-        return await shielded(self._next)
+        return self._next
 
     async def close(self) -> None:
         await self._tasks.close()
@@ -51,8 +64,10 @@ class Scraper:
         async with self._running:
             await asyncio.sleep(max(self._rested_s - loop.time(), 0))
             self._next, began_s = None, loop.time()
-            slices = TimeSlices()
-            text = await _text_of(await self._collect(slices), slices)
+            needs_text, self._needs_text = self._needs_text, False
+            samples = await self._collect(slices := TimeSlices())
+            self.latest = Collection(samples, loop.time() - began_s, loop.time())
+            text = await _text_of(samples, slices) if needs_text else b""
             self._rested_s = loop.time() + min(REST_FACTOR * (loop.time() - began_s), _MAX_REST_S)
         return text
 

@@ -21,7 +21,6 @@ export interface ClusterNode {
   presence: string;
   absent_since_ms: number;
   replacement: { stage: string; remaining_s: number; reason: string } | null;
-  clock: string;
   unreachable: string;
   tls_mode: string;
   exposed: boolean;
@@ -40,8 +39,13 @@ export interface Cluster {
   partitions_under_replicated: number | null;
   partitions_moving: number;
   nodes: ClusterNode[];
-  closed: { node: string; topic: string; partition: number; reason: string }[];
-  replicas_closed: number;
+  problems: Problem[];
+}
+
+export interface Problem {
+  severity: string;
+  message: string;
+  action: string;
 }
 
 export interface Member {

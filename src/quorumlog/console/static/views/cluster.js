@@ -2,12 +2,12 @@
 
 import * as api from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { duration, number, plural, time } from "../lib/format.js";
+import { duration, number, time } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { printable, text } from "../lib/payload.js";
 import { badge, figures, heading, notice, section, table } from "../lib/widgets.js";
 
-/** @import {Cluster, ClusterNode, Member} from "../lib/types.js" */
+/** @import {Cluster, ClusterNode, Member, Problem} from "../lib/types.js" */
 /** @import {Column, Tone} from "../lib/widgets.js" */
 
 /** @type {Record<string, Tone>} */
@@ -57,13 +57,14 @@ export function nodeName(cluster, id) {
 
 /** @param {Cluster} cluster */
 function summary(cluster) {
-  const alive = cluster.nodes.filter((node) => node.state === "alive").length;
+  const nodes = cluster.nodes.filter((node) => node.standing !== "removed");
+  const alive = nodes.filter((node) => node.state === "alive").length;
   const { partitions_under_replicated: behind, partitions_moving: moving } = cluster;
   /** @type {(count: number, tone: Tone) => HTMLElement} */
   const alarming = (count, tone) =>
     h("span", { class: count > 0 && `toned ${tone}` }, number(count));
   return figures([
-    ["Nodes alive", `${alive} of ${cluster.nodes.length}`],
+    ["Nodes alive", `${alive} of ${nodes.length}`],
     ["Topics", number(cluster.topics)],
     ["Partitions", number(cluster.partitions), moving > 0 && `${number(moving)} moving`],
     ["Without a leader", alarming(cluster.partitions_without_leader, "bad")],
@@ -122,21 +123,24 @@ function sorted(items) {
 
 /** @param {Cluster} cluster */
 function problems(cluster) {
-  const unlisted = cluster.replicas_closed - cluster.closed.length;
-  const severe = [
-    !cluster.has_majority &&
-      "The metadata has no leader, so this view may be outdated. Start the nodes that are down, " +
-        "and check that the nodes can connect to one another.",
-    ...cluster.closed.map(({ node, topic, partition, reason }) => {
-      const what = topic ? `${topic}/${partition}` : "the metadata";
-      return `${nodeName(cluster, node)} has closed its replica of ${what}: ${reason}`;
-    }),
-    unlisted > 0 && `${plural(unlisted, "more replica")} closed.`,
-  ];
   return [
-    ...severe.map((line) => line && notice("bad", text(line))),
+    ...cluster.problems.map(problem),
     ...cluster.nodes.flatMap(warningsOf).map((line) => line && notice("warning", text(line))),
   ];
+}
+
+/** @param {Problem} problem */
+function problem({ severity, message, action }) {
+  const isCritical = severity === "critical";
+  // Commands are between backticks.
+  const parts = action
+    .split("`")
+    .map((part, i) => (i % 2 ? h("code", {}, text(part)) : text(part)));
+  return notice(
+    isCritical ? "bad" : "warning",
+    h("strong", {}, isCritical ? "Critical: " : "Warning: ", text(message)),
+    h("span", {}, parts),
+  );
 }
 
 /** @param {ClusterNode} node */
@@ -152,6 +156,5 @@ function warningsOf({ replacement, ...node }) {
     replacement && `Replacement of ${name}: ${progress}.`,
     node.unreachable && `Other nodes cannot connect to ${name} at ${node.unreachable}`,
     node.exposed && `${name} accepts clear text from other machines. Require TLS.`,
-    node.clock === "disputed" && `The clock of ${name} differs from those of most nodes.`,
   ];
 }

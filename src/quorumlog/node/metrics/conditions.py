@@ -1,0 +1,324 @@
+"""The alert rules of ``monitoring/alerts.yml`` that a node can apply to its own metrics.
+
+``tests/metrics/test_conditions.py`` gives both the same series. The rules about the whole cluster
+are in ``client/problems.py``.
+"""
+
+import shlex
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from itertools import islice
+from statistics import linear_regression
+from typing import Final, NamedTuple
+
+from quorumlog.api._pb import quorumlog_pb2 as pb
+from quorumlog.lifetimes import Lifetime
+from quorumlog.metrics import OTHER, Family, Labels
+from quorumlog.node.metrics import families as f
+from quorumlog.node.metrics.history import History
+from quorumlog.rpc_status import clip
+
+MAX_PER_CONDITION: Final = 5
+"""A node names the worst groups, queues or checkpoints, and says that there are more."""
+
+OVER_TIME: Final = (
+    *(f.LEADER_CHANGES, f.REQUEST_ERRORS, f.FLUSH_DURATION, f.DISK_FREE),
+    *(f.CORRUPTIONS, f.CLEANING_FAILURES, f.SCRAPE_FAILURES),
+)
+"""The families whose earlier values the conditions need."""
+
+SERVER_ERRORS: Final = (
+    *("INTERNAL", "INVARIANT_VIOLATION", "OUTCOME_UNKNOWN", "OVERLOADED"),
+    *("LOG_FENCED", "STORAGE_ERROR", "CORRUPT", "TABLE_FULL"),
+)
+
+_MINUTE_S: Final = 60
+_HOUR_S: Final = 3600
+
+
+@dataclass(frozen=True, slots=True)
+class NodeFacts:
+    """What the conditions know of a node. ``refusal`` is why it does not use its files for TLS."""
+
+    id: str
+    name: str
+    metrics: History
+    wall_s: float
+    refusal: str = ""
+
+
+class Finding(NamedTuple):
+    """Several nodes may find the same if it is not ``of_node``. Their texts must then be equal."""
+
+    message: str
+    action: str
+    of_node: bool = True
+    group: str = ""
+    topic: str = ""
+
+
+def problems_of(node: NodeFacts) -> list[pb.Problem]:
+    problems = []
+    for name, (severity, condition) in CONDITIONS.items():
+        findings = list(islice(condition(node), MAX_PER_CONDITION + 1))
+        if len(findings) > MAX_PER_CONDITION:
+            findings[-1] = Finding(
+                f"{node.name} has found more problems of this kind",
+                "Solve the others first, or see the metrics of the node.",
+            )
+        problems += [
+            pb.Problem(
+                name=name,
+                severity=severity,
+                message=clip(each.message),
+                action=each.action,
+                node=node.id if each.of_node else "",
+                group=each.group,
+                topic=each.topic,
+            )
+            for each in findings
+        ]
+    return problems
+
+
+# -- the node ----------------------------------------------------------------------------------
+
+
+def _not_ready(node: NodeFacts) -> Iterator[Finding]:
+    if node.metrics.series(f.READY).get(()) == 0:
+        yield Finding(
+            f"{node.name} is not ready for clients",
+            "Check that it can connect to a majority of the voters, and see its log.",
+        )
+
+
+def _frequent_elections(node: NodeFacts) -> Iterator[Finding]:
+    if (count := node.metrics.increase(f.LEADER_CHANGES, 15 * _MINUTE_S)["metadata",]) > 5:
+        yield Finding(
+            f"{node.name} has seen {count:,} new leaders of the metadata in the last 15 minutes",
+            "Check CPU, disks and network, or raise election_timeout_ms.",
+        )
+
+
+def _requests_fail(node: NodeFacts) -> Iterator[Finding]:
+    counts, window_s = Counter[str](), 5 * _MINUTE_S
+    for (_, reason), count in node.metrics.increase(f.REQUEST_ERRORS, window_s).items():
+        counts[reason] += count
+    for reason, count in counts.most_common():
+        if reason in SERVER_ERRORS and count / window_s > 0.1:
+            yield Finding(
+                f"{node.name} has failed {count:,} requests with {reason} in the last 5 minutes",
+                "See its log, and this reason in the reference of errors.",
+            )
+
+
+def _clocks_disagree(node: NodeFacts) -> Iterator[Finding]:
+    for (peer,), ahead_s in node.metrics.series(f.CLOCK_OFFSET).items():
+        if abs(ahead_s) > 5:
+            yield Finding(
+                f"the clocks of {' and '.join(sorted((node.name, peer)))} differ by more than 5 s",
+                "Synchronize the clocks of all nodes.",
+                of_node=False,
+            )
+
+
+def _open_files(node: NodeFacts) -> Iterator[Finding]:
+    used, limit = node.metrics.value(f.OPEN_FDS), node.metrics.value(f.MAX_FDS)
+    if used > 0.9 * limit:
+        yield Finding(
+            f"{node.name} has {used:,.0f} open files, and its limit is {limit:,.0f}",
+            "Raise the limit, and restart the node.",
+        )
+
+
+def _metrics_incomplete(node: NodeFacts) -> Iterator[Finding]:
+    for (part,) in +node.metrics.increase(f.SCRAPE_FAILURES, 10 * _MINUTE_S):
+        yield Finding(
+            f"{node.name} could not measure its {part} at least once in the last 10 minutes, so "
+            "problems may be missing",
+            "See the event metrics_incomplete in its log.",
+        )
+
+
+# -- its disk ----------------------------------------------------------------------------------
+
+
+def _disk_full(node: NodeFacts) -> Iterator[Finding]:
+    if node.metrics.value(f.DISK_FULL):
+        yield Finding(
+            f"{node.name} refuses records, because its disk is full",
+            "Free space, or lower the retention of topics.",
+        )
+
+
+def _disk_fills_up(node: NodeFacts) -> Iterator[Finding]:
+    course = node.metrics.course(f.DISK_FREE)
+    free, size = node.metrics.value(f.DISK_FREE), node.metrics.value(f.DISK_SIZE)
+    # The alert waits as long. A shorter course is no trend.
+    if free >= 0.3 * size or course[0][0] > -15 * _MINUTE_S or node.metrics.value(f.DISK_FULL):
+        return
+    slope, now = linear_regression(*zip(*course, strict=True))
+    if now + slope * 6 * _HOUR_S < 0:
+        yield Finding(
+            f"the disk of {node.name} has {free / size:.0%} free space, and will be full within "
+            "six hours",
+            "Lower the retention of topics, or add space.",
+        )
+
+
+def _disk_hangs(node: NodeFacts) -> Iterator[Finding]:
+    if (delay_s := node.metrics.value(f.DISK_DELAY)) > 5:
+        yield Finding(f"a flush on {node.name} hangs for {delay_s:,.0f} s", "Check the disk.")
+
+
+def _slow_disk(node: NodeFacts) -> Iterator[Finding]:
+    recent, both = (node.metrics.increase(f.FLUSH_DURATION, n * _MINUTE_S) for n in (5, 10))
+    # Also in the five minutes before, because one slow flush is much for an idle node.
+    shares = [1 - each["0.25",] / each["+Inf",] for each in (recent, both - recent) if +each]
+    if len(shares) == 2 and min(shares) > 0.01:
+        yield Finding(
+            f"{shares[0]:.0%} of the flushes on {node.name} took longer than 250 ms in the last 5 "
+            "minutes",
+            "Check the disk, and other programs that use it.",
+        )
+
+
+def _corruption(node: NodeFacts) -> Iterator[Finding]:
+    if +node.metrics.increase(f.CORRUPTIONS, _HOUR_S):
+        yield Finding(
+            f"{node.name} has found a damaged log in the last hour",
+            "See in its log whether the replica has recovered, and check the disk.",
+        )
+
+
+def _cleaning_fails(node: NodeFacts) -> Iterator[Finding]:
+    if +node.metrics.increase(f.CLEANING_FAILURES, 10 * _MINUTE_S):
+        yield Finding(
+            f"retention or compaction has failed on {node.name} in the last 10 minutes",
+            "See its log, and check the disk.",
+        )
+
+
+# -- certificates and tokens -------------------------------------------------------------------
+
+
+def _certificate_expires(node: NodeFacts) -> Iterator[Finding]:
+    for (kind,), end_s in node.metrics.series(f.CERTIFICATE_EXPIRY).items():
+        if node.wall_s <= Lifetime(node.metrics.value(f.CERTIFICATE_START, kind), end_s).warning_s:
+            continue
+        ends = _expires(end_s, node.wall_s)
+        if kind == "node":
+            yield Finding(
+                f"the certificate of {node.name} {ends}",
+                "Replace the files of tls_cert and tls_key. The node needs no restart.",
+            )
+        else:
+            yield Finding(
+                f"an authority that {node.name} trusts {ends}",
+                "Change to a new authority, and then remove the old one from the file of tls_ca.",
+            )
+
+
+def _certificates_not_reloaded(node: NodeFacts) -> Iterator[Finding]:
+    if node.metrics.value(f.CERTIFICATES_REFUSED):
+        yield Finding(
+            f"{node.name} keeps its old certificates: {node.refusal}",
+            "Correct the files. With them, the node would not start.",
+        )
+
+
+def _tokens_expire(node: NodeFacts) -> Iterator[Finding]:
+    # Without their names, for which a caller needs `grant`.
+    if count := node.metrics.value(f.EXPIRING_TOKENS):
+        which = "a token" if count == 1 else f"the first of {count:,.0f} tokens"
+        yield Finding(
+            f"{which} {_expires(node.metrics.value(f.TOKEN_EXPIRY), node.wall_s)}",
+            "See `quorumlog token list`. Give the programs new tokens, and revoke the old ones.",
+            of_node=False,
+        )
+
+
+def _expires(end_s: float, now_s: float) -> str:
+    at = datetime.fromtimestamp(int(end_s), UTC).isoformat()
+    return f"{'expires' if end_s > now_s else 'has expired'} at {at}"
+
+
+# -- readers -----------------------------------------------------------------------------------
+
+
+def _group_lags(node: NodeFacts) -> Iterator[Finding]:
+    for (group, topic), lag_s in _above(600, node.metrics, f.LAG_SECONDS):
+        yield _of_reader(
+            f"group {group} is {lag_s // 60:,.0f} minutes behind in {topic}",
+            f"See `quorumlog group describe {group}`. Check or add members, or delete the group "
+            "if it is not used.",
+            *(node, group, topic),
+        )
+
+
+def _checkpoint_lags(node: NodeFacts) -> Iterator[Finding]:
+    for (name, topic), _ in _above(600, node.metrics, f.CHECKPOINT_LAG_SECONDS):
+        yield _of_reader(
+            f"checkpoint {name} is more than ten minutes behind in {topic}",
+            "Check its consumer, or run `quorumlog checkpoint delete "
+            f"{topic} {shlex.quote(name)}` if it is not used.",
+            *(node, name, topic),
+        )
+
+
+def _dead_letters(node: NodeFacts) -> Iterator[Finding]:
+    for (group, topic), count in _above(0, node.metrics, f.DEAD_LETTERS):
+        yield _of_reader(
+            f"queue {group} has {count:,.0f} dead letter{'s' * (count != 1)} of {topic}",
+            f"See `quorumlog dead-letters list {group} --topic {topic}`, and redrive or delete "
+            "them.",
+            *(node, group, topic),
+        )
+
+
+def _queue_blocked(node: NodeFacts) -> Iterator[Finding]:
+    for (group, topic), _ in _above(0, node.metrics, f.BLOCKED):
+        yield _of_reader(
+            f"queue {group} has too many unfinished records of {topic}, and later ones wait",
+            f"See `quorumlog queue describe {group}`, and the limits of queues.",
+            *(node, group, topic),
+        )
+
+
+def _above(limit: float, metrics: History, family: Family) -> list[tuple[Labels, float]]:
+    """The greatest values first, and the sum of those without their own series last."""
+    found = [each for each in metrics.series(family).items() if each[1] > limit]
+    return sorted(found, key=lambda each: (each[0][1] == OTHER, -each[1]))
+
+
+def _of_reader(message: str, action: str, node: NodeFacts, group: str, topic: str) -> Finding:
+    if topic == OTHER:
+        action = f"Raise metrics_max_names on {node.name} to see the names."
+        return Finding(message, action)
+    return Finding(message, action, of_node=False, group=group, topic=topic)
+
+
+CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding]]]]] = {
+    "DiskFull": ("critical", _disk_full),
+    "DiskHangs": ("critical", _disk_hangs),
+    "NodeNotReady": ("warning", _not_ready),
+    "DiskFillsUp": ("warning", _disk_fills_up),
+    "SlowDisk": ("warning", _slow_disk),
+    "Corruption": ("warning", _corruption),
+    "CleaningFails": ("warning", _cleaning_fails),
+    "FrequentElections": ("warning", _frequent_elections),
+    "RequestsFail": ("warning", _requests_fail),
+    "ClocksDisagree": ("warning", _clocks_disagree),
+    "OpenFiles": ("warning", _open_files),
+    "CertificateExpires": ("warning", _certificate_expires),
+    "CertificatesNotReloaded": ("warning", _certificates_not_reloaded),
+    "TokensExpire": ("warning", _tokens_expire),
+    "GroupLags": ("warning", _group_lags),
+    "CheckpointLags": ("warning", _checkpoint_lags),
+    "DeadLetters": ("warning", _dead_letters),
+    "QueueBlocked": ("warning", _queue_blocked),
+    "MetricsIncomplete": ("warning", _metrics_incomplete),
+}
+"""By the name of the alert without ``Quorumlog``: its severity, and what finds its cases."""

@@ -1,0 +1,118 @@
+"""Finds the problems of this node in its metrics, and asks the other nodes for theirs."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NoReturn
+
+from quorumlog.api._pb import quorumlog_pb2 as pb
+from quorumlog.broker.status.survey import RECENT_S
+from quorumlog.errors import QuorumlogError
+from quorumlog.logger import get_logger
+from quorumlog.metrics import Samples
+from quorumlog.node.metrics.conditions import OVER_TIME, NodeFacts, problems_of
+from quorumlog.node.metrics.history import INTERVAL_S, History
+from quorumlog.node.metrics.scraper import Scraper
+from quorumlog.ports import Clock
+from quorumlog.tasks import Tasks, shielded
+from quorumlog.types import NodeId
+
+WAIT_S: Final = 1.0
+"""For a new collection, before the last one is used. Other nodes wait 1.5 s for the response."""
+
+ASKED_REST_FACTOR: Final = 20
+IDLE_REST_FACTOR: Final = 100
+"""A collection is used for this many times as long as it took. So callers that poll the status take
+at most 5 % of the event loop, and without them the node takes 1 %."""
+
+MAX_AGE_S: Final = 120.0
+
+_log = get_logger(__name__)
+
+Reports = dict[NodeId, Sequence[pb.Problem]]
+
+
+class ProblemWatch:
+    """Shares the collections of ``scraper`` with the scrapes."""
+
+    def __init__(
+        self,
+        *,
+        node_id: NodeId,
+        name: str,
+        clock: Clock,
+        scraper: Scraper,
+        read_node: Callable[[Samples], None],
+        refusal: Callable[[], str],
+        ask_peer: Callable[[NodeId], Awaitable[Sequence[pb.Problem]]],
+    ) -> None:
+        """
+        Args:
+            read_node: adds the metrics that cost little and cannot hang. They are always new.
+            refusal: returns why the node does not use its files for TLS.
+        """
+        self._node_id = node_id
+        self._name = name
+        self._clock = clock
+        self._scraper = scraper
+        self._read_node = read_node
+        self._refusal = refusal
+        self._ask_peer = ask_peer
+        self._loop = asyncio.get_running_loop()
+        self._history = History(OVER_TIME, self._loop.time())
+        self._tasks = Tasks()
+        self._recent: tuple[float, Sequence[NodeId], asyncio.Task[Reports]] | None = None
+
+    async def run(self) -> NoReturn:
+        """Keep the history, also if no operator asks and no Prometheus scrapes."""
+        while True:
+            await asyncio.sleep(INTERVAL_S)
+            try:
+                await self._read(IDLE_REST_FACTOR, INTERVAL_S)
+            except Exception as error:  # the node does not depend on it
+                _log.error("watch_failed", error=repr(error), exc_info=error)
+
+    async def close(self) -> None:
+        await self._tasks.close()
+
+    async def here(self) -> list[pb.Problem]:
+        """The problems that this node finds. Returns within ``WAIT_S``."""
+        await self._read(ASKED_REST_FACTOR, RECENT_S)
+        wall_s = self._clock.wall_ms() / 1000
+        facts = NodeFacts(self._node_id, self._name, self._history, wall_s, self._refusal())
+        problems = problems_of(facts)
+        if self._scraper.latest is None:
+            unknown = pb.Problem(name="ProblemsUnknown", severity="warning", node=self._node_id)
+            unknown.message = f"{self._name} has not measured its files, groups and checkpoints yet"
+            unknown.action = "Ask again in some seconds."
+            problems.append(unknown)
+        return problems
+
+    async def of_nodes(self, nodes: Sequence[NodeId]) -> Reports:
+        """The problems of this node, and of those of ``nodes`` that report them. Callers share a
+        result for ``RECENT_S``."""
+        now_s, recent = self._loop.time(), self._recent
+        if recent is None or now_s - recent[0] >= RECENT_S or recent[1] != nodes:
+            recent = self._recent = now_s, nodes, self._tasks.start(self._ask(nodes), "problems")
+        return await shielded(recent[2])
+
+    async def _ask(self, nodes: Sequence[NodeId]) -> Reports:
+        nodes = sorted({self._node_id, *nodes})
+        answers = await asyncio.gather(*map(self._report_of, nodes))
+        return {node: each for node, each in zip(nodes, answers, strict=True) if each is not None}
+
+    async def _report_of(self, node: NodeId) -> Sequence[pb.Problem] | None:
+        try:
+            return await (self.here() if node == self._node_id else self._ask_peer(node))
+        except QuorumlogError as error:
+            # At debug level, because the status shows it.
+            _log.debug("problems_not_known", node=node, error=str(error))
+            return None
+
+    async def _read(self, rest_factor: int, min_age_s: float) -> None:
+        latest = self._scraper.latest
+        usable_s = min(max(rest_factor * latest.took_s, min_age_s), MAX_AGE_S) if latest else 0
+        if latest is None or self._loop.time() - latest.ended_s >= usable_s:
+            await asyncio.wait([self._scraper.collect()], timeout=WAIT_S)
+            latest = self._scraper.latest
+        self._read_node(new := Samples())
+        self._history.add(Samples((latest.samples if latest else {}) | new), self._loop.time())

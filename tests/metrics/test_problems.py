@@ -1,0 +1,330 @@
+"""Problems of real nodes appear in the status, and go away again."""
+
+import asyncio
+import json
+import os
+import resource
+import shlex
+import shutil
+import threading
+from contextlib import suppress
+from dataclasses import asdict
+from datetime import timedelta
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from quorumlog import AsyncClient, Node
+from quorumlog.cli.main import cli
+from quorumlog.errors import Corrupt
+from quorumlog.groups import queue_state
+from quorumlog.node import node as node_module
+from quorumlog.node.metrics import checkpoint_lag, files, problems
+from quorumlog.system import SystemClock, SystemDisk
+from quorumlog.tls import certificates
+from sim.disk import SimDisk
+from support.certificates import Issuer, replace_certificate, settings_of
+from support.permissions import token_for, token_settings, turn_on
+from support.scrapes import get, node_in, scrape, scrape_until, three_nodes
+from support.small_disks import filled, mounted
+from support.waiting import until
+
+HOUR_S, DAY_S = 3600, 86_400
+MIB = 1 << 20
+
+
+@pytest.fixture(autouse=True)
+def without_rests(monkeypatch):
+    monkeypatch.setattr(problems, "RECENT_S", 0)
+    monkeypatch.setattr(problems, "ASKED_REST_FACTOR", 0)
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """The wall clock of the nodes that start from now on."""
+
+    class Shifted(SystemClock):
+        ahead_s = 0
+
+        def wall_ms(self):
+            return super().wall_ms() + 1000 * self.ahead_s
+
+    monkeypatch.setattr(node_module, "SystemClock", Shifted)
+    return Shifted
+
+
+@pytest.fixture
+async def node(tmp_path, clock):
+    async with node_in(tmp_path, name="a", metrics_max_names=3) as node:
+        yield node
+
+
+@pytest.fixture
+async def client(node):
+    async with AsyncClient(node.address) as client:
+        await client.create_topic("t")
+        yield client
+
+
+async def expect(client, *names, among=()):
+    """Wait until the status has these problems and no others except those in ``among``."""
+    # A busy machine causes these.
+    others, found = {"DiskHangs", "FrequentElections", *among} - {*names}, []
+
+    async def has_them():
+        status = await client.cluster_status()
+        found[:] = [each for each in status.problems if each.name not in others]
+        return sorted(each.name for each in found) == sorted(names)
+
+    with suppress(TimeoutError):
+        await until(has_them, 60)
+    assert sorted(each.name for each in found) == sorted(names), found
+    for problem in found:
+        for command in problem.action.split("`")[1::2]:
+            check_command(shlex.split(command)[1:])
+    return found
+
+
+def check_command(words):
+    """The command exists, and accepts the arguments if there are any."""
+    command = cli
+    while hasattr(command, "commands"):
+        command = command.commands[words.pop(0)]
+    if words:
+        command.make_context("", words)
+
+
+async def send(client, count=1, size_bytes=5):
+    async with client.producer("t") as producer:
+        for _ in range(count):
+            await producer.send(bytes(size_bytes))
+
+
+async def fill_until_refused(client):
+    sending = asyncio.create_task(send(client, 1000, 100_000))
+    try:
+        return await expect(client, "DiskFull", among=["RequestsFail", "CleaningFails"])
+    finally:
+        sending.cancel()
+        await asyncio.wait([sending])
+
+
+@pytest.mark.slow
+async def test_a_full_simulated_disk(monkeypatch):
+    disk = SimDisk(Random(1), capacity_bytes=16 * MIB)
+    monkeypatch.setattr(Node, "_new_disk", lambda self: disk)
+    settings = {"name": "a", "disk_reserve_bytes": MIB}
+    async with node_in(Path("/data"), **settings) as node, AsyncClient(node.address) as client:
+        await client.create_topic("t", segment_bytes=MIB)
+        await expect(client)
+        (problem,) = await fill_until_refused(client)
+        assert (problem.severity, problem.node) == ("critical", node.node_id)
+        assert problem.message == "a refuses records, because its disk is full"
+        _, body = await get(node.http_address, "/v1/cluster")
+        assert asdict(problem) in json.loads(body)["problems"]
+        disk.capacity_bytes *= 10
+        await expect(client, among=["RequestsFail", "CleaningFails"])
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+async def test_the_full_real_disk_of_another_node(tmp_path):
+    with mounted(tmp_path / "c", 32):
+        async with (
+            three_nodes(tmp_path, disk_reserve_bytes=MIB) as nodes,
+            AsyncClient(nodes[0].address) as client,
+        ):
+            await until(lambda: len(nodes[0].broker.alive_nodes()) == 3)
+            await client.create_topic("t", segment_bytes=MIB)
+            await client.transfer_leadership("t", 0, nodes[0].node_id)
+            await expect(client)
+            with filled(tmp_path / "c"):
+                await send(client, 40, 100_000)
+                full, behind = await expect(client, "DiskFull", "UnderReplicated")
+                assert full.message == "c refuses records, because its disk is full"
+                assert "replicas on c are not in sync" in behind.message
+            await expect(client)
+
+
+async def test_dead_letters_and_a_blocked_queue(client, monkeypatch):
+    monkeypatch.setattr(queue_state, "MAX_PENDING", 1)
+    await send(client, 2)
+    async with client.queue("t", "q") as queue:
+        job = await anext(queue)
+        await expect(client, "QueueBlocked")
+        await job.reject("bad")
+        await (await anext(queue)).accept()
+    (problem,) = await expect(client, "DeadLetters")
+    assert (problem.message, problem.group) == ("queue q has 1 dead letter of t", "q")
+    await client.group("q").redrive("t")
+    await expect(client)
+
+
+async def test_a_group_and_a_checkpoint_that_lag(node, client, clock):
+    await send(client, 3)
+    await client.create_topic("quorumlog-group.g", config={"table": True})
+    await client.group("g").reset("t", 0)
+    await client.commit_checkpoint("t", "old reader", {0: 1})
+    await client.commit_checkpoint("t", "idle", {0: 3})
+    await expect(client)
+    clock.ahead_s = 601
+    group, checkpoint = await expect(client, "GroupLags", "CheckpointLags")
+    assert (group.group, checkpoint.group, checkpoint.topic) == ("g", "old reader", "t")
+    found = await scrape(node)
+    assert found.by("checkpoint", "checkpoint_lag_records") == {"old reader": 2, "idle": 0}
+    assert found("checkpoint_lag_seconds", checkpoint="idle") == 0
+    await client.group("g").delete()
+    await client.forget_checkpoint("t", "old reader")
+    await expect(client)
+
+
+async def test_checkpoints_have_a_limited_number_of_series_and_take_turns(
+    node, client, monkeypatch
+):
+    await client.alter_topic("t", partitions=2)
+    async with client.producer("t") as producer:
+        for number in range(10):
+            await producer.send(b"value", partition=number % 2)
+    for offset in range(5):
+        await client.commit_checkpoint("t", f"c{offset}", {0: offset, 1: offset})
+    lags = (await scrape(node)).by("checkpoint", "checkpoint_lag_records")
+    assert lags == {"c0": 10, "c1": 8, "c2": 6, "(other)": 6}
+    monkeypatch.setattr(checkpoint_lag, "CHECKPOINTS_PER_SCRAPE", 5)
+    await client.commit_checkpoint("t", "c0", {0: 5, 1: 5})
+    assert [(await scrape(node))("checkpoint_lag_records") for _ in range(2)] == [25, 20]
+    await client.delete_topic("t")
+    await scrape_until(lambda found: found("checkpoint_lag_records") is None, node)
+
+
+async def test_certificates_that_expire_or_cannot_be_reloaded(tmp_path, clock, monkeypatch):
+    monkeypatch.setattr(certificates, "WATCH_INTERVAL_S", 0.05)
+    issuer = Issuer(tmp_path / "certs")
+    settings = {"name": "a", "tls_mode": "accept", **settings_of(issuer.node)}
+    async with node_in(tmp_path / "a", **settings) as node, AsyncClient(node.address) as client:
+
+        async def days_left():
+            ends = (await scrape(node)).by("certificate", "certificate_expiry_timestamp_seconds")
+            now_s = SystemClock().wall_ms() / 1000
+            return {kind: round((end_s - now_s) / DAY_S) for kind, end_s in ends.items()}
+
+        await expect(client)
+        clock.ahead_s = 20 * HOUR_S
+        (problem,) = await expect(client, "CertificateExpires")
+        assert problem.message.startswith("the certificate of a expires at 2")
+
+        new = issuer.issue("new", "127.0.0.1", lifetime=timedelta(days=3700))
+        shutil.copyfile(new.key, issuer.node.key)
+        _, problem = await expect(client, "CertificateExpires", "CertificatesNotReloaded")
+        assert "does not belong to the certificate" in problem.message
+        assert await days_left() == {"node": 1, "authority": 3650}
+        replace_certificate(issuer.node, new)
+        await expect(client)
+        assert await days_left() == {"node": 3700, "authority": 3650}
+
+        clock.ahead_s = 3640 * DAY_S
+        (problem,) = await expect(client, "CertificateExpires")
+        assert problem.message.startswith("an authority that a trusts expires at 2")
+
+
+async def test_tokens_that_expire_are_shown_without_their_names(tmp_path, clock):
+    async with node_in(tmp_path / "a", **token_settings(tmp_path)) as node:
+        async with AsyncClient(node.address, token="") as first:
+            secret = await turn_on(first)
+        async with AsyncClient(node.address, token=secret) as operator:
+            await operator.permissions.create_token("payroll", ttl_s=30 * DAY_S)
+            viewer = await token_for(operator, "viewer", ("describe", "cluster"))
+            async with AsyncClient(node.address, token=viewer) as client:
+                await expect(client)
+                clock.ahead_s = 25 * DAY_S
+                (problem,) = await expect(client, "TokensExpire")
+                assert problem.message.startswith("a token expires at 2")
+                bearer = [f"Authorization: Bearer {viewer}"]
+                _, metrics = await get(node.http_address, "/metrics", headers=bearer)
+                assert "\nquorumlog_tokens_expiring 1\n" in metrics
+                assert "payroll" not in metrics + repr(await client.cluster_status())
+                await operator.permissions.revoke_token("payroll")
+                await expect(client)
+
+
+async def test_open_files_near_the_limit(client):
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    taken = [os.open(os.devnull, os.O_RDONLY) for _ in range(600)]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/dev/fd")) + 30, limits[1]))
+    try:
+        await expect(client, "OpenFiles")
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        for descriptor in taken:
+            os.close(descriptor)
+    await expect(client)
+
+
+async def test_a_damaged_only_copy(node, client):
+    await send(client)
+    node.host.report_damage(1, Corrupt("file", 0, "a", "b"))
+    also = ["ReplicasClosed", "PartitionsWithoutLeader", "UnderReplicated"]
+    await expect(client, "Corruption", among=also)
+
+
+@pytest.mark.slow
+async def test_a_disk_that_hangs(tmp_path, monkeypatch):
+    works = threading.Event()
+    works.set()
+
+    def hanging(function):
+        return lambda *arguments: works.wait() and function(*arguments)
+
+    monkeypatch.setattr(files, "TIMEOUT_S", 0.2)
+    monkeypatch.setattr(os, "fdatasync", hanging(os.fdatasync))
+    monkeypatch.setattr(SystemDisk, "space", hanging(SystemDisk.space))
+    async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
+        await client.create_topic("t")
+        await send(client)
+        works.clear()
+        sending = asyncio.create_task(send(client))
+        try:
+            also = ["PartitionsWithoutLeader", "UnderReplicated"]
+            await expect(client, "DiskHangs", "MetricsIncomplete", among=also)
+        finally:
+            works.set()
+        await sending
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+async def test_nodes_that_stop_until_there_is_no_majority(tmp_path, monkeypatch):
+    monkeypatch.setattr(node_module, "_LEADERLESS_S", 2.0)
+    async with three_nodes(tmp_path) as nodes, AsyncClient(nodes[0].address) as client:
+        await until(lambda: len(nodes[0].broker.alive_nodes()) == 3)
+        await client.create_topic("t")
+        await expect(client)
+        await nodes[2].close()
+        down, _ = await expect(client, "NodeDown", "UnderReplicated")
+        assert (down.message, down.node) == ("c is down: it has left", nodes[2].node_id)
+        await nodes[1].close()
+        await expect(
+            client,
+            *("NoMetadataLeader", "PartitionsWithoutLeader", "UnderReplicated"),
+            *("NodeDown", "NodeDown", "NodeNotReady"),
+        )
+        async with Node(nodes[1].config), Node(nodes[2].config):
+            await expect(client)
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+async def test_a_removed_node_is_neither_listed_nor_counted_as_failed(tmp_path):
+    async with three_nodes(tmp_path) as nodes, AsyncClient(nodes[0].address) as client:
+        join = (nodes[0].gossip_address,)
+        async with node_in(tmp_path / "d", name="d", bootstrap_expect=3, join=join) as removed:
+            await removed.wait_ready(30)
+            await client.remove_node("d")
+            await removed.failed.wait()
+        gossip = nodes[0]._gossip
+        await until(lambda: [each for each in gossip.members() if each.state.value == "failed"], 60)
+        await expect(client)
+        status = await client.cluster_status()
+        assert (sorted(each.name for each in status.nodes), status.others) == (list("abc"), ())
+        found = await scrape(nodes[0])
+        assert (found("gossip_members", state="failed"), found("cluster_nodes")) == (0, 3)
