@@ -25,6 +25,8 @@ from quorumlog.api.status import CallContext, aborting
 from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.capacity import with_capacity
+from quorumlog.broker.metadata.level_raise import available_level
+from quorumlog.broker.metadata.levels import level_text
 from quorumlog.broker.metadata.model import NodeInfo, PartitionInfo, check_partition_count
 from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.metadata.state import MetadataState
@@ -86,6 +88,8 @@ class AdminService(ClusterChanges):
         if self._guard is not None and not request.force:
             topic_id = await self._guard.identify(request.name, topic_id)
             await self._guard.check_alteration(request, topic_id)
+        if self._guard is not None and request.config.table:
+            topic_id = await self._guard.check_becomes_table(request.name, topic_id)
         alive = candidates = self._broker.alive_nodes()
         if request.replicas:
             metadata = self._broker.metadata
@@ -217,6 +221,9 @@ class AdminService(ClusterChanges):
             problems=[each for found in problems.values() for each in found],
             reporting_nodes=problems,
         )
+        if metadata.nodes():
+            status.feature_level = level_text(metadata.level)
+            status.available_feature_level = level_text(available_level(metadata))
         summary.fill_status(status)
         return status
 

@@ -224,6 +224,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "RemoveNode": _MANAGE_CLUSTER,
         "DrainNode": _MANAGE_CLUSTER,
         "AlterCluster": _MANAGE_CLUSTER,
+        "RaiseFeatureLevel": _MANAGE_CLUSTER,
     },
     "quorumlog.tables.v1.Tables": {
         "Get": _read_table(),
@@ -264,7 +265,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
     "quorumlog.peer.v1.Replication": {"Stream": _NODES},
     "quorumlog.peer.v1.Peer": dict.fromkeys(
         (
-            *("Announce", "Identify", "Join", "Propose"),
+            *("Announce", "Identify", "Join", "Propose", "RequireLevel"),
             *("BootstrapPrepare", "BootstrapDecide", "BootstrapAbort", "BootstrapStatus"),
             *("Replacements", "LedGroups", "ReplicaStates", "Backlogs", "Problems"),
         ),

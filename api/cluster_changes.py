@@ -9,7 +9,7 @@ from quorumlog.api.metadata_commands import apply_command
 from quorumlog.api.status import CallContext, aborting
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.capacity import full_nodes
-from quorumlog.broker.metadata.levels import LEVEL_0_2
+from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, level_text, raise_command
 from quorumlog.broker.metadata.model import (
     MAX_NAMED_VOTERS,
     MembershipStatus,
@@ -155,6 +155,15 @@ class ClusterChanges(quorumlog_pb2_grpc.AdminServicer):
             message.metadata_voters = request.metadata_voters
         await apply_command(self._broker, metadata_pb2.Command(set_cluster=message))
         return settings_message(self._broker.metadata.settings)
+
+    @aborting
+    async def RaiseFeatureLevel(
+        self, request: quorumlog_pb2.RaiseFeatureLevelRequest, context: CallContext
+    ) -> quorumlog_pb2.RaiseFeatureLevelResponse:
+        metadata = self._broker.metadata
+        if not metadata.has_level(NEWEST):
+            await apply_command(self._broker, raise_command(NEWEST))
+        return quorumlog_pb2.RaiseFeatureLevelResponse(feature_level=level_text(metadata.level))
 
     async def _evacuation(
         self, node: NodeInfo, alive: Iterable[NodeId], replacement: NodeId | None

@@ -6,7 +6,15 @@ from google.protobuf.message import Message
 
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.commands import check_command, raise_for
-from quorumlog.broker.metadata.levels import Level, check_level, level_of, release_of
+from quorumlog.broker.metadata.level_raise import check_releases, nodes_before
+from quorumlog.broker.metadata.levels import (
+    LEVELS,
+    NEWEST,
+    Level,
+    check_level,
+    level_of,
+    parse_level,
+)
 from quorumlog.broker.metadata.model import ClusterSettings, TopicConfig
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.metadata.state import MetadataState
@@ -42,13 +50,17 @@ async def apply_command(broker: BrokerPort, command: metadata_pb2.Command) -> in
 def _check_level(metadata: MetadataState, command: metadata_pb2.Command) -> None:
     """Raise InvalidArgument if ``command`` is above the feature level. The leader checks that too,
     but it may run an earlier release."""
+    if command.HasField("raise_level"):
+        check_releases(metadata, parse_level(command.raise_level.level))
+        return
     _clear_defaults(command, metadata.level)
     try:
         check_level(command, metadata.level)
     except InvalidArgument as error:
-        old = [node for node in metadata.nodes() if release_of(node.version) <= metadata.level]
-        names = ", ".join(f"{node.name or node.id} runs {node.version}" for node in old)
-        raise InvalidArgument(f"{error} ({names})" if old else str(error)) from None
+        old = nodes_before(
+            metadata, next((each for each in LEVELS if each > metadata.level), NEWEST)
+        )
+        raise InvalidArgument(f"{error} ({old})" if old else str(error)) from None
 
 
 def _clear_defaults(command: metadata_pb2.Command, level: Level) -> None:

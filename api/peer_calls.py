@@ -23,6 +23,7 @@ from quorumlog.api.peer_messages import (
     replacements_of,
 )
 from quorumlog.api.table_service import TABLES
+from quorumlog.broker.metadata.levels import Level, level_text
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.status.backlogs import Backlog, Position
@@ -104,6 +105,19 @@ class GrpcPeerCalls:
         if reply is None:
             raise OutcomeUnknown(f"the response of {address} cannot be decoded")
         return bytes(reply.result)
+
+    async def require_level(self, peer: NodeId, level: Level, is_trial: bool) -> None:
+        """Make the releases before ``level`` refuse the directory of ``peer``."""
+        address = self._resolve(peer)
+        if address is None:
+            raise Unavailable("its address is not known")
+        request = peer_pb2.RequireLevelRequest(
+            node_id=peer, level=level_text(level), is_trial=is_trial
+        )
+        try:
+            await self.call(address, "RequireLevel", request)
+        except Unavailable as error:
+            raise Unavailable(f"no response at {address}") from error
 
     async def replacements(self, peer: NodeId) -> Sequence[Replacement]:
         """Return the replacements of failed nodes that ``peer``, the leader, is working on."""

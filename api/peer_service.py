@@ -42,6 +42,8 @@ class PeerPort(Protocol):
 
     async def join(self, request: peer_pb2.JoinRequest) -> peer_pb2.JoinReply: ...
 
+    async def require_level(self, request: peer_pb2.RequireLevelRequest) -> None: ...
+
     async def propose(self, command: bytes) -> bytes: ...
 
     def introduce(self, caller: str = "") -> Introduction:
@@ -92,6 +94,13 @@ class PeerService(peer_pb2_grpc.PeerServicer):
     @aborting
     async def Join(self, request: peer_pb2.JoinRequest, context: CallContext) -> peer_pb2.JoinReply:
         return await self._port.join(request)
+
+    @aborting
+    async def RequireLevel(
+        self, request: peer_pb2.RequireLevelRequest, context: CallContext
+    ) -> peer_pb2.RequireLevelReply:
+        await self._port.require_level(request)
+        return peer_pb2.RequireLevelReply()
 
     @aborting
     async def Propose(

@@ -4,6 +4,8 @@ These checks run before a command is proposed, and not when it is applied: nodes
 must apply a command alike, and most checks need the records of a partition.
 """
 
+import asyncio
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
@@ -13,13 +15,16 @@ from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.metadata_commands import apply_command
 from quorumlog.api.table_service import TableService
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.metadata.levels import LEVEL_0_3, too_low
 from quorumlog.broker.metadata.model import COMPACT, UNSET, Topic, TopicConfig
 from quorumlog.broker.port import BrokerPort, Earliest, Latest
 from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import (
+    InvalidArgument,
     NotFound,
     OffsetOutOfRange,
     OutcomeUnknown,
+    ProtocolError,
     QuorumlogError,
     Unavailable,
     UnsafeChange,
@@ -27,6 +32,7 @@ from quorumlog.errors import (
 from quorumlog.eventstore.translation import is_of_a_store
 from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
+from quorumlog.tables.rows import decode_rows
 
 _FORCE: Final = "To do it nevertheless, use --force, or force=True in Python"
 _RETENTION_LIMITS: Final = ("retention_ms", "retention_bytes", "retention_records")
@@ -80,6 +86,29 @@ class TopicGuard:
                 f"topic {topic.name!r} is empty, and an open event store may use it, whose streams "
                 f"compaction would cut: choose the cleanup when you create a topic. {_FORCE}"
             )
+
+    async def check_becomes_table(self, name: str, topic_id: TopicId) -> TopicId:
+        """Raise InvalidArgument unless the topic has all records of a table, and no others, as
+        after release 0.1 has dropped its settings. Reads the whole topic, and returns its id."""
+        topic_id = await self.identify(name, topic_id)
+        metadata = self._broker.metadata
+        if metadata.topic(name).config.table:
+            return topic_id
+        if not metadata.has_level(LEVEL_0_3):
+            raise too_low(metadata.level, "turning a topic into a table", LEVEL_0_3)
+        offset, end = 0, await self._relay.find_offset(name, 0, Latest(), topic_id)
+        try:
+            while offset < end:
+                found = await self._relay.fetch(name, 0, offset, _READ_BYTES, 0.0, topic_id)
+                for batch in iterate_batches(found.data):
+                    deque(decode_rows(batch, offset), 0)
+                offset = found.next_offset
+                await asyncio.sleep(0)
+        except (OffsetOutOfRange, ProtocolError) as error:
+            raise InvalidArgument(
+                f"topic {name!r} cannot become a table ({error}): create another topic"
+            ) from error
+        return topic_id
 
     async def check_trim(self, request: pb.DeleteBeforeRequest) -> None:
         metadata = self._broker.metadata

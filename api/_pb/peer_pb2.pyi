@@ -98,12 +98,28 @@ class JoinRequest(_message.Message):
     def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[_Union[BootstrapMember, _Mapping]] = ...) -> None: ...
 
 class JoinReply(_message.Message):
-    __slots__ = ("cluster_id", "members")
+    __slots__ = ("cluster_id", "members", "level")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     members: _containers.RepeatedCompositeFieldContainer[BootstrapMember]
-    def __init__(self, cluster_id: _Optional[str] = ..., members: _Optional[_Iterable[_Union[BootstrapMember, _Mapping]]] = ...) -> None: ...
+    level: str
+    def __init__(self, cluster_id: _Optional[str] = ..., members: _Optional[_Iterable[_Union[BootstrapMember, _Mapping]]] = ..., level: _Optional[str] = ...) -> None: ...
+
+class RequireLevelRequest(_message.Message):
+    __slots__ = ("node_id", "level", "is_trial")
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    IS_TRIAL_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    level: str
+    is_trial: bool
+    def __init__(self, node_id: _Optional[str] = ..., level: _Optional[str] = ..., is_trial: bool = ...) -> None: ...
+
+class RequireLevelReply(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class ProposeRequest(_message.Message):
     __slots__ = ("command",)

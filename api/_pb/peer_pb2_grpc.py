@@ -64,6 +64,11 @@ class PeerStub(object):
                 request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.JoinRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.JoinReply.FromString,
                 _registered_method=True)
+        self.RequireLevel = channel.unary_unary(
+                '/quorumlog.peer.v1.Peer/RequireLevel',
+                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.RequireLevelRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.RequireLevelReply.FromString,
+                _registered_method=True)
         self.Propose = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/Propose',
                 request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ProposeRequest.SerializeToString,
@@ -136,6 +141,12 @@ class PeerServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Join(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RequireLevel(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -215,6 +226,11 @@ def add_PeerServicer_to_server(servicer, server):
                     servicer.Join,
                     request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.JoinRequest.FromString,
                     response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.JoinReply.SerializeToString,
+            ),
+            'RequireLevel': grpc.unary_unary_rpc_method_handler(
+                    servicer.RequireLevel,
+                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.RequireLevelRequest.FromString,
+                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.RequireLevelReply.SerializeToString,
             ),
             'Propose': grpc.unary_unary_rpc_method_handler(
                     servicer.Propose,
@@ -414,6 +430,33 @@ class Peer(object):
             '/quorumlog.peer.v1.Peer/Join',
             quorumlog_dot_api_dot___pb_dot_peer__pb2.JoinRequest.SerializeToString,
             quorumlog_dot_api_dot___pb_dot_peer__pb2.JoinReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RequireLevel(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorumlog.peer.v1.Peer/RequireLevel',
+            quorumlog_dot_api_dot___pb_dot_peer__pb2.RequireLevelRequest.SerializeToString,
+            quorumlog_dot_api_dot___pb_dot_peer__pb2.RequireLevelReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -695,7 +695,7 @@ class ClusterStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ClusterStatus(_message.Message):
-    __slots__ = ("cluster_id", "node_id", "version", "nodes", "leader", "term", "commit_index", "topics", "partitions", "partitions_without_leader", "partitions_moving", "settings", "others", "has_majority", "partitions_under_replicated", "partitions_unknown", "closed", "replicas_closed", "permissions", "problems", "reporting_nodes")
+    __slots__ = ("cluster_id", "node_id", "version", "nodes", "leader", "term", "commit_index", "topics", "partitions", "partitions_without_leader", "partitions_moving", "settings", "others", "has_majority", "partitions_under_replicated", "partitions_unknown", "closed", "replicas_closed", "permissions", "feature_level", "available_feature_level", "problems", "reporting_nodes")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -715,6 +715,8 @@ class ClusterStatus(_message.Message):
     CLOSED_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_CLOSED_FIELD_NUMBER: _ClassVar[int]
     PERMISSIONS_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    AVAILABLE_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     PROBLEMS_FIELD_NUMBER: _ClassVar[int]
     REPORTING_NODES_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
@@ -736,9 +738,11 @@ class ClusterStatus(_message.Message):
     closed: _containers.RepeatedCompositeFieldContainer[ClosedReplica]
     replicas_closed: int
     permissions: bool
+    feature_level: str
+    available_feature_level: str
     problems: _containers.RepeatedCompositeFieldContainer[Problem]
     reporting_nodes: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., version: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., topics: _Optional[int] = ..., partitions: _Optional[int] = ..., partitions_without_leader: _Optional[int] = ..., partitions_moving: _Optional[int] = ..., settings: _Optional[_Union[ClusterSettings, _Mapping]] = ..., others: _Optional[_Iterable[_Union[GossipMember, _Mapping]]] = ..., has_majority: bool = ..., partitions_under_replicated: _Optional[int] = ..., partitions_unknown: _Optional[int] = ..., closed: _Optional[_Iterable[_Union[ClosedReplica, _Mapping]]] = ..., replicas_closed: _Optional[int] = ..., permissions: bool = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., reporting_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., version: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., topics: _Optional[int] = ..., partitions: _Optional[int] = ..., partitions_without_leader: _Optional[int] = ..., partitions_moving: _Optional[int] = ..., settings: _Optional[_Union[ClusterSettings, _Mapping]] = ..., others: _Optional[_Iterable[_Union[GossipMember, _Mapping]]] = ..., has_majority: bool = ..., partitions_under_replicated: _Optional[int] = ..., partitions_unknown: _Optional[int] = ..., closed: _Optional[_Iterable[_Union[ClosedReplica, _Mapping]]] = ..., replicas_closed: _Optional[int] = ..., permissions: bool = ..., feature_level: _Optional[str] = ..., available_feature_level: _Optional[str] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., reporting_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Problem(_message.Message):
     __slots__ = ("name", "severity", "message", "action", "node", "topic", "group")
@@ -805,6 +809,16 @@ class AlterClusterRequest(_message.Message):
     replace_failed_after_s: int
     metadata_voters: int
     def __init__(self, replace_failed_after_s: _Optional[int] = ..., metadata_voters: _Optional[int] = ...) -> None: ...
+
+class RaiseFeatureLevelRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class RaiseFeatureLevelResponse(_message.Message):
+    __slots__ = ("feature_level",)
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    feature_level: str
+    def __init__(self, feature_level: _Optional[str] = ...) -> None: ...
 
 class Replacement(_message.Message):
     __slots__ = ("stage", "silent_s", "remaining_s", "partitions", "reason")

@@ -955,6 +955,11 @@ class AdminStub(object):
                 request_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AlterClusterRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.ClusterSettings.FromString,
                 _registered_method=True)
+        self.RaiseFeatureLevel = channel.unary_unary(
+                '/quorumlog.v1.Admin/RaiseFeatureLevel',
+                request_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.RaiseFeatureLevelRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.RaiseFeatureLevelResponse.FromString,
+                _registered_method=True)
         self.CanStop = channel.unary_unary(
                 '/quorumlog.v1.Admin/CanStop',
                 request_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.CanStopRequest.SerializeToString,
@@ -1049,6 +1054,12 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RaiseFeatureLevel(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CanStop(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1127,6 +1138,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.AlterCluster,
                     request_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AlterClusterRequest.FromString,
                     response_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.ClusterSettings.SerializeToString,
+            ),
+            'RaiseFeatureLevel': grpc.unary_unary_rpc_method_handler(
+                    servicer.RaiseFeatureLevel,
+                    request_deserializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.RaiseFeatureLevelRequest.FromString,
+                    response_serializer=quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.RaiseFeatureLevelResponse.SerializeToString,
             ),
             'CanStop': grpc.unary_unary_rpc_method_handler(
                     servicer.CanStop,
@@ -1512,6 +1528,33 @@ class Admin(object):
             '/quorumlog.v1.Admin/AlterCluster',
             quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.AlterClusterRequest.SerializeToString,
             quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.ClusterSettings.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RaiseFeatureLevel(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorumlog.v1.Admin/RaiseFeatureLevel',
+            quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.RaiseFeatureLevelRequest.SerializeToString,
+            quorumlog_dot_api_dot___pb_dot_quorumlog__pb2.RaiseFeatureLevelResponse.FromString,
             options,
             channel_credentials,
             insecure,

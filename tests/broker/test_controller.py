@@ -37,6 +37,9 @@ class NoPeers:
     async def propose(self, peer: NodeId, command: bytes) -> bytes:
         raise AssertionError("a single node asks nobody")
 
+    async def require_level(self, peer: NodeId, level: tuple[int, int], is_trial: bool) -> None:
+        raise AssertionError("a single node asks nobody")
+
     async def replacements(self, peer: NodeId) -> list[Replacement]:
         raise AssertionError("a single node asks nobody")
 

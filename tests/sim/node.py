@@ -124,6 +124,9 @@ class SimPeerCalls:
         )
         return bytes(reply.result)
 
+    async def require_level(self, peer: NodeId, level: tuple[int, int], is_trial: bool) -> None:
+        raise AssertionError("a simulated cluster is formed at the newest feature level")
+
     async def replacements(self, peer: NodeId) -> Sequence[Replacement]:
         """Return nothing, because no simulated client asks for the state of the cluster."""
         return ()

@@ -5,7 +5,7 @@ on every node, others only at the metadata's leader.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -80,6 +80,7 @@ class Controller:
         on_failure: Callable[[BaseException], None] | None = None,
         capacity: PartitionCapacity | None = None,
         can_accept: Callable[[], bool] = lambda: True,
+        require_level: Callable[[Level], Awaitable[None]] = lambda level: asyncio.sleep(0),
         key_stores: KeyStores,
         index_worker: Worker,
         compaction_worker: Worker,
@@ -96,6 +97,7 @@ class Controller:
             index_worker: builds the key indexes, and does nothing else.
             compaction_worker: compacts partitions, and does nothing else.
             can_accept: whether this process has a file descriptor for another connection.
+            require_level: makes the releases before a feature level refuse this node's directory.
             on_failure: called with the exception if a bug ended a task of this controller. The
                 controller cannot continue then.
         """
@@ -138,7 +140,11 @@ class Controller:
             node_id=node_id, host=host, calls=calls, closed=self.closed_partitions
         )
         self._proposer = proposer = MetadataProposer(
-            node_id=node_id, metadata=self.metadata, replica=lambda: self.replica, calls=calls
+            node_id=node_id,
+            metadata=self.metadata,
+            replica=lambda: self.replica,
+            calls=calls,
+            require_level=require_level,
         )
         self.propose_here = proposer.propose_here
         self._local_replicas = local_replicas = LocalReplicaReconciler(
@@ -511,7 +517,7 @@ class _FirstLevel:
     async def reconcile(self) -> None:
         is_due = self._level > max(LEVEL_0_2, self._controller.metadata.level)
         if is_due and self._controller.replica.serving:
-            await self._proposer.raise_level(self._level)
+            await self._proposer.set_first_level(self._level)
         await self._then.reconcile()
 
 

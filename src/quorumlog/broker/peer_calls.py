@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+from quorumlog.broker.metadata.levels import Level
 from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.status.led_groups import LedGroup
 from quorumlog.broker.status.replica_states import NodeReport
@@ -38,6 +39,11 @@ class PeerCalls(Protocol):
 
         Raises NotLeader, Unavailable (the command did not arrive), OutcomeUnknown.
         """
+        ...
+
+    async def require_level(self, peer: NodeId, level: Level, is_trial: bool) -> None:
+        """Make the releases before ``level`` refuse the directory of ``peer``. With ``is_trial``,
+        only check that it could. Raises QuorumlogError within five seconds."""
         ...
 
     async def replacements(self, peer: NodeId) -> Sequence[Replacement]:

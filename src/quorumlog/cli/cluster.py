@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from quorumlog.cli.cluster_changes import add, drain, move, remove
+from quorumlog.cli.cluster_changes import add, drain, move, raise_level, remove
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
 from quorumlog.client.documents import members_document
@@ -40,7 +40,7 @@ def cluster() -> None:
     """Show the cluster, and manage its nodes, leaderships and replicas."""
 
 
-for each in (add, remove, drain, move):
+for each in (add, remove, drain, move, raise_level):
     cluster.add_command(each)
 
 
@@ -66,7 +66,10 @@ def status(context: CliContext) -> None:
 
 def _print_status(info: "ClusterInfo") -> None:
     leader = next((node.name for node in info.nodes if node.id == info.leader), info.leader)
-    print(f"cluster {info.cluster_id}, metadata leader {leader or 'none'} (term {info.term})")
+    level = f", feature level {info.feature_level}" if info.feature_level else ""
+    print(
+        f"cluster {info.cluster_id}, metadata leader {leader or 'none'} (term {info.term}){level}"
+    )
     led = info.partitions - info.partitions_without_leader
     counts = [
         plural(info.topics, "topic"),
@@ -94,6 +97,11 @@ def _print_status(info: "ClusterInfo") -> None:
             print(f"other nodes cannot connect to {node.name or node.id} at {node.unreachable}")
         if node.exposed or node.unauthenticated:
             print(f"{node.name or node.id} {_exposure(node)}")
+    if info.available_feature_level != info.feature_level:
+        print(
+            f"every node runs release {info.available_feature_level} or later: `quorumlog cluster "
+            "raise-level` turns on its features, and ends the way back"
+        )
     if info.permissions:
         print("permissions are on")
     _print_problems(info.problems)

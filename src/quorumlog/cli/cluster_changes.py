@@ -1,5 +1,5 @@
-"""``quorumlog cluster add|remove|drain|move``: changes the nodes of the cluster, and moves
-replicas."""
+"""``quorumlog cluster add|remove|drain|move|raise-level``: changes the nodes of the cluster, moves
+replicas, and raises the feature level."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -26,6 +26,22 @@ wait_option = click.option(
     metavar="SECONDS",
     help=("Wait for completion, at most this time. [default: return when the change is recorded]"),
 )
+
+
+@click.command("raise-level")
+@client_options
+@pass_context
+def raise_level(context: CliContext) -> None:
+    """Let an upgraded cluster use the formats of its new release.
+
+    Every node must be up and run that release. This cannot be undone: no node can go back to an
+    earlier release afterwards.
+    """
+    level = with_client(context, lambda client: client.raise_feature_level())
+    if context.json:
+        print_json({"feature_level": level})
+    else:
+        print(f"the cluster has feature level {level}")
 
 
 @click.command()

@@ -459,6 +459,23 @@ class AdminClient:
         )
         return cluster_settings(answer)
 
+    async def raise_feature_level(self) -> str:
+        """Let an upgraded cluster use the formats of its new release. Returns the feature level.
+
+        This cannot be undone: no node can run an earlier release afterwards. A repeated call
+        changes nothing.
+
+        Raises:
+            UnsafeChange: a node is down or runs an earlier release.
+        """
+        answer = await self._nodes.write(
+            ADMIN_SERVICE + "RaiseFeatureLevel",
+            pb.RaiseFeatureLevelRequest(),
+            pb.RaiseFeatureLevelResponse,
+            self._request_timeout_s,
+        )
+        return answer.feature_level
+
     async def transfer_leadership(
         self, topic: str, partition: int, target: str | None = None
     ) -> str:

@@ -306,6 +306,8 @@ class ClusterInfo:
     - ``permissions``: whether permissions are on.
     - ``problems``: all that needs an operator, the critical ones first. Empty only if every node
       has reported, and none has found any.
+    - ``feature_level``: such as ``"0.3"``; empty if that node does not tell it.
+    - ``available_feature_level``: if it is another one, ``raise_feature_level`` can be called.
     """
 
     cluster_id: str
@@ -328,6 +330,8 @@ class ClusterInfo:
     replicas_closed: int = 0
     permissions: bool = False
     problems: tuple[ProblemInfo, ...] = field(default=(), kw_only=True)
+    feature_level: str = field(default="", kw_only=True)
+    available_feature_level: str = field(default="", kw_only=True)
 
 
 def partition_info(message: pb.Partition) -> PartitionInfo:
@@ -418,6 +422,8 @@ def cluster_info(message: pb.ClusterStatus) -> ClusterInfo:
         ),
         message.replicas_closed,
         message.permissions,
+        feature_level=message.feature_level,
+        available_feature_level=message.available_feature_level,
     )
 
 

@@ -355,6 +355,17 @@ class Client(Coordinator):
             )
         )
 
+    def raise_feature_level(self) -> str:
+        """Let an upgraded cluster use the formats of its new release. Returns the feature level.
+
+        This cannot be undone: no node can run an earlier release afterwards. A repeated call
+        changes nothing.
+
+        Raises:
+            UnsafeChange: a node is down or runs an earlier release.
+        """
+        return self._background.run(self._client.raise_feature_level())
+
     def transfer_leadership(self, topic: str, partition: int, target: str | None = None) -> str:
         """Transfer the leadership of a partition to node ``target``, or to its best follower.
 

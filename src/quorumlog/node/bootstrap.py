@@ -28,9 +28,9 @@ from typing import Any, Protocol
 from quorumlog.api._pb import peer_pb2
 from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3, Level, level_text, release_of
 from quorumlog.cancellation import finish
-from quorumlog.errors import QuorumlogError, Unavailable
+from quorumlog.errors import QuorumlogError, StorageError, Unavailable
 from quorumlog.logger import get_logger
-from quorumlog.node.identity import Identity, Proposal, Seat, random_id
+from quorumlog.node.identity import IDENTITY_NAME, Identity, Proposal, Seat, random_id
 from quorumlog.ports import Member, Membership, MemberState
 from quorumlog.types import NodeId
 
@@ -205,7 +205,8 @@ class Bootstrap:
                 continue
             async with self._lock:
                 if self.identity.accepted is None:
-                    await self._enter(reply.cluster_id, _seats(reply.members))
+                    level = _explicit(release_of(reply.level))
+                    await self._enter(reply.cluster_id, _seats(reply.members), level)
             return
         if failure is not None:
             raise failure
@@ -328,17 +329,26 @@ class Bootstrap:
             elif Aborted in states:
                 await self._store_identity(replace(self.identity, accepted=None))
 
-    async def _enter(self, cluster_id: str, voters: tuple[Seat, ...]) -> None:
+    async def _enter(
+        self, cluster_id: str, voters: tuple[Seat, ...], level: Level = LEVEL_0_1
+    ) -> None:
+        """``level`` is the feature level of a cluster that this node joins."""
         if not self.identity.cluster_id:
-            level = self.identity.accepted.level if self.identity.accepted else LEVEL_0_1
+            first = self.identity.accepted.level if self.identity.accepted else LEVEL_0_1
             entered = replace(self.identity, cluster_id=cluster_id, voters=voters, accepted=None)
-            await self._store_identity(replace(entered, level=level, first_level=level))
+            await self._store_identity(replace(entered, level=max(level, first), first_level=first))
 
     async def require_level(self, level: Level) -> None:
-        """Make the releases before ``level`` refuse the directory. It is durable on return."""
+        """Make the releases before ``level`` refuse the directory. It is durable on return.
+
+        Raises StorageError.
+        """
         async with self._lock:
-            if self.identity.level < level:
-                await self._store_identity(replace(self.identity, level=level))
+            try:
+                if self.identity.level < level:
+                    await self._store_identity(replace(self.identity, level=level))
+            except OSError as error:
+                raise StorageError(f"{IDENTITY_NAME} cannot be written: {error}") from error
 
     async def _store_identity(self, identity: Identity) -> None:
         """Store ``identity``, then use it.

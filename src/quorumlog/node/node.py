@@ -27,14 +27,20 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.capacity import CAPACITY_TAG, PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
-from quorumlog.broker.metadata.levels import NEWEST, level_text, parse_level
+from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, level_text, parse_level
 from quorumlog.broker.metadata.model import MAX_PARTITIONS, UNSET, TopicConfig
 from quorumlog.broker.reconcilers.gossip_view import RUNNING, claims_of
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
 from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.discovery.gossip import Gossip
-from quorumlog.errors import ConfigError, InvariantViolation, NodeRemoved, QuorumlogError
+from quorumlog.errors import (
+    ConfigError,
+    InvariantViolation,
+    NodeRemoved,
+    QuorumlogError,
+    StorageError,
+)
 from quorumlog.http_server.messages import HttpLimits
 from quorumlog.log.cipher import check_library
 from quorumlog.log.key_ring import KeyRing
@@ -87,6 +93,7 @@ busy."""
 _TRANSFER_S = 2.0
 _STOP_GRACE_S = 0.5
 _HEALTH_S = 0.5
+_LEVEL_RETRY_S = 10.0
 _IDLE_AFTER_S = 5.0
 _LEADERLESS_S = 10.0
 """A node that has not heard from a leader of the metadata for this time is not ready any more."""
@@ -246,6 +253,7 @@ class Node:
             on_failure=self._fail,
             capacity=self._capacity,
             can_accept=has_free_descriptor,
+            require_level=lambda level: self._bootstrap.require_level(level),
             key_stores=self._new_key_stores(),
             index_worker=index_worker,
             compaction_worker=compaction_worker,
@@ -292,7 +300,13 @@ class Node:
         stack.push_async_callback(self._metrics.close)
         problems = self._metrics.problems
         peer_port = NodePeerPort(
-            self._peers, self._bootstrap, self._controller, self._calls, self.host, problems.here
+            self._peers,
+            self._bootstrap,
+            self._controller,
+            self._calls,
+            self.host,
+            problems.here,
+            self._gossip,
         )
         replication = self._peers.rpc_handler()
         await self._server.start(
@@ -379,6 +393,7 @@ class Node:
             asyncio.create_task(self._metrics.problems.run()),
             asyncio.create_task(self._report_health()),
             asyncio.create_task(self._run_tables()),
+            asyncio.create_task(self._follow_level()),
             asyncio.create_task(
                 check_own_address(self.node_id, self.address, self._calls.identify)
             ),
@@ -490,6 +505,19 @@ class Node:
             await self._server.tables.run()
         except Exception as error:  # no caller waits for this task
             self._fail(error)
+
+    async def _follow_level(self) -> None:
+        """Mark the directory of a node that has joined while the feature level was raised."""
+        controller, bootstrap = self._controller, self._bootstrap
+        while True:
+            await controller.wait_applied(
+                lambda: controller.metadata.level > max(bootstrap.identity.level, LEVEL_0_2)
+            )
+            try:
+                await bootstrap.require_level(controller.metadata.level)
+            except StorageError as error:
+                _log.warning("level_not_saved", error=str(error))
+                await asyncio.sleep(_LEVEL_RETRY_S)
 
     async def _report_health(self) -> None:
         while True:

@@ -1,6 +1,6 @@
 """The data directory of a node. Only one process can use it at a time.
 
-- ``node.lock``: the lock
+- ``node.lock``: the lock. It is a directory, so that release 0.1 cannot take it (decision 0037)
 - ``node.json``: the identity
 - ``groups/<group>/``: the logs
 - ``groups.list``: all groups that the node has ever had
@@ -8,32 +8,37 @@
 
 import os
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, suppress
 from dataclasses import replace
 from typing import Self
 
 from quorumlog.cancellation import finish
 from quorumlog.errors import DiskFull, LogLocked, OwnedByNode, UnusableDirectory
+from quorumlog.log.disk_errors import is_full
 from quorumlog.log.ownership import check_not_owned
-from quorumlog.log.paths import first_indexes_of
+from quorumlog.log.paths import first_indexes_of, parent_of
 from quorumlog.logger import get_logger
 from quorumlog.node.identity import IDENTITY_NAME, Identity, IdentityFile, random_id
-from quorumlog.ports import Disk, Lock
+from quorumlog.ports import Disk
 from quorumlog.replication.group_list import GroupList, list_path_of
 from quorumlog.system import ThreadWorker
 
 _log = get_logger(__name__)
 
 _ENOSPC = 28
+_LOCK_NAME = "node.lock"
+_INNER_LOCK = "lock"
+"""The file in the directory ``node.lock``. It is locked too, because a network file system does not
+show the lock of a directory to other machines."""
 _NO_DIRECTORY = (FileExistsError, NotADirectoryError)
 
 
 class DataDirectory:
     def __init__(
-        self, disk: Disk, path: str, lock: Lock, prefix: str, new_id: Callable[[], str]
+        self, disk: Disk, path: str, locks: ExitStack, prefix: str, new_id: Callable[[], str]
     ) -> None:
         self.groups = f"{path}/groups"
-        self._lock = lock
+        self._locks = locks
         self._file = IdentityFile(disk, path, prefix, new_id)
         self.identity: Identity = self._file.load_or_create()
         group_node, _, _ = self.identity.node_id.rpartition(".")
@@ -66,24 +71,24 @@ class DataDirectory:
             UnusableDirectory, DiskFull, Corrupt.
         """
         _check_is_for_a_node(disk, path)
-        try:
-            disk.make_directory(path)
-            lock = disk.lock(f"{path}/node.lock")
-        except BlockingIOError as error:
-            raise LogLocked(
-                f"{path} is in use by another quorumlog process: stop that one, "
-                "or give this node a directory of its own with --data-dir"
-            ) from error
-        except OSError as error:
-            raise unusable(path, error) from error
-        try:
-            return cls(disk, path, lock, prefix, new_id)
-        except OSError as error:
-            lock.release()
-            raise unusable(path, error) from error
-        except BaseException:
-            lock.release()
-            raise
+        lock_path = f"{path}/{_LOCK_NAME}"
+        with ExitStack() as undo:
+            locks = undo.enter_context(ExitStack())
+            try:
+                disk.make_directory(path)
+                _lock(disk, lock_path, locks)
+                data = cls(disk, path, locks, prefix, new_id)
+                if not prefix and not disk.exists(f"{lock_path}/{_INNER_LOCK}"):
+                    _shut_out_release_0_1(disk, lock_path, locks)
+            except BlockingIOError as error:
+                raise LogLocked(
+                    f"{path} is in use by another quorumlog process: stop that one, "
+                    "or give this node a directory of its own with --data-dir"
+                ) from error
+            except OSError as error:
+                raise unusable(path, error) from error
+            undo.pop_all()
+        return data
 
     def save(self, identity: Identity) -> None:
         """Store ``identity`` durably. This blocks."""
@@ -106,7 +111,36 @@ class DataDirectory:
             GroupList(disk, self.groups).rebuild(is_complete=False)
 
     def release(self) -> None:
-        self._lock.release()
+        self._locks.close()
+
+
+def _lock(disk: Disk, path: str, locks: ExitStack) -> None:
+    locks.callback(disk.lock(path).release)
+    if disk.exists(inner := f"{path}/{_INNER_LOCK}"):
+        locks.callback(disk.lock(inner).release)
+
+
+def _shut_out_release_0_1(disk: Disk, path: str, locks: ExitStack) -> None:
+    """Turn the lock at ``path`` into a directory, and take it again.
+
+    Release 0.1 would drop the settings of topics that it does not know, and releases 0.1 and 0.2
+    read the same ``node.json``. The file is moved, not removed: another process may have opened it.
+    """
+    draft = f"{path}.new"
+    try:
+        disk.make_directory(draft)
+        disk.rename(path, f"{draft}/{_INNER_LOCK}")
+        disk.sync_directory(draft)
+        with suppress(NotADirectoryError):  # another process has just created its lock
+            disk.rename(draft, path)
+        disk.sync_directory(parent_of(path))
+    except OSError as error:
+        if not is_full(error):
+            raise
+        # The node has to run to free space. The next start tries again.
+        _log.warning("directory_not_marked", path=path, error=str(error))
+    locks.close()
+    _lock(disk, path, locks)
 
 
 async def hold_directory(

@@ -64,6 +64,9 @@ class GroupPeerPort:
         """Return nothing: only a cluster has partitions."""
         return {}
 
+    async def require_level(self, request: peer_pb2.RequireLevelRequest) -> None:
+        raise WrongCluster("this is a node of a replicated state machine, not of a cluster")
+
     def introduce(self, caller: str = "") -> Introduction:
         """Return the identity of this node, and the nodes that it cannot reach."""
         found = self._reachability.answer(caller)

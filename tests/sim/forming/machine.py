@@ -365,6 +365,9 @@ class Port:
                 raise
             raise Aborted(grpc.StatusCode.UNKNOWN, str(error), ()) from error
 
+    async def require_level(self, request: peer_pb2.RequireLevelRequest) -> None:
+        raise SimulationError("no node raises the feature level")
+
     async def join(self, request: peer_pb2.JoinRequest) -> peer_pb2.JoinReply:
         """Register a node as the metadata group does, if a majority of the voters is reachable."""
         world, machine = self._machine.world, self._machine

@@ -71,7 +71,7 @@ class TopicConfig:
         max_tombstone_retention_ms: keep it for up to this time if a checkpoint has not passed it;
             -1: no limit.
         table: the topic is a table: only ``client.table`` and its locks write to it. A table has
-            one partition, is compacted, and has no retention limit. It cannot be changed later.
+            one partition, is compacted, and has no retention limit. It cannot be turned off.
     """
 
     fsync: str = "always"
@@ -91,7 +91,17 @@ class TopicConfig:
     def of_new_topic(message: Message) -> "TopicConfig":
         """The defaults, with the fields that are set in ``message``. Tables have other defaults."""
         config = TopicConfig().changed_by(message)
-        return _TABLE.changed_by(message) if config.table else config
+        return TopicConfig().as_table().changed_by(message) if config.table else config
+
+    def as_table(self) -> "TopicConfig":
+        """This configuration with the defaults of tables."""
+        return replace(
+            self,
+            segment_bytes=limits.SEGMENT_BYTES,
+            cleanup=COMPACT,
+            min_compaction_lag_ms=limits.MIN_COMPACTION_LAG_MS,
+            table=True,
+        )
 
     @property
     def retention(self) -> Retention:
@@ -111,13 +121,6 @@ class TopicConfig:
 
 
 _FIELDS: Final = fields(TopicConfig)
-
-_TABLE: Final = TopicConfig(
-    segment_bytes=limits.SEGMENT_BYTES,
-    cleanup=COMPACT,
-    min_compaction_lag_ms=limits.MIN_COMPACTION_LAG_MS,
-    table=True,
-)
 
 
 def check_topic_config(message: metadata_pb2.TopicConfig) -> None:

@@ -1,13 +1,14 @@
 """Proposes commands to the metadata group, on this node or through its leader."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.commands import check_command, parse_command, raise_for
 from quorumlog.broker.metadata.events import Change
-from quorumlog.broker.metadata.levels import Level, check_level, raise_command
+from quorumlog.broker.metadata.level_raise import mark_directories
+from quorumlog.broker.metadata.levels import Level, check_level, parse_level, raise_command
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.errors import NotLeader, OutcomeUnknown, Unavailable
@@ -27,12 +28,15 @@ class MetadataProposer:
         metadata: MetadataState,
         replica: Callable[[], Replica],
         calls: PeerCalls,
+        require_level: Callable[[Level], Awaitable[None]],
     ) -> None:
-        """``replica`` returns the replica of group 0, or raises Unavailable."""
+        """``replica`` returns the replica of group 0, or raises Unavailable. ``require_level``
+        makes the releases before a level refuse the directory of this node."""
         self._node_id = node_id
         self._metadata = metadata
         self._replica = replica
         self._calls = calls
+        self._require_level_here = require_level
 
     async def propose(self, command: metadata_pb2.Command) -> metadata_pb2.Result:
         """Apply ``command`` through the leader, and return the result.
@@ -62,6 +66,7 @@ class MetadataProposer:
         Raises:
             InvalidArgument: this release does not know the command, no state could accept it, or
                 it is above the feature level.
+            UnsafeChange: the command raises the level, and a node does not confirm that.
             NotLeader, and what :meth:`Replica.propose` raises.
         """
         command = parse_command(encoded)
@@ -69,12 +74,22 @@ class MetadataProposer:
         if not self._replica().serving:
             # Its level may be out of date.
             raise NotLeader("this node does not lead the metadata group")
-        check_level(command, self._metadata.level)
+        if command.HasField("raise_level"):
+            level = parse_level(command.raise_level.level)
+            await mark_directories(self._metadata, level, self._require_level)
+        else:
+            check_level(command, self._metadata.level)
         return await self._commit(encoded)
 
-    async def raise_level(self, level: Level) -> None:
-        """Raise the feature level at the leader, which must be this node. The directory of every
-        node must have the level already. Raises what :meth:`Replica.propose` raises."""
+    async def _require_level(self, node: NodeId, level: Level, is_trial: bool) -> None:
+        if node != self._node_id:
+            await self._calls.require_level(node, level, is_trial)
+        elif not is_trial:
+            await self._require_level_here(level)
+
+    async def set_first_level(self, level: Level) -> None:
+        """Give a new cluster the level with which its nodes have marked their directories. This
+        node must be the leader. Raises what :meth:`Replica.propose` raises."""
         await self._commit(raise_command(level).SerializeToString(deterministic=True))
 
     async def _commit(self, encoded: bytes) -> metadata_pb2.Result:

@@ -20,7 +20,7 @@ from quorumlog.broker.metadata.events import (
     node_changes,
     topic_changes,
 )
-from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, Level, parse_level
+from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, Level, parse_level
 from quorumlog.broker.metadata.model import (
     MAX_PARTITIONS,
     ClusterSettings,
@@ -419,9 +419,11 @@ class MetadataState:
             )
         replicas = message.replicas or topic.replicas
         config = topic.config.changed_by(message.config)
-        check_cleanup(topic.config, config)
-        if config.table != topic.config.table:
+        if config.table and not topic.config.table and self.has_level(LEVEL_0_3):
+            config = topic.config.as_table().changed_by(message.config)
+        elif config.table != topic.config.table:
             raise InvalidArgument("the setting table cannot be changed: create another topic")
+        check_cleanup(topic.config, config)
         check_table(config, partitions)
         altered = replace(topic, config=config, replicas=replicas)
         reassignments: list[Reassignment] = []

@@ -1,0 +1,72 @@
+"""What the metadata's leader does before it raises the feature level (decision 0037).
+
+The release in the metadata may be out of date: a node may just have gone back. So each node first
+marks its directory, which earlier releases then refuse, and only after that is the command
+proposed. Even a refused command would be in the log, where it stops a node of an earlier release.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from quorumlog.broker.metadata.levels import LEVELS, Level, level_text, release_of
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.errors import QuorumlogError, UnsafeChange
+from quorumlog.types import NodeId
+
+RequireLevel = Callable[[NodeId, Level, bool], Awaitable[None]]
+"""Lets a node mark its directory. With True, the node only answers that it could."""
+
+
+def available_level(metadata: MetadataState) -> Level:
+    """The highest level that this node and all registered ones know."""
+    return max([metadata.level, *filter(metadata.every_node_runs, LEVELS)])
+
+
+def check_releases(metadata: MetadataState, level: Level) -> None:
+    """Raise UnsafeChange if a node is registered with a release before ``level``."""
+    if old := nodes_before(metadata, level):
+        raise UnsafeChange(
+            f"feature level {level_text(level)} needs release {level_text(level)} or later on "
+            f"every node, but {old}: upgrade or remove these nodes"
+        )
+
+
+def nodes_before(metadata: MetadataState, level: Level) -> str:
+    """The nodes with a release before ``level``, for an error. Empty: there are none."""
+    return ", ".join(
+        f"{node.name or node.id} runs {node.version or 'an unknown release'}"
+        for node in metadata.nodes()
+        if release_of(node.version) < level
+    )
+
+
+async def mark_directories(metadata: MetadataState, level: Level, require: RequireLevel) -> None:
+    """Return when no registered node can go back to a release before ``level``.
+
+    Raises:
+        UnsafeChange: a node runs such a release, or does not answer.
+    """
+    marked: set[NodeId] = set()
+    while nodes := [node.id for node in metadata.nodes() if node.id not in marked]:
+        check_releases(metadata, level)
+        # A first round without effect, so that a node that is down leaves the way back open.
+        for is_trial in (True, False):
+            asked = (_objection(metadata, node, require(node, level, is_trial)) for node in nodes)
+            if objections := "; ".join(filter(None, await asyncio.gather(*asked))):
+                advice = "start, upgrade or remove these nodes, and try again"
+                if marked or not is_trial:
+                    advice += ". Earlier releases may refuse the directories of the nodes already"
+                raise UnsafeChange(
+                    f"every node must confirm feature level {level_text(level)}, but "
+                    f"{objections}: {advice}"
+                )
+        marked.update(nodes)
+
+
+async def _objection(metadata: MetadataState, node_id: NodeId, call: Awaitable[None]) -> str:
+    try:
+        await call
+    except QuorumlogError as error:
+        node = metadata.node(node_id)
+        return f"{node.name if node else node_id} does not ({error})"
+    return ""

@@ -1,0 +1,149 @@
+"""The feature level of running nodes: where it begins, how it is raised, and what is stored."""
+
+import json
+from contextlib import AsyncExitStack
+from dataclasses import replace
+
+import pytest
+
+import quorumlog
+from quorumlog import AsyncClient, NodeConfig
+from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.metadata import levels
+from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3
+from quorumlog.errors import (
+    ConfigError,
+    InvalidArgument,
+    InvariantViolation,
+    LogLocked,
+    UnsafeChange,
+    UnusableDirectory,
+)
+from quorumlog.log.batch import Draft, Kind
+from quorumlog.node.storage import DataDirectory
+from quorumlog.system import SystemDisk
+from support.scrapes import node_in
+from support.waiting import until
+
+
+def format_of(node):
+    with open(f"{node.config.data_dir}/node.json") as file:
+        return json.load(file)["format"]
+
+
+async def start(stack, directory, initial_levels):
+    """Form a cluster of one node for each of ``initial_levels``."""
+    nodes = []
+    for name, level in zip("abc", initial_levels, strict=False):
+        node = node_in(
+            directory / name,
+            name=name,
+            bootstrap_expect=len(initial_levels),
+            join=tuple(each.gossip_address for each in nodes),
+            initial_feature_level=level,
+        )
+        nodes.append(await stack.enter_async_context(node))
+    for node in nodes:
+        await node.wait_ready(60)
+    return nodes
+
+
+async def test_a_new_cluster_has_the_level_of_its_release_and_so_has_a_node_that_joins(tmp_path):
+    async with node_in(tmp_path / "a") as first, AsyncClient(first.address) as client:
+        status = await client.cluster_status()
+        assert (status.feature_level, status.available_feature_level) == ("0.3", "0.3")
+        async with node_in(tmp_path / "b", join=(first.gossip_address,)) as second:
+            await until(lambda: second.broker.known_metadata.nodes())
+            assert (format_of(first), format_of(second)) == (2, 2)
+
+
+async def test_a_cluster_keeps_a_lower_level_until_it_is_raised(tmp_path):
+    async with node_in(tmp_path, initial_feature_level="0.2"):
+        pass
+    async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
+        status = await client.cluster_status()
+        assert (status.feature_level, status.available_feature_level) == ("0.2", "0.3")
+        assert format_of(node) == 1
+        assert [await client.raise_feature_level() for _ in range(2)] == ["0.3", "0.3"]
+        assert format_of(node) == 2
+    async with node_in(tmp_path, initial_feature_level="0.2") as node:
+        assert node.broker.metadata.level == LEVEL_0_3
+
+
+@pytest.mark.slow
+async def test_a_raise_needs_every_node_and_a_refused_one_leaves_no_trace(tmp_path):
+    async with AsyncExitStack() as stack:
+        a, b, c = await start(stack, tmp_path, ["", "0.2", ""])
+        client = await stack.enter_async_context(AsyncClient([a.address, b.address]))
+        await c.close()
+        with pytest.raises(UnsafeChange, match=r"confirm feature level 0\.3, but c does not"):
+            await client.raise_feature_level()
+        assert [format_of(node) for node in (a, b, c)] == [1, 1, 1]
+        assert a.broker.metadata.level == LEVEL_0_2
+        again = replace(c.config, listen=c.address, gossip=c.gossip_address)
+        c = await stack.enter_async_context(quorumlog.Node(again))
+        await c.wait_ready(60)
+        await until(lambda: is_raised(client))
+        assert [format_of(node) for node in (a, b, c)] == [2, 2, 2]
+
+
+async def is_raised(client):
+    try:
+        return await client.raise_feature_level() == "0.3"
+    except UnsafeChange:  # the leader has not connected to the restarted node yet
+        return False
+
+
+async def test_a_raise_that_was_interrupted_can_be_repeated(tmp_path):
+    async with node_in(tmp_path, initial_feature_level="0.2") as node:
+        await node._bootstrap.require_level(LEVEL_0_3)
+    async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
+        assert (await client.cluster_status()).feature_level == "0.2"
+        assert await client.raise_feature_level() == "0.3"
+
+
+async def test_a_node_that_has_missed_the_raise_marks_its_directory(tmp_path):
+    async with node_in(tmp_path, initial_feature_level="0.2") as node:
+        await node._controller._proposer.set_first_level(LEVEL_0_3)
+        await until(lambda: format_of(node) == 2)
+
+
+async def test_the_leader_refuses_a_command_above_the_level_from_any_source(tmp_path, monkeypatch):
+    monkeypatch.setitem(levels._LEVEL_OF, ("Command", "allocate_producer"), LEVEL_0_3)
+    command = metadata_pb2.Command(allocate_producer={})
+    async with node_in(tmp_path, initial_feature_level="0.2") as node:
+        with pytest.raises(InvalidArgument, match="quorumlog cluster raise-level"):
+            await node._controller.propose_here(command.SerializeToString())
+        assert node.broker.metadata.next_producer_id == 1
+
+
+async def test_an_unknown_metadata_command_stops_the_node(tmp_path):
+    async with node_in(tmp_path) as node:
+        with pytest.raises(quorumlog.QuorumlogError):
+            await node._controller.replica.propose(Draft.of(b"\xfa\x7f\x00", kind=Kind.COMMAND))
+        await until(node.failed.is_set, 10)
+        assert type(node.failure) is InvariantViolation
+        assert "upgrade this node" in str(node.failure)
+
+
+def test_a_directory_of_a_higher_level_is_refused_and_not_changed(tmp_path):
+    (tmp_path / "node.json").write_text(text := '{"format": 9, "level": [0, 4]}')
+    with pytest.raises(UnusableDirectory, match=r"feature level 0\.4.*run release 0\.4 or later"):
+        DataDirectory.open(SystemDisk(), str(tmp_path))
+    assert (tmp_path / "node.json").read_text() == text
+
+
+@pytest.mark.parametrize("level", ["0.1", "0.4", "new"])
+def test_an_unknown_initial_level_is_refused(level):
+    with pytest.raises(ConfigError, match=rf"must be 0\.2 or 0\.3, not '{level}'"):
+        NodeConfig(initial_feature_level=level)
+
+
+def test_a_process_that_has_opened_the_lock_as_a_file_still_excludes_others(tmp_path):
+    disk = SystemDisk()
+    DataDirectory.open(disk, str(tmp_path)).release()
+    held = disk.lock(f"{tmp_path}/node.lock/lock")
+    with pytest.raises(LogLocked):
+        DataDirectory.open(disk, str(tmp_path))
+    held.release()
+    DataDirectory.open(disk, str(tmp_path)).release()

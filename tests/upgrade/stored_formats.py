@@ -1,0 +1,53 @@
+"""Prints the names of what a release can store in the logs of partitions and tables.
+
+This program runs with every release from 0.2 on.
+"""
+
+import re
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+
+from quorumlog.broker.partition import client_state, client_state_commands, start_command
+from quorumlog.errors import ProtocolError
+from quorumlog.groups import keys
+from quorumlog.log.batch import Kind
+from quorumlog.log.key_index import truncation
+from quorumlog.tables import rows
+from quorumlog.tables._pb import stored_pb2
+
+
+def names() -> Iterator[str]:
+    yield from (f"batch {kind.name}" for kind in Kind)
+    for module in (client_state_commands, start_command, truncation):
+        for value in vars(module).values():
+            if isinstance(value, bytes) and value.startswith(b"QL"):
+                yield f"command {value[:3].decode()} {value[3]}"
+    for what in range(256):
+        for name in (b"", b"name"):
+            with suppress(ProtocolError):
+                body = struct.pack("<4sBQ", b"QLC\x01", what, 0) + name
+                client_state_commands.decode_client_state_command(body)
+                yield f"command QLC 1 of kind {what}"
+    for name in vars(client_state):
+        if re.fullmatch(r"[a-z_]+_checkpoint", name):
+            yield name.replace("_", " ")
+    for name, value in vars(rows).items():
+        if isinstance(value, bytes) and value.startswith(rows.OWN):
+            yield f"row {name}"
+    for name, value in vars(keys).items():
+        if name.isupper() and isinstance(value, str):
+            yield f"key {value}"
+    for message in stored_pb2.DESCRIPTOR.message_types_by_name.values():
+        yield from _fields_of(message)
+
+
+def _fields_of(message) -> Iterator[str]:
+    for field in message.fields:
+        yield f"field {message.name}.{field.name}"
+        if field.message_type is not None:
+            yield from _fields_of(field.message_type)
+
+
+if __name__ == "__main__":
+    print(*sorted(set(names())), sep="\n")

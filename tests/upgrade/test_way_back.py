@@ -1,0 +1,195 @@
+"""Going back to an earlier release is harmless, or refused before anything is changed."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+import quorumlog
+from docs.examples import ROOT, examples
+from examples.local_cluster import NodeProcess, free_address
+from quorumlog import Client
+from quorumlog.errors import InvalidArgument, UnsafeChange
+from support.command_line import succeed, succeed_json
+from support.waiting import wait_for
+from upgrade.release import RELEASE_0_1, RELEASE_0_2, source_of
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+PAGE = ROOT / "docs" / "operations" / "upgrade.md"
+
+
+@pytest.fixture
+def new_node(tmp_path):
+    """Returns a function that makes a node. It is killed at the end."""
+
+    def new(name, *arguments):
+        addresses = {"listen": free_address(), "gossip": free_address()}
+        nodes.append(NodeProcess(name, tmp_path / name, arguments=arguments, **addresses))
+        return nodes[-1]
+
+    nodes = []
+    yield new
+    for node in nodes:
+        if node.running:
+            node.kill()
+
+
+def settings_of(release):
+    return {"PYTHONPATH": str(source_of(release))} if release else {}
+
+
+def restart(node, release=None):
+    """``release`` is a commit, or None for this release."""
+    if node.running:
+        assert node.terminate(60) == 0
+    node.start(settings_of(release))
+    node.wait_serving(90)
+
+
+def files_in(directory):
+    return {path: path.is_file() and path.read_bytes() for path in directory.rglob("*")}
+
+
+def assert_is_refused(node, release, reason):
+    before = files_in(node.data)
+    node.start(settings_of(release))
+    assert node.wait(90) > 0
+    assert reason in node.last_output()
+    assert files_in(node.data) == before
+
+
+def run_with(release, *arguments):
+    return subprocess.run(
+        [sys.executable, *map(str, arguments)],
+        env=os.environ | settings_of(release),
+        capture_output=True,
+        text=True,
+    )
+
+
+def use(node, round_number):
+    """Find what the last round has left, and leave what this release stores in its own way."""
+    with Client(node.listen, connect_timeout_s=60) as client:
+        table = client.table("config")
+        if round_number:
+            assert table.get("round").value == b"%d" % (round_number - 1)
+        else:
+            client.create_topic("jobs", replicas=1)
+        table.put("round", b"%d" % round_number, ttl_s=3600)
+        with client.lock("l"), client.producer("jobs") as producer:
+            producer.send(b"%d" % round_number)
+        with client.queue("jobs", group="workers") as queue:
+            job = next(queue)
+            assert job.value == b"%d" % round_number
+            job.release(delay_s=3600)
+
+
+def test_release_0_2_runs_on_a_directory_until_the_level_is_raised(new_node, tmp_path):
+    node = new_node("a")
+    for number, release in enumerate([RELEASE_0_2, None, RELEASE_0_2, None]):
+        restart(node, release)
+        use(node, number)
+    quorumlog.back_up_node(node.data, tmp_path / "before")
+    assert "quorumlog cluster raise-level" in succeed([node.listen], "cluster", "status")
+    assert succeed_json([node.listen], "cluster", "raise-level") == {"feature_level": "0.3"}
+    assert "raise-level" not in succeed([node.listen], "cluster", "status")
+    quorumlog.back_up_node(node.data, tmp_path / "after")
+    node.kill()
+    assert_is_refused(node, RELEASE_0_2, "format 2")
+    restart(node)
+    use(node, 4)
+
+    restored = new_node("restored")
+    refused = run_with(RELEASE_0_2, "-m", "quorumlog", "restore", tmp_path / "after", restored.data)
+    assert refused.returncode
+    assert not restored.data.exists()
+    done = run_with(RELEASE_0_2, "-m", "quorumlog", "restore", tmp_path / "before", restored.data)
+    assert done.returncode == 0, done.stderr
+    restart(restored, RELEASE_0_2)
+    use(restored, 4)
+
+
+def test_release_0_1_refuses_a_directory_of_level_0_2(new_node):
+    node = new_node("a")
+    restart(node, RELEASE_0_1)
+    restart(node)
+    use(node, 0)
+    assert succeed_json([node.listen], "cluster", "status")["feature_level"] == "0.2"
+    node.terminate(60)
+    assert_is_refused(node, RELEASE_0_1, "Is a directory")
+
+
+def test_a_node_that_has_gone_back_prevents_the_raise_and_cannot_join_later(new_node):
+    first = new_node("first", "--initial-feature-level", "0.2")
+    old = new_node("old", "--join", first.gossip)
+    restart(first)
+    restart(old, RELEASE_0_2)
+    with Client(first.listen) as client:
+        with pytest.raises(UnsafeChange, match=r"old runs 0\.2\.0"):
+            client.raise_feature_level()
+        restart(old)
+        wait_for("the upgrade", lambda: client.cluster_status().available_feature_level == "0.3")
+    # The metadata has no chance to learn of this before the raise.
+    first.pause()
+    old.kill()
+    old.start(settings_of(RELEASE_0_2))
+    wait_for("the start", lambda: old.output.read_text().count("node_started") == 3, 60)
+    first.resume()
+    with Client(first.listen) as client:
+        with pytest.raises(UnsafeChange, match="old"):
+            client.raise_feature_level()
+        old.wait_serving(90)
+        restart(old)
+        wait_for("the raise", lambda: is_raised(client), 60)
+        late = new_node("late", "--join", first.gossip)
+        late.start(settings_of(RELEASE_0_2))
+        wait_for("the refusal", lambda: "has feature level 0.3" in late.last_output(), 90)
+        assert {node.name for node in client.cluster_status().nodes} == {"first", "old"}
+    restart(late)
+
+
+def is_raised(client):
+    try:
+        return client.raise_feature_level() == "0.3"
+    except UnsafeChange:
+        return False
+
+
+def test_tables_that_release_0_1_has_turned_into_topics_are_repaired(new_node):
+    node = new_node("a")
+    restart(node, RELEASE_0_2)
+    use(node, 0)
+    restart(node, RELEASE_0_1)
+    succeed([node.listen], "topic", "create", "plain")
+    restart(node)
+    (repair,) = (each for each in examples(PAGE) if "--table on" in each.content)
+    with Client(node.listen) as client:
+        with pytest.raises(InvalidArgument, match="not a table"):
+            client.table("config").get("round")
+        with pytest.raises(InvalidArgument, match="raise-level"):
+            client.alter_topic("config", table=True)
+        for command, _ in repair.commands:
+            succeed([node.listen], *command.split()[1:])
+        for topic in client.list_topics():
+            if topic.name.startswith("quorumlog-"):
+                client.alter_topic(topic.name, table=True)
+        with pytest.raises(InvalidArgument, match="offset 0 is not one of a table"):
+            client.alter_topic("jobs", table=True, force=True)
+    use(node, 1)
+
+
+def test_both_releases_use_embedded_tables_in_turn(tmp_path):
+    program = """
+import sys, quorumlog
+with quorumlog.open_tables(sys.argv[1]) as tables, tables.lock("l"):
+    table = tables.table("t")
+    found = table.get("k")
+    table.put("k", (found.value if found else b"") + quorumlog.__version__[2].encode(), ttl_s=3600)
+    print(table.get("k").value.decode())
+"""
+    for release in (None, RELEASE_0_2, None):
+        done = run_with(release, "-c", program, tmp_path / "tables")
+        assert done.returncode == 0, done.stderr
+    assert done.stdout == "323\n"
