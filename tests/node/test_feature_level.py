@@ -74,7 +74,7 @@ async def test_a_cluster_keeps_a_lower_level_until_it_is_raised(tmp_path):
 async def test_a_raise_needs_every_node_and_a_refused_one_leaves_no_trace(tmp_path):
     async with AsyncExitStack() as stack:
         a, b, c = await start(stack, tmp_path, ["", "0.2", ""])
-        client = await stack.enter_async_context(AsyncClient([a.address, b.address]))
+        client = await stack.enter_async_context(AsyncClient(a.address, b.address))
         await c.close()
         with pytest.raises(UnsafeChange, match=r"confirm feature level 0\.3, but c does not"):
             await client.raise_feature_level()
@@ -121,7 +121,7 @@ async def test_an_unknown_metadata_command_stops_the_node(tmp_path):
     async with node_in(tmp_path) as node:
         with pytest.raises(quorumlog.QuorumlogError):
             await node._controller.replica.propose(Draft.of(b"\xfa\x7f\x00", kind=Kind.COMMAND))
-        await until(node.failed.is_set, 10)
+        await until(node.failed.is_set)
         assert type(node.failure) is InvariantViolation
         assert "upgrade this node" in str(node.failure)
 

@@ -169,14 +169,14 @@ def test_tables_that_release_0_1_has_turned_into_topics_are_repaired(new_node):
         with pytest.raises(InvalidArgument, match="not a table"):
             client.table("config").get("round")
         with pytest.raises(InvalidArgument, match="raise-level"):
-            client.alter_topic("config", table=True)
+            client.alter_topic("config", config={"table": True})
         for command, _ in repair.commands:
             succeed([node.listen], *command.split()[1:])
         for topic in client.list_topics():
             if topic.name.startswith("quorumlog-"):
-                client.alter_topic(topic.name, table=True)
+                client.alter_topic(topic.name, config={"table": True})
         with pytest.raises(InvalidArgument, match="offset 0 is not one of a table"):
-            client.alter_topic("jobs", table=True, force=True)
+            client.alter_topic("jobs", config={"table": True}, force=True)
     use(node, 1)
 
 

@@ -39,7 +39,7 @@ from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.reconcilers.retention import RetentionConfig, RetentionReconciler
 from quorumlog.broker.status.survey import GroupSurvey
 from quorumlog.broker.status.warnings import ClusterWatch
-from quorumlog.errors import QuorumlogError, Unavailable
+from quorumlog.errors import InvariantViolation, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.log.log import LogConfig
 from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, Membership, MemberState, Worker
@@ -294,6 +294,7 @@ class Controller:
             self.reachability,
             self._metadata_voters,
             _IdleFiles(self._host),
+            _UnknownMetadata(self._host),
         ]
         self.retention_loop.trigger()
         self._tasks = [
@@ -519,6 +520,19 @@ class _FirstLevel:
         if is_due and self._controller.replica.serving:
             await self._proposer.set_first_level(self._level)
         await self._then.reconcile()
+
+
+class _UnknownMetadata:
+    """A reconciler that stops the node if it cannot apply a command or a snapshot of the metadata.
+    The node would otherwise serve its partitions with settings that are out of date."""
+
+    def __init__(self, host: GroupHost) -> None:
+        self._host = host
+
+    async def reconcile(self) -> None:
+        replica = self._host.replicas.get(METADATA_GROUP)
+        if replica is not None and isinstance(replica.failure, InvariantViolation | ProtocolError):
+            raise InvariantViolation(str(replica.failure)) from replica.failure
 
 
 class _IdleFiles:

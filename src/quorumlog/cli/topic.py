@@ -66,7 +66,7 @@ _SETTING_OPTIONS = (
         "--table",
         type=bool,
         metavar="on|off",
-        help="Make the topic a table for `quorumlog kv` and locks. It cannot be changed later.",
+        help="Make the topic a table for `quorumlog kv` and locks. It cannot be turned off.",
     ),
     click.option(
         "--cleanup",
