@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import asdict
 from typing import Final
 
 from quorumlog.api._pb import quorumlog_pb2
@@ -27,7 +28,12 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.capacity import with_capacity
 from quorumlog.broker.metadata.level_raise import available_level
 from quorumlog.broker.metadata.levels import level_text
-from quorumlog.broker.metadata.model import NodeInfo, PartitionInfo, check_partition_count
+from quorumlog.broker.metadata.model import (
+    NodeInfo,
+    PartitionInfo,
+    RestoreInfo,
+    check_partition_count,
+)
 from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.port import BrokerPort, ClusterView
@@ -220,6 +226,7 @@ class AdminService(ClusterChanges):
             permissions=metadata.policy.is_on,
             problems=[each for found in problems.values() for each in found],
             reporting_nodes=problems,
+            restored=_restore_message(metadata.restored),
         )
         if metadata.nodes():
             status.feature_level = level_text(metadata.level)
@@ -260,6 +267,7 @@ class AdminService(ClusterChanges):
             unknown_topics=[name for name in names if not metadata.has_topic(name)],
             max_record_bytes=self._limits.max_record_bytes,
             leader=view.leader,
+            restored=_restore_message(metadata.restored),
         )
 
     @aborting
@@ -436,3 +444,7 @@ def create_topic(
         candidates=with_capacity(candidates, topics, limits, partitions, replicas),
     )
     return metadata_pb2.Command(create_topic=command)
+
+
+def _restore_message(restored: RestoreInfo | None) -> quorumlog_pb2.Restore | None:
+    return None if restored is None else quorumlog_pb2.Restore(**asdict(restored))

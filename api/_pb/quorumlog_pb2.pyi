@@ -695,7 +695,7 @@ class ClusterStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ClusterStatus(_message.Message):
-    __slots__ = ("cluster_id", "node_id", "version", "nodes", "leader", "term", "commit_index", "topics", "partitions", "partitions_without_leader", "partitions_moving", "settings", "others", "has_majority", "partitions_under_replicated", "partitions_unknown", "closed", "replicas_closed", "permissions", "feature_level", "available_feature_level", "problems", "reporting_nodes")
+    __slots__ = ("cluster_id", "node_id", "version", "nodes", "leader", "term", "commit_index", "topics", "partitions", "partitions_without_leader", "partitions_moving", "settings", "others", "has_majority", "partitions_under_replicated", "partitions_unknown", "closed", "replicas_closed", "permissions", "feature_level", "available_feature_level", "problems", "reporting_nodes", "restored")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -719,6 +719,7 @@ class ClusterStatus(_message.Message):
     AVAILABLE_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     PROBLEMS_FIELD_NUMBER: _ClassVar[int]
     REPORTING_NODES_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node_id: str
     version: str
@@ -742,7 +743,8 @@ class ClusterStatus(_message.Message):
     available_feature_level: str
     problems: _containers.RepeatedCompositeFieldContainer[Problem]
     reporting_nodes: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., version: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., topics: _Optional[int] = ..., partitions: _Optional[int] = ..., partitions_without_leader: _Optional[int] = ..., partitions_moving: _Optional[int] = ..., settings: _Optional[_Union[ClusterSettings, _Mapping]] = ..., others: _Optional[_Iterable[_Union[GossipMember, _Mapping]]] = ..., has_majority: bool = ..., partitions_under_replicated: _Optional[int] = ..., partitions_unknown: _Optional[int] = ..., closed: _Optional[_Iterable[_Union[ClosedReplica, _Mapping]]] = ..., replicas_closed: _Optional[int] = ..., permissions: bool = ..., feature_level: _Optional[str] = ..., available_feature_level: _Optional[str] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., reporting_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
+    restored: Restore
+    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., version: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., topics: _Optional[int] = ..., partitions: _Optional[int] = ..., partitions_without_leader: _Optional[int] = ..., partitions_moving: _Optional[int] = ..., settings: _Optional[_Union[ClusterSettings, _Mapping]] = ..., others: _Optional[_Iterable[_Union[GossipMember, _Mapping]]] = ..., has_majority: bool = ..., partitions_under_replicated: _Optional[int] = ..., partitions_unknown: _Optional[int] = ..., closed: _Optional[_Iterable[_Union[ClosedReplica, _Mapping]]] = ..., replicas_closed: _Optional[int] = ..., permissions: bool = ..., feature_level: _Optional[str] = ..., available_feature_level: _Optional[str] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., reporting_nodes: _Optional[_Iterable[str]] = ..., restored: _Optional[_Union[Restore, _Mapping]] = ...) -> None: ...
 
 class Problem(_message.Message):
     __slots__ = ("name", "severity", "message", "action", "node", "topic", "group")
@@ -895,20 +897,32 @@ class MetadataRequest(_message.Message):
     def __init__(self, topics: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Metadata(_message.Message):
-    __slots__ = ("cluster_id", "nodes", "topics", "unknown_topics", "max_record_bytes", "leader")
+    __slots__ = ("cluster_id", "nodes", "topics", "unknown_topics", "max_record_bytes", "leader", "restored")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     UNKNOWN_TOPICS_FIELD_NUMBER: _ClassVar[int]
     MAX_RECORD_BYTES_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     nodes: _containers.RepeatedCompositeFieldContainer[Node]
     topics: _containers.RepeatedCompositeFieldContainer[Topic]
     unknown_topics: _containers.RepeatedScalarFieldContainer[str]
     max_record_bytes: int
     leader: str
-    def __init__(self, cluster_id: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[Topic, _Mapping]]] = ..., unknown_topics: _Optional[_Iterable[str]] = ..., max_record_bytes: _Optional[int] = ..., leader: _Optional[str] = ...) -> None: ...
+    restored: Restore
+    def __init__(self, cluster_id: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[Topic, _Mapping]]] = ..., unknown_topics: _Optional[_Iterable[str]] = ..., max_record_bytes: _Optional[int] = ..., leader: _Optional[str] = ..., restored: _Optional[_Union[Restore, _Mapping]] = ...) -> None: ...
+
+class Restore(_message.Message):
+    __slots__ = ("cluster_id", "backup_ms", "restore_ms")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_MS_FIELD_NUMBER: _ClassVar[int]
+    RESTORE_MS_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    backup_ms: int
+    restore_ms: int
+    def __init__(self, cluster_id: _Optional[str] = ..., backup_ms: _Optional[int] = ..., restore_ms: _Optional[int] = ...) -> None: ...
 
 class TransferLeadershipRequest(_message.Message):
     __slots__ = ("topic", "partition", "target", "topic_id")

@@ -12,6 +12,7 @@
     ├── NotFound
     │   ├── UnknownTopic
     │   ├── TopicRecreated         another topic has the name now: has both ids
+    │   │   └── ClusterRestored    the id is from before a restore: has the time of the backup
     │   ├── PartitionOutOfRange
     │   └── UnknownGroup
     ├── TopicExists
@@ -80,6 +81,7 @@ on the wire and printed in ``--json`` output.
 """
 
 import copyreg
+import time
 from collections.abc import Sequence
 from typing import Any, ClassVar, Final, NamedTuple, Protocol
 
@@ -178,9 +180,11 @@ class NotFound(QuorumlogError, LookupError):
 class UnknownTopic(NotFound):
     reason = "UNKNOWN_TOPIC"
 
-    def __init__(self, topic: str) -> None:
+    def __init__(self, topic: str, *, is_restored: bool = False) -> None:
+        where = " in the backup from which the cluster was restored" if is_restored else ""
         super().__init__(
-            f"topic {topic!r} does not exist: create it with `quorumlog topic create {topic}`"
+            f"topic {topic!r} does not exist{where}: create it with "
+            f"`quorumlog topic create {topic}`"
         )
         self.topic = topic
 
@@ -189,7 +193,7 @@ class UnknownTopic(NotFound):
 
 
 class TopicRecreated(NotFound):
-    """The requested topic was deleted, and another one has its name.
+    """The requested topic was deleted or is of another cluster, and another one has its name.
 
     ``topic_id`` is the requested id, and ``current_id`` that of the existing topic.
     """
@@ -197,17 +201,49 @@ class TopicRecreated(NotFound):
     reason = "TOPIC_RECREATED"
 
     def __init__(self, topic: str, topic_id: str, current_id: str) -> None:
-        super().__init__(
-            f"topic {topic!r} was deleted and created again: its id was {topic_id} and is now "
-            f"{current_id}. Offsets, checkpoints and fencing tokens of the deleted topic are not "
-            "valid in the new one: create a new consumer or producer"
-        )
         self.topic = topic
         self.topic_id = topic_id
         self.current_id = current_id
+        super().__init__(self._message(f"its id was {topic_id} and is now {current_id}"))
+
+    def _message(self, ids: str) -> str:
+        # The first part of an id is that of its cluster.
+        if self.topic_id.partition("-")[0] != self.current_id.partition("-")[0]:
+            return (
+                f"topic {self.topic!r} is in another cluster than before: {ids}. Check the address "
+                "of the cluster. If it is correct, create a new consumer or producer"
+            )
+        return (
+            f"topic {self.topic!r} was deleted and created again: {ids}. Offsets, checkpoints and "
+            "fencing tokens of the deleted topic are not valid in the new one: create a new "
+            "consumer or producer"
+        )
 
     def details(self) -> dict[str, str]:
         return {"topic": self.topic, "topic_id": self.topic_id, "current_id": self.current_id}
+
+
+class ClusterRestored(TopicRecreated):
+    """The cluster was restored from a backup, and ``topic_id`` is not of the restored cluster.
+
+    ``backup_ms`` is the time of the backup, in ms since the Unix epoch. The reason is that of the
+    base class, because clients of release 0.2 know only that.
+    """
+
+    def __init__(self, topic: str, topic_id: str, current_id: str, backup_ms: int) -> None:
+        self.backup_ms = backup_ms
+        super().__init__(topic, topic_id, current_id)
+
+    def _message(self, ids: str) -> str:
+        made = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self.backup_ms // 1000))
+        return (
+            f"the cluster was restored from a backup of {made}, so topic {self.topic!r} lacks "
+            f"later writes: {ids}. Offsets and revisions from after the backup are not valid, and "
+            "locks are lost: restart the program, and let it continue from the restored data"
+        )
+
+    def details(self) -> dict[str, str]:
+        return {**super().details(), "backup_ms": str(self.backup_ms)}
 
 
 class PartitionOutOfRange(NotFound):

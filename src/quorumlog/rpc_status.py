@@ -25,6 +25,7 @@ from grpc_status import rpc_status
 from quorumlog.errors import (
     AssignmentLost,
     Closed,
+    ClusterRestored,
     Corrupt,
     DiskFull,
     DuplicateSequence,
@@ -256,7 +257,7 @@ def _rebuilt(
         return kind(message)
     try:
         error = rebuild(metadata)
-    except (KeyError, ValueError):
+    except (KeyError, ValueError, OverflowError, OSError):
         base = next(base for base in kind.__mro__[1:] if base not in _REBUILD)
         return cast(type[QuorumlogError], base)(message)
     error.args = (message,)
@@ -266,7 +267,11 @@ def _rebuilt(
 _REBUILD: Final[Mapping[type[QuorumlogError], Callable[[Mapping[str, str]], QuorumlogError]]] = {
     RecordTooLarge: lambda m: RecordTooLarge(int(m["size_bytes"]), int(m["limit_bytes"])),
     UnknownTopic: lambda m: UnknownTopic(m["topic"]),
-    TopicRecreated: lambda m: TopicRecreated(m["topic"], m["topic_id"], m["current_id"]),
+    TopicRecreated: lambda m: (
+        ClusterRestored(m["topic"], m["topic_id"], m["current_id"], int(m["backup_ms"]))
+        if "backup_ms" in m
+        else TopicRecreated(m["topic"], m["topic_id"], m["current_id"])
+    ),
     PartitionOutOfRange: lambda m: PartitionOutOfRange(
         m["topic"], int(m["partition"]), int(m["partitions"])
     ),

@@ -2,20 +2,26 @@
 
 import json
 import shutil
+from contextlib import suppress
 
+import grpc
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 import quorumlog
 from quorumlog import ComparisonFailed, LeaseEnded, LockLost, RevisionCompacted
+from quorumlog.channels import open_channel
+from quorumlog.client.transport import TABLES_SERVICE
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.inspection.verify import verify_log
 from quorumlog.node.backup import back_up_node, restore_node
+from quorumlog.node.node import Node
 from quorumlog.system import SystemClock, SystemDisk
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.restoring import NUMBERS_PER_MS, LostTime
-from support.local_nodes import client_of
+from support.local_nodes import client_of, config_in
+from support.waiting import until
 
 NOW_MS = 1_800_000_000_000
 YEAR_MS = 365 * 86_400_000
@@ -155,3 +161,37 @@ def test_an_embedded_table_continues_above_its_lost_revisions(tmp_path, monkeypa
         assert last[0] > copied.end_offset > before[0]
     shutil.rmtree(table)
     assert numbers()[1] > last[1]
+
+
+@pytest.mark.slow
+async def test_a_restored_table_is_replicated_compacted_and_read_at_a_follower(tmp_path):
+    async def is_compacted():
+        return len([each async for each in table.history("k")]) < 3
+
+    async def local_get():
+        request = pb.GetRequest(table="t", keys=["k"], local=True, direct=True)
+        async with open_channel(follower.address) as channel:
+            get = channel.unary_unary(f"{TABLES_SERVICE}Get", pb.GetRequest.SerializeToString)
+            with suppress(grpc.RpcError):
+                return [
+                    each.value for each in pb.GetResponse.FromString(await get(request)).entries
+                ]
+
+    async with client_of(tmp_path / "old") as client:
+        for _ in range(3):
+            await client.table("t").put("k", b"old")
+        token = (await client.table("t").lease(ttl_s=1000)).id
+        back_up_node(tmp_path / "old", tmp_path / "backup")
+    restore_node([tmp_path / "backup"], tmp_path / "new")
+    async with Node(config_in(tmp_path / "new", retention_interval_ms=100)) as node:
+        joining = config_in(tmp_path / "second", join=(node.gossip_address,), bootstrap_expect=0)
+        async with Node(joining) as follower, quorumlog.AsyncClient(node.address) as client:
+            await client.alter_topic("t", replicas=2)
+            await until(local_get)
+            table = client.table("t")
+            revision = await table.put("k", b"new")
+            await client.alter_topic("t", min_compaction_lag_ms=0, max_compaction_lag_ms=0)
+            await until(is_compacted)
+            assert await table.put("k", b"") == revision + 1
+            with pytest.raises(LeaseEnded):
+                await table.port.write(pb.Command(renew=token))

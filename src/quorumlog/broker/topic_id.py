@@ -12,7 +12,7 @@ from typing import Final, NewType
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.errors import InvalidArgument
+from quorumlog.errors import ClusterRestored, InvalidArgument, TopicRecreated
 from quorumlog.types import GroupId
 
 TopicId = NewType("TopicId", int)
@@ -42,6 +42,22 @@ def first_group_of(topic_id: TopicId) -> GroupId:
 def is_newer(one: TopicId, other: TopicId) -> bool:
     """Whether ``one`` was created later than ``other``, in the same cluster."""
     return one > other and one >> _GROUP_BITS == other >> _GROUP_BITS
+
+
+def is_of_cluster(topic_id: TopicId, cluster_id: str) -> bool:
+    return topic_id - first_group_of(topic_id) == _upper_half(cluster_id)
+
+
+def changed_id(
+    topic: str, topic_id: TopicId, current: TopicId, backup_ms: int | None
+) -> TopicRecreated:
+    """The error for a request with ``topic_id``, if the topic has the id ``current``.
+
+    ``backup_ms`` is the time of the backup from which the cluster was restored, or None.
+    """
+    if backup_ms is not None and topic_id >> _GROUP_BITS != current >> _GROUP_BITS:
+        return ClusterRestored(topic, text_of(topic_id), text_of(current), backup_ms)
+    return TopicRecreated(topic, text_of(topic_id), text_of(current))
 
 
 def text_of(topic_id: TopicId) -> str:

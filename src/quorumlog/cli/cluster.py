@@ -70,6 +70,11 @@ def _print_status(info: "ClusterInfo") -> None:
     print(
         f"cluster {info.cluster_id}, metadata leader {leader or 'none'} (term {info.term}){level}"
     )
+    if (restored := info.restored) is not None:
+        print(
+            f"restored {local_time(restored.restore_ms)} from backups of cluster "
+            f"{restored.cluster_id}, made {local_time(restored.backup_ms)}"
+        )
     led = info.partitions - info.partitions_without_leader
     counts = [
         plural(info.topics, "topic"),

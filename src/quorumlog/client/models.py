@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Generic, NamedTuple
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.broker.metadata.model import TopicConfig
+from quorumlog.broker.metadata.model import RestoreInfo, TopicConfig
 from quorumlog.broker.topic_id import TopicId, text_of
 from quorumlog.types import Offset, V, reduced_record
 
@@ -308,6 +308,7 @@ class ClusterInfo:
       has reported, and none has found any.
     - ``feature_level``: such as ``"0.3"``; empty if that node does not tell it.
     - ``available_feature_level``: if it is another one, ``raise_feature_level`` can be called.
+    - ``restored``: the restore that has created the cluster, or None.
     """
 
     cluster_id: str
@@ -332,6 +333,7 @@ class ClusterInfo:
     problems: tuple[ProblemInfo, ...] = field(default=(), kw_only=True)
     feature_level: str = field(default="", kw_only=True)
     available_feature_level: str = field(default="", kw_only=True)
+    restored: RestoreInfo | None = field(default=None, kw_only=True)
 
 
 def partition_info(message: pb.Partition) -> PartitionInfo:
@@ -424,7 +426,12 @@ def cluster_info(message: pb.ClusterStatus) -> ClusterInfo:
         message.permissions,
         feature_level=message.feature_level,
         available_feature_level=message.available_feature_level,
+        restored=_restore_info(message.restored) if message.HasField("restored") else None,
     )
+
+
+def _restore_info(message: pb.Restore) -> RestoreInfo:
+    return RestoreInfo(message.cluster_id, message.backup_ms, message.restore_ms)
 
 
 def stop_info(message: pb.CanStopResponse) -> StopInfo:

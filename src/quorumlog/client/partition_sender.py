@@ -12,7 +12,7 @@ from typing import Final, Protocol
 
 from quorumlog.affinity import Affinity
 from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, text_of
+from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.accumulator import OpenBatch, ProducerIdentity, SealedBatch
 from quorumlog.client.batch_queue import BatchQueue
 from quorumlog.client.leader_calls import LeaderCalls
@@ -270,7 +270,7 @@ class PartitionSender:
         self._owner.update_layout(layout.id, layout.partitions)
         if before not in (ANY_TOPIC, self._topic_id):
             self._is_acknowledged = False
-            error = TopicRecreated(self._topic, text_of(before), text_of(self._topic_id))
+            error = self._services.routes.changed_id(self._topic, before, self._topic_id)
             self._fail_batches(self._queue.move_to_new_topic(error))
 
     def _on_response(self, batch: SealedBatch, answer: Answer) -> None:

@@ -20,9 +20,10 @@ from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.topic_id import (
     ANY_TOPIC,
     TopicId,
+    changed_id,
     is_newer,
+    is_of_cluster,
     parse_topic_id,
-    text_of,
     topic_id_of,
 )
 from quorumlog.client.nodes import Nodes
@@ -37,8 +38,11 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
+from quorumlog.logger import get_logger
 from quorumlog.tasks import Tasks, shielded
 from quorumlog.types import MAX_RECORD_BYTES
+
+_log = get_logger(__name__)
 
 METADATA_TIMEOUT_S: Final = 2.0
 """Time limit of one metadata call. Then another node is tried."""
@@ -85,6 +89,9 @@ class Routes:
         """The time until which other replicas are preferred, by address."""
         self._refreshing: dict[str, asyncio.Task[_Topic | QuorumlogError]] = {}
         self._max_record_bytes = MAX_RECORD_BYTES
+        self._cluster_id = ""
+        self._backup_ms: int | None = None
+        """The time of the backup from which the cluster was restored."""
 
     async def identify(self, topic: str) -> TopicLayout:
         """Return the layout of the topic with this name, from the cache if possible.
@@ -205,7 +212,11 @@ class Routes:
         """Raise TopicRecreated if a newer topic than ``topic_id`` is known to have the name."""
         current = self.topic_id(topic)
         if topic_id and current and current != topic_id and not is_newer(topic_id, current):
-            raise TopicRecreated(topic, text_of(topic_id), text_of(current))
+            raise self.changed_id(topic, topic_id, current)
+
+    def changed_id(self, topic: str, topic_id: TopicId, current: TopicId) -> TopicRecreated:
+        """Return the error for ``topic_id``, if the cluster has reported the id ``current``."""
+        return changed_id(topic, topic_id, current, self._backup_ms)
 
     def recreated(self, error: TopicRecreated) -> None:
         """Note that a node knows another topic than the requested one."""
@@ -223,6 +234,21 @@ class Routes:
     def last_used(self, topic: str) -> TopicId:
         """Return the topic that this client used last under the name, or ``ANY_TOPIC``."""
         return self._last_used.get(topic, ANY_TOPIC)
+
+    def _learn_cluster(self, metadata: pb.Metadata) -> None:
+        restored = metadata.restored
+        self._backup_ms = restored.backup_ms if metadata.HasField("restored") else None
+        if self._backup_ms is not None and self._cluster_id not in ("", metadata.cluster_id):
+            # Producers continue without an error, although acknowledged records may be lost.
+            _log.warning(
+                "cluster_restored", cluster_id=metadata.cluster_id, backup_ms=restored.backup_ms
+            )
+        self._cluster_id = metadata.cluster_id
+
+    def _unknown(self, topic: str) -> UnknownTopic:
+        known = self._newest.get(topic)
+        is_foreign = known is not None and not is_of_cluster(known, self._cluster_id)
+        return UnknownTopic(topic, is_restored=is_foreign and self._backup_ms is not None)
 
     def _learn(self, cluster_id: str, message: pb.Topic) -> bool:
         """Cache what a node reports of one topic. Returns False if it reports an older topic.
@@ -329,6 +355,7 @@ class Routes:
             members = (node for node in metadata.nodes if node.standing != "removed")
             self._nodes.learn({node.id: node.address for node in members})
             self._max_record_bytes = max(metadata.max_record_bytes, MAX_RECORD_BYTES)
+            self._learn_cluster(metadata)
             for message in metadata.topics:
                 if message.name == topic:
                     if self._learn(metadata.cluster_id, message):
@@ -341,7 +368,7 @@ class Routes:
                 leader = self._nodes.address_of(metadata.leader) or leader
         if unknown * 2 > self._nodes.known:
             self._topics.pop(topic, None)
-            return UnknownTopic(topic)
+            return self._unknown(topic)
         return self._nodes.exhausted(last_error)
 
     def _counts(self, address: str) -> bool:

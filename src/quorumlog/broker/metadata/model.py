@@ -338,3 +338,18 @@ def check_cluster_settings(message: metadata_pb2.SetCluster) -> None:
         raise InvalidArgument(
             f"at most {MAX_NAMED_VOTERS} voters can be named, not {len(message.named_voters.nodes)}"
         )
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreInfo:
+    """The restore that has created a cluster. Times are in ms since the Unix epoch.
+
+    Attributes:
+        cluster_id: the cluster that was backed up.
+        backup_ms: when the oldest of the backups was complete.
+        restore_ms: when they were restored.
+    """
+
+    cluster_id: str
+    backup_ms: int
+    restore_ms: int

@@ -17,6 +17,7 @@ key                   value
 ``permissions``       ``{on, rules, tokens, subjects}``; only if any of them is set. Releases that
                       would ignore it do not read format 6
 ``level``             the feature level, such as ``0.3``; only after it was raised
+``restored``          ``[cluster_id, backup_ms, restore_ms]``; only in a restored cluster
 ====================  ==========================================================================
 
 ``settings`` and ``config`` contain the settings that release 0.1 does not have only if they differ
@@ -35,7 +36,7 @@ The caller that stores the bytes adds a checksum.
 
 import json
 from collections.abc import Collection, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, astuple, dataclass, field
 from typing import Any, Final
 
 from quorumlog.broker.metadata.levels import FIELDS, LEVEL_0_1, Level, level_text, parse_level
@@ -45,6 +46,7 @@ from quorumlog.broker.metadata.model import (
     MembershipStatus,
     NodeInfo,
     PartitionInfo,
+    RestoreInfo,
     Topic,
     TopicConfig,
 )
@@ -61,7 +63,7 @@ _READABLE: Final = (1, 2, 3, 4, FORMAT, _WITH_PERMISSIONS, _WITH_LEVEL)
 
 _KEYS: Final = {
     *("format", "applied_index", "next_group", "next_producer_id", "free_index"),
-    *("nodes", "removed", "voters", "settings", "topics", "permissions", "level"),
+    *("nodes", "removed", "voters", "settings", "topics", "permissions", "level", "restored"),
 }
 _TOPIC_KEYS: Final = {"name", "replicas", "config", "partitions", "fsync"}
 _SETTINGS_OF_0_1: Final = {
@@ -89,6 +91,7 @@ class Contents:
     policy: Policy = field(default_factory=Policy)
     level: Level | None = None
     """None: no command has raised the feature level."""
+    restored: RestoreInfo | None = None
 
 
 def encode(contents: Contents) -> bytes:
@@ -122,6 +125,8 @@ def encode(contents: Contents) -> bytes:
         tree |= {"format": _WITH_PERMISSIONS, "permissions": encode_policy(contents.policy)}
     if contents.level is not None:
         tree |= {"format": _WITH_LEVEL, "level": level_text(contents.level)}
+    if contents.restored is not None:
+        tree["restored"] = astuple(contents.restored)
     return json.dumps(tree, sort_keys=True, separators=(",", ":")).encode()
 
 
@@ -190,9 +195,14 @@ def decode(encoded: bytes) -> Contents:
             int(tree["free_index"]),
             decode_policy(tree["permissions"]) if has_permissions else Policy(),
             parse_level(tree["level"]) if tree["format"] == _WITH_LEVEL else None,
+            _decode_restore(*tree["restored"]) if "restored" in tree else None,
         )
     except (ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
         raise ProtocolError(f"not a metadata snapshot: {error!r}") from error
+
+
+def _decode_restore(cluster_id: str, backup_ms: int, restore_ms: int) -> RestoreInfo:
+    return RestoreInfo(str(cluster_id), int(backup_ms), int(restore_ms))
 
 
 def _decode_node(

@@ -28,6 +28,7 @@ from quorumlog.broker.metadata.model import (
     MembershipStatus,
     NodeInfo,
     PartitionInfo,
+    RestoreInfo,
     Topic,
     TopicConfig,
     check_cleanup,
@@ -45,7 +46,7 @@ from quorumlog.broker.metadata.placement import (
 )
 from quorumlog.broker.metadata.snapshot import Contents
 from quorumlog.broker.metadata.tables import NodeTable, PartitionTable
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, is_newer, text_of, topic_id_of
+from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, changed_id, is_newer, text_of, topic_id_of
 from quorumlog.errors import (
     InvalidArgument,
     InvariantViolation,
@@ -73,6 +74,7 @@ class MetadataState:
         free_index: no node needs the batches of the log through this index any more.
         settings: the settings of the cluster.
         policy: its tokens and rules.
+        restored: the restore that has created the cluster, or None.
     """
 
     def __init__(self) -> None:
@@ -83,6 +85,7 @@ class MetadataState:
         self.free_index = 0
         self.settings = ClusterSettings()
         self.policy = Policy()
+        self.restored: RestoreInfo | None = None
         self._raised_level: Level | None = None
         self._nodes = NodeTable()
         self._partitions = PartitionTable()
@@ -142,7 +145,9 @@ class MetadataState:
                 f"this node knows topic {topic!r} with the id {text_of(current)}, which is older "
                 f"than {text_of(topic_id)}: its metadata is not up to date yet"
             )
-        raise TopicRecreated(topic, text_of(topic_id), text_of(current))
+        raise changed_id(
+            topic, topic_id, current, self.restored.backup_ms if self.restored else None
+        )
 
     def group(self, group: GroupId) -> PartitionInfo | None:
         """The partition of ``group``; None if it does not exist. Fast."""
@@ -488,6 +493,7 @@ class MetadataState:
                 self.free_index,
                 self.policy,
                 self._raised_level,
+                self.restored,
             )
         )
 
@@ -504,6 +510,7 @@ class MetadataState:
         self.next_producer_id = contents.next_producer_id
         self.settings, self.free_index = contents.settings, contents.free_index
         self.policy, self._raised_level = contents.policy, contents.level
+        self.restored = contents.restored
         self._nodes = NodeTable(
             contents.nodes, contents.removed, contents.voters, contents.voters_index
         )

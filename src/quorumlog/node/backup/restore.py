@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
+from quorumlog.broker.metadata.model import RestoreInfo
 from quorumlog.embedded.opening import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import (
@@ -161,8 +162,9 @@ class _Restore:
         self._keys = keys
         self._allow_missing = allow_missing
         self._newest = self._find_newest(backups)
-        backup_ms = min(manifest_of(disk, each)["created_ms"] for each in backups)
-        self._lost = LostTime(backup_ms, clock.wall_ms())
+        manifests = [manifest_of(disk, each) for each in backups]
+        self._lost = LostTime(min(each["created_ms"] for each in manifests), clock.wall_ms())
+        self._info = RestoreInfo(manifests[0]["cluster_id"], *self._lost)
 
     def run(self, data_dir: str) -> RestoredNode:
         disk = self._disk
@@ -228,6 +230,7 @@ class _Restore:
             metadata,
             next_group=metadata.next_group + SKIPPED_GROUPS,
             next_producer_id=self._lost.number_after(metadata.next_producer_id),
+            restored=self._info,
         )
 
     def _copy_partition(self, group: GroupId, cluster: NewCluster) -> None:
