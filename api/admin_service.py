@@ -26,14 +26,10 @@ from quorumlog.api.status import CallContext, aborting
 from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.capacity import with_capacity
+from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.metadata.level_raise import available_level
 from quorumlog.broker.metadata.levels import level_text
-from quorumlog.broker.metadata.model import (
-    NodeInfo,
-    PartitionInfo,
-    RestoreInfo,
-    check_partition_count,
-)
+from quorumlog.broker.metadata.model import NodeInfo, RestoreInfo, check_partition_count
 from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.port import BrokerPort, ClusterView
@@ -46,7 +42,7 @@ from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable
 from quorumlog.logger import get_logger
 from quorumlog.ports import Member
 from quorumlog.rpc_status import clip
-from quorumlog.types import PAGE_BYTES, NodeId
+from quorumlog.types import PAGE_BYTES, GroupId, NodeId
 
 DEFAULT_REPLICAS: Final = 3
 
@@ -287,24 +283,26 @@ class AdminService(ClusterChanges):
         leader = await self._broker.transfer_leadership(
             request.topic, request.partition, target, topic_id
         )
-        await self._prefer(partition, leader)
+        await self._prefer(partition.group, leader)
         return quorumlog_pb2.TransferLeadershipResponse(leader=leader)
 
-    async def _prefer(self, partition: PartitionInfo, leader: NodeId) -> None:
+    async def _prefer(self, group: GroupId, leader: NodeId) -> None:
         """Make ``leader`` the first replica, which is the preferred leader.
 
         If the metadata cannot be changed now, the leadership soon returns to the previous one.
         """
-        target = partition.target
-        if leader not in target or leader == target[0]:
-            return
-        wanted = (leader, *(node for node in target if node != leader))
-        command = metadata_pb2.AssignReplicas(group=partition.group, wanted=wanted)
         try:
             async with asyncio.timeout(_PREFER_TIMEOUT_S):
-                await self._apply_command(metadata_pb2.Command(assign_replicas=command))
+                # The command names all replicas. With old metadata, it would move them back.
+                await self._apply_command(BARRIER)
+                partition = self._broker.metadata.group(group)
+                target = partition.target if partition is not None else ()
+                if leader in target[1:]:
+                    wanted = (leader, *(node for node in target if node != leader))
+                    command = metadata_pb2.AssignReplicas(group=group, wanted=wanted)
+                    await self._apply_command(metadata_pb2.Command(assign_replicas=command))
         except (QuorumlogError, TimeoutError) as error:
-            _log.warning("leader_not_preferred", group=partition.group, error=str(error))
+            _log.warning("leader_not_preferred", group=group, error=str(error))
 
     async def _problems(
         self, view: ClusterView

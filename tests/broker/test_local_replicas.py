@@ -80,7 +80,7 @@ class Kept:
             rng=rng,
         )
         self.is_durable = True
-        self.is_caught_up = True
+        self.is_confirmed = True
         self.requeued = asyncio.Event()
         self.reconciler = LocalReplicaReconciler(
             node_id=NODE,
@@ -88,7 +88,7 @@ class Kept:
             metadata=self.metadata,
             log_config=log_config,
             is_durable=lambda: self.is_durable,
-            is_caught_up=lambda: self.is_caught_up,
+            is_confirmed=lambda group, index: self.is_confirmed,
             requeue=self.requeued.set,
             capacity=capacity,
         )
@@ -177,12 +177,12 @@ async def test_a_closed_and_reassigned_partition_waits_for_newer_metadata() -> N
     kept.disk.bad = "groups/1"
     await kept.reconciler.reconcile()
     reported(kept, ordered(kept, "b"), "b", settled_index=9)
-    kept.is_caught_up = False
+    kept.is_confirmed = False
     for _ in range(10):
         assert (await kept.reconciler.reconcile() or 0) > 0.1
         await asyncio.sleep(1.1)
     kept.disk.bad = ""
-    kept.is_caught_up = True
+    kept.is_confirmed = True
     await kept.reconciler.reconcile()
     assert kept.reconciler.closed == {}
     await kept.host.close()
@@ -352,11 +352,11 @@ async def test_a_replica_reassigned_while_the_node_was_down_is_removed_at_its_st
     reported(kept, ordered(kept, "b"), "b", settled_index=9)
     after = Kept(kept.disk)
     after.metadata.restore(kept.metadata.snapshot())
-    after.is_caught_up = False  # the group may have been assigned to it again
+    after.is_confirmed = False  # the group may have been assigned to it again
     held = after.disk.list_directory("groups/1")
     assert await after.reconciler.reconcile() is not None
     assert after.disk.list_directory("groups/1") == held
-    after.is_caught_up = True
+    after.is_confirmed = True
     await after.reconciler.reconcile()
     assert after.disk.list_directory("groups/1") == ["hard-state", "lock", "recovering"]
     after.apply(pb.Command(delete_topic=pb.DeleteTopic(name="t")))

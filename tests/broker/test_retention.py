@@ -66,6 +66,7 @@ class Kept:
                 metadata=self.metadata,
                 clock=self.cluster.hosts[node].clock,
                 config=self.config,
+                confirm=lambda: asyncio.sleep(0, result=True),
             )
         return await self.cluster.leader()
 

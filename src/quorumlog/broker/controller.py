@@ -23,6 +23,7 @@ from quorumlog.broker.peer_calls import PeerCalls, Unreachable
 from quorumlog.broker.reconcilers.claim_check import ClaimCheck, is_address
 from quorumlog.broker.reconcilers.compaction import CompactionReconciler
 from quorumlog.broker.reconcilers.drain import DrainReconciler
+from quorumlog.broker.reconcilers.freshness import MetadataFreshness
 from quorumlog.broker.reconcilers.gossip_view import GossipView
 from quorumlog.broker.reconcilers.key_indexes import KeyIndexReconciler, KeyStores
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig, LeaderBalanceReconciler
@@ -117,6 +118,7 @@ class Controller:
         retention, balance = retention or RetentionConfig(), balance or BalanceConfig()
         self._replica_loop = ReconcileLoop()
         self._index_loop = ReconcileLoop()
+        self._freshness_loop = ReconcileLoop()
         self._registration_loop = ReconcileLoop(interval_s=_INTERVAL_S)
         self._reassignment_loop = ReconcileLoop(delay_s=_DELAY_S)
         self._drain_loop = ReconcileLoop(delay_s=_DELAY_S)
@@ -147,13 +149,19 @@ class Controller:
             require_level=require_level,
         )
         self.propose_here = proposer.propose_here
+        self._freshness = freshness = MetadataFreshness(
+            metadata=self.metadata,
+            propose=self.propose,
+            requeue=self._freshness_loop.trigger,
+            on_confirmed=self._metadata_confirmed,
+        )
         self._local_replicas = local_replicas = LocalReplicaReconciler(
             node_id=node_id,
             host=host,
             metadata=self.metadata,
             log_config=log_config,
             is_durable=partial(is_durable_here, host, self.metadata),
-            is_caught_up=lambda: self.caught_up,
+            is_confirmed=partial(freshness.is_confirmed, "deletion"),
             requeue=self._replica_loop.trigger,
             capacity=capacity,
         )
@@ -177,7 +185,12 @@ class Controller:
         )
         self.key_indexes = self._key_indexes.indexes
         self._retention = RetentionReconciler(
-            node_id=node_id, host=host, metadata=self.metadata, clock=host.clock, config=retention
+            node_id=node_id,
+            host=host,
+            metadata=self.metadata,
+            clock=host.clock,
+            config=retention,
+            confirm=freshness.confirm,
         )
         self.cleaned = self._retention.partitions.cleaned
         host.space.on_low(self.retention_loop.trigger)
@@ -220,6 +233,7 @@ class Controller:
             host=host,
             metadata=self.metadata,
             is_alive=self.gossip.is_alive,
+            is_confirmed=partial(freshness.is_confirmed, "members"),
             propose=self.propose,
             requeue=self._reassignment_loop.trigger,
         )
@@ -301,6 +315,7 @@ class Controller:
             asyncio.create_task(work)
             for work in (
                 self._replica_loop.run(self._local_replicas),
+                self._freshness_loop.run(self._freshness),
                 self._index_loop.run(self._key_indexes),
                 self._registration_loop.run(first),
                 self._reassignment_loop.run(self._reassignment),
@@ -473,6 +488,10 @@ class Controller:
             self._index_loop.trigger()
             self._reassignment_loop.trigger()
             self._drain_loop.trigger()
+
+    def _metadata_confirmed(self) -> None:
+        self._replica_loop.trigger()
+        self._reassignment_loop.trigger()
 
     def _batch_applied(self) -> None:
         # The replica counts the batch as applied, and may serve, only after this call.

@@ -1,5 +1,7 @@
 """Decodes the commands of the metadata group, and checks what does not depend on its state."""
 
+from typing import Final
+
 from google.protobuf.message import DecodeError
 
 from quorumlog.broker._pb import metadata_pb2
@@ -16,6 +18,10 @@ from quorumlog.broker.metadata.permissions import check_change
 from quorumlog.errors import InvalidArgument
 from quorumlog.names import check_topic_name
 from quorumlog.rpc_status import error_from
+
+BARRIER: Final = metadata_pb2.Command(replicas_moved=metadata_pb2.ReplicasMoved())
+"""A command that changes nothing. The index in its result covers all commands that were committed
+before. The leader answers it as a read. Leaders of releases 0.1 and 0.2 append it."""
 
 
 def parse_command(encoded: bytes) -> metadata_pb2.Command:

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.commands import check_command, parse_command, raise_for
+from quorumlog.broker.metadata.commands import BARRIER, check_command, parse_command, raise_for
 from quorumlog.broker.metadata.events import Change
 from quorumlog.broker.metadata.level_raise import mark_directories
 from quorumlog.broker.metadata.levels import Level, check_level, parse_level, raise_command
@@ -79,6 +79,10 @@ class MetadataProposer:
             await mark_directories(self._metadata, level, self._require_level)
         else:
             check_level(command, self._metadata.level)
+        if command == BARRIER:
+            async with asyncio.timeout(_TIMEOUT_S):
+                await self._replica().read_barrier()
+            return metadata_pb2.Result(index=self._metadata.applied_index)
         return await self._commit(encoded)
 
     async def _require_level(self, node: NodeId, level: Level, is_trial: bool) -> None:

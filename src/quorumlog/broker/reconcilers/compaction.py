@@ -13,12 +13,13 @@ A partition has one horizon at a time. Otherwise new tombstones would postpone t
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import takewhile
 from typing import Final, NamedTuple
 
 from quorumlog.broker.metadata.model import COMPACT, DELETE, SCAVENGE, UNSET
 from quorumlog.broker.partition.compaction_state import CompactionState
-from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions
+from quorumlog.broker.reconcilers.open_partitions import Deletion, OpenPartition, OpenPartitions
 from quorumlog.broker.reconcilers.partition_ages import PartitionAges
 from quorumlog.broker.reconcilers.retention import BUSY_INTERVAL_S
 from quorumlog.log.cleaning.compaction_plan import clean_point_of, has_tombstones_before
@@ -61,6 +62,7 @@ class CompactionReconciler:
         self._busy_interval_s = min(interval_s, BUSY_INTERVAL_S)
         self._on_committed = on_committed
         self._proposed: set[GroupId] = set()
+        self._decided: list[Deletion] = []
 
     async def reconcile(self) -> float | None:
         """Take the next step in each partition. The next call is due soon if there was one."""
@@ -73,6 +75,8 @@ class CompactionReconciler:
             if replica.serving and not replica.is_low_on_space:
                 with self._partitions.isolated(replica, "compaction_failed"):
                     is_busy |= await self._step(partition)
+        decided, self._decided = self._decided, []
+        await self._partitions.propose_confirmed(decided, "compaction_failed")
         return self._busy_interval_s if is_busy else None
 
     async def _step(self, partition: OpenPartition) -> bool:
@@ -113,9 +117,9 @@ class CompactionReconciler:
             return False
         offset, applied = ready[-1].next_offset, replica.applied_index
         if config.cleanup == COMPACT:
-            self._propose(partition, CompactionState(compacted_to=offset, commands_through=applied))
+            self._decide(partition, CompactionState(compacted_to=offset, commands_through=applied))
         else:
-            self._propose(partition, CompactionState(scavenged_to=offset, commands_through=applied))
+            self._decide(partition, CompactionState(scavenged_to=offset, commands_through=applied))
         return True
 
     # -- tombstones ----------------------------------------------------------------------------
@@ -141,7 +145,7 @@ class CompactionReconciler:
 
     def _release_tombstones(self, partition: OpenPartition) -> bool:
         """Let the replicas remove the tombstones before the horizon, if that is due."""
-        name, config, replica, machine = partition
+        _, config, replica, machine = partition
         offset = machine.compaction.horizon_offset
         horizon = _Records(offset, machine.compaction.horizon_ms)
         is_old, is_overdue = (
@@ -154,20 +158,31 @@ class CompactionReconciler:
         behind = _checkpoints_before(partition, offset)
         if not is_old or (behind and not is_overdue):
             return False
-        self._propose(partition, CompactionState(tombstones_before=offset))
-        if behind:
-            _log.warning(
-                "tombstones_removed_unread",
-                partition=name,
-                before_offset=offset,
-                checkpoints=behind,
-            )
+        self._decide(partition, CompactionState(tombstones_before=offset), unread_by=behind)
         return True
 
-    def _propose(self, partition: OpenPartition, state: CompactionState) -> None:
-        replica = partition.replica
+    def _decide(
+        self, partition: OpenPartition, state: CompactionState, unread_by: Sequence[str] = ()
+    ) -> None:
+        """Propose ``state`` at the end of this call, if the settings are confirmed then."""
+        propose = partial(self._propose, partition, state, unread_by)
+        self._decided.append(Deletion(partition, partition.replica.core.term, propose))
+
+    def _propose(
+        self, partition: OpenPartition, state: CompactionState, unread_by: Sequence[str] = ()
+    ) -> None:
+        replica, before = partition.replica, state.tombstones_before
+        if not set(_checkpoints_before(partition, before)) <= set(unread_by):
+            return  # a checkpoint was set since the decision
         outcome = replica.propose(partition.machine.compaction_draft(state))
         self._proposed.add(replica.group)
+        if unread_by:
+            _log.warning(
+                "tombstones_removed_unread",
+                partition=partition.name,
+                before_offset=before,
+                checkpoints=unread_by,
+            )
 
         def ended(_: "asyncio.Future[object]") -> None:
             self._proposed.discard(replica.group)

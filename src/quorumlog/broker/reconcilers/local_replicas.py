@@ -38,7 +38,7 @@ interpreter's lock."""
 _DURABLE_POLL_S: Final = 0.02
 """How often to check whether the log of the metadata is durable, while partitions wait for it."""
 
-_CAUGHT_UP_POLL_S: Final = 0.5
+_CONFIRMED_POLL_S: Final = 0.5
 """How often to check whether the metadata is up to date, while replicas wait to be deleted."""
 
 _LIST_RETRY_S: Final = 1.0
@@ -82,7 +82,7 @@ class LocalReplicaReconciler:
         metadata: MetadataState,
         log_config: Callable[[TopicConfig], LogConfig],
         is_durable: Callable[[], bool],
-        is_caught_up: Callable[[], bool],
+        is_confirmed: Callable[[GroupId, int], bool],
         requeue: Callable[[], None],
         capacity: PartitionCapacity | None = None,
     ) -> None:
@@ -91,8 +91,8 @@ class LocalReplicaReconciler:
             log_config: makes the settings of a partition's log from those of its topic.
             is_durable: tells whether all commands that ``metadata`` has applied are durable on this
                 node.
-            is_caught_up: tells whether ``metadata`` contains everything that was committed before
-                this node started.
+            is_confirmed: tells whether ``metadata`` was confirmed after the reassignment of a group
+                that began at this index.
             requeue: triggers another :meth:`reconcile`.
             capacity: limits the number of open partitions; None: no limit.
         """
@@ -106,7 +106,7 @@ class LocalReplicaReconciler:
         self._metadata = metadata
         self._log_config = log_config
         self._is_durable = is_durable
-        self._is_caught_up = is_caught_up
+        self._is_confirmed = is_confirmed
         self._requeue = requeue
         self._capacity = capacity
         self._stored: frozenset[GroupId] = frozenset()
@@ -153,7 +153,7 @@ class LocalReplicaReconciler:
         for group in tuple(self._removed):
             await self._attempt(group, partial(self._remove, group))
         if not await self._release_unassigned():
-            waits_s.append(_CAUGHT_UP_POLL_S)
+            waits_s.append(_CONFIRMED_POLL_S)
         self._waits_for_disk = False
         await self._open_assigned()
         if self._waits_for_disk:
@@ -272,20 +272,19 @@ class LocalReplicaReconciler:
     async def _release_unassigned(self) -> bool:
         """Delete the replicas that are not assigned to this node any more.
 
-        Returns false if there are some and the metadata is not up to date. One of them may have
-        been assigned to this node again in the meantime. To delete it would be safe, but it would
-        have to be copied again."""
-        unassigned = self._unassigned()
-        if unassigned and not self._is_caught_up():
-            return False
-        for group in unassigned:
-            await self._attempt(group, partial(self._release, group))
-        return True
-
-    def _unassigned(self) -> list[GroupId]:
-        """The existing groups of which this node has data that it need not keep."""
-        here = {*self._host.replicas, *self._leftovers} - {METADATA_GROUP}
-        return [group for group in sorted(here) if self._is_unassigned(group)]
+        Returns false if some wait for a confirmation of the metadata. They may have been assigned
+        to this node again in the meantime. To delete them would be safe, but they would have to be
+        copied again."""
+        are_confirmed = True
+        for group in sorted({*self._host.replicas, *self._leftovers} - {METADATA_GROUP}):
+            partition = self._metadata.group(group)
+            if partition is None or not self._is_unassigned(group):
+                continue
+            if self._is_confirmed(group, partition.reassignment_index):
+                await self._attempt(group, partial(self._release, group))
+            else:
+                are_confirmed = False
+        return are_confirmed
 
     def _is_unassigned(self, group: GroupId) -> bool:
         partition = self._metadata.group(group)

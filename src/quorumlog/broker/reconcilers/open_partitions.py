@@ -1,6 +1,6 @@
 """The open partitions of this node, for reconcilers that work on each of them in turn."""
 
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -34,6 +34,14 @@ class OpenPartition(NamedTuple):
     machine: PartitionMachine
 
 
+class Deletion(NamedTuple):
+    """A command that deletes records by the settings of ``partition``, before it is proposed."""
+
+    partition: OpenPartition
+    term: int
+    propose: Callable[[], None]
+
+
 @dataclass(slots=True)
 class Cleaned:
     """What retention and compaction have done since the node started."""
@@ -48,11 +56,19 @@ class Cleaned:
 class OpenPartitions:
     """Iterate over it to get the partitions whose replicas are open and not fenced."""
 
-    def __init__(self, node_id: NodeId, host: GroupHost, metadata: MetadataState) -> None:
+    def __init__(
+        self,
+        node_id: NodeId,
+        host: GroupHost,
+        metadata: MetadataState,
+        confirm: Callable[[], Awaitable[bool]],
+    ) -> None:
+        """``confirm`` waits until ``metadata`` is up to date, and returns whether it is."""
         self.cleaned = Cleaned()
         self._node_id = node_id
         self._host = host
         self._metadata = metadata
+        self._confirm = confirm
         self._damaged: dict[GroupId, Replica] = {}
         """Replicas with a damaged segment that was already logged."""
 
@@ -68,6 +84,18 @@ class OpenPartitions:
                 )
             else:
                 replica.fail(InvariantViolation(f"group {replica.group} is not a partition"))
+
+    async def propose_confirmed(self, deletions: Sequence[Deletion], failed_event: str) -> None:
+        """Propose the ``deletions`` whose settings are still in force. So no record is deleted by
+        a setting that an operator had changed before this call."""
+        if not deletions or not await self._confirm():
+            return
+        for (_, config, replica, _), term, propose in deletions:
+            if self._metadata.group(replica.group) is None or replica.core.term != term:
+                continue
+            if self._metadata.topic_of(replica.group).config == config:
+                with self.isolated(replica, failed_event):
+                    propose()
 
     @contextmanager
     def isolated(self, replica: Replica, failed_event: str) -> Iterator[None]:

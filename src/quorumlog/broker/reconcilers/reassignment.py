@@ -5,6 +5,7 @@ voters in one step (joint consensus, Raft §6), only if a majority of the new vo
 reports the change to the metadata once it is committed (docs/decisions/0003, decision 11). It
 stores no state: each call compares the assignment with the configuration in the log. So the next
 leader continues where this one stopped, and a new assignment takes effect during a reassignment.
+Before its first step, a leader confirms that its metadata is not older than that of earlier ones.
 """
 
 import asyncio
@@ -100,15 +101,21 @@ class ReassignmentReconciler:
         host: GroupHost,
         metadata: MetadataState,
         is_alive: Callable[[NodeId], bool],
+        is_confirmed: Callable[[GroupId, int], bool],
         propose: Callable[[metadata_pb2.Command], Awaitable[metadata_pb2.Result]],
         requeue: Callable[[], None],
     ) -> None:
-        """``is_alive`` tells whether gossip sees a node alive; ``requeue`` triggers another
-        :meth:`reconcile`."""
+        """
+        Args:
+            is_alive: tells whether gossip sees a node alive.
+            is_confirmed: tells whether ``metadata`` was confirmed in this term of a group.
+            requeue: triggers another :meth:`reconcile`.
+        """
         self._node_id = node_id
         self._host = host
         self._metadata = metadata
         self._is_alive = is_alive
+        self._is_confirmed = is_confirmed
         self._propose = propose
         self._requeue = requeue
         self._reporting: asyncio.Task[None] | None = None
@@ -170,6 +177,8 @@ class ReassignmentReconciler:
         new_voters = [node for node in target if node not in members.voters]
         if step is None and not new_voters and set(members.voters) == set(target):
             return self._completed(replica, partition)
+        if not self._is_confirmed(replica.group, core.term):
+            return _Progress(is_complete=False)
         # A replica that its node cannot open does not count: it may never catch up, and would keep
         # other reassignments from beginning.
         is_catching_up = bool(new_voters) and all(

@@ -8,13 +8,13 @@ the records are deleted for readers, but the files remain.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions
+from quorumlog.broker.reconcilers.open_partitions import Deletion, OpenPartition, OpenPartitions
 from quorumlog.broker.reconcilers.partition_ages import PartitionAges
 from quorumlog.errors import (
     ConfigError,
@@ -75,9 +75,11 @@ class RetentionReconciler:
         metadata: MetadataState,
         clock: Clock,
         config: RetentionConfig,
+        confirm: Callable[[], Awaitable[bool]],
     ) -> None:
-        """``clock`` must be the clock that timestamps the batches: ``host.clock``."""
-        self.partitions = OpenPartitions(node_id, host, metadata)
+        """``clock`` must be the clock that timestamps the batches: ``host.clock``. ``confirm``
+        waits until ``metadata`` is up to date, and returns whether it is."""
+        self.partitions = OpenPartitions(node_id, host, metadata, confirm)
         self.ages = PartitionAges(host, clock)
         self._host = host
         self._clock = clock
@@ -99,13 +101,15 @@ class RetentionReconciler:
         An error in one partition does not affect the others.
         """
         is_busy = False
+        deletions: list[Deletion] = []
         self.ages.update()
         for partition in self.partitions:
             with self.partitions.isolated(partition.replica, "retention_failed"):
-                is_busy |= await self._delete_due_in(partition)
+                is_busy |= await self._delete_due_in(partition, deletions)
+        await self.partitions.propose_confirmed(deletions, "retention_failed")
         return is_busy
 
-    async def _delete_due_in(self, partition: OpenPartition) -> bool:
+    async def _delete_due_in(self, partition: OpenPartition, deletions: list[Deletion]) -> bool:
         name, config, replica, machine = partition
         limits = config.retention
         if not limits.is_limited and machine.log_start.offset == 0:
@@ -117,7 +121,7 @@ class RetentionReconciler:
         is_busy = self._roll(replica, self.ages.of(replica, _RETENTION), limits)
         is_older = self.ages.is_older(replica, _RETENTION, limits.age_s)
         if replica.serving and replica.group not in self._proposed:
-            is_busy |= self._propose(replica, machine, segments, limits, is_older, name)
+            is_busy |= self._decide(partition, segments, is_older, deletions)
         if not _is_deletable(segments[0], machine.log_start):
             return is_busy
         last = segments[min(len(segments), SEGMENTS_PER_TURN) - 1]
@@ -150,17 +154,17 @@ class RetentionReconciler:
         replica.trimmer.roll()
         return True
 
-    def _propose(
+    def _decide(
         self,
-        replica: Replica,
-        machine: PartitionMachine,
+        partition: OpenPartition,
         segments: Sequence[SegmentInfo],
-        limits: Retention,
         is_older: IsOlder,
-        name: str,
+        deletions: list[Deletion],
     ) -> bool:
-        """At the leader: propose a later start of the log, or the removal of more files, if due."""
-        start = machine.log_start
+        """At the leader: add a later start of the log to ``deletions``, or propose the removal of
+        more files, if due."""
+        _, config, replica, machine = partition
+        start, limits = machine.log_start, config.retention
         expired = Deletable(start.offset, ())
         if limits.is_limited:
             expired = find_deletable(segments, limits, is_older, replica.high_watermark.value)
@@ -170,9 +174,23 @@ class RetentionReconciler:
         frees_segments = any(
             _is_deletable(each, after) and not _is_deletable(each, start) for each in segments[:-1]
         )
-        if offset <= start.offset and not frees_segments:
-            return False
-        outcome = replica.propose(machine.start_draft(offset, free_index), uses_reserve=True)
+        propose = partial(self._propose, partition, segments, after, expired)
+        if offset > start.offset:
+            deletions.append(Deletion(partition, replica.core.term, propose))
+        elif frees_segments:
+            propose()
+        return offset > start.offset or frees_segments
+
+    def _propose(
+        self,
+        partition: OpenPartition,
+        segments: Sequence[SegmentInfo],
+        after: LogStart,
+        expired: Deletable,
+    ) -> None:
+        name, _, replica, machine = partition
+        start, offset = machine.log_start, after.offset
+        outcome = replica.propose(machine.start_draft(offset, after.free_index), uses_reserve=True)
         self._proposed[replica.group] = outcome
 
         def ended(done: "asyncio.Future[object]") -> None:
@@ -185,7 +203,6 @@ class RetentionReconciler:
                 log_deletion(name, replica.group, start.offset, offset, reason, bytes=size_bytes)
 
         outcome.add_done_callback(ended)
-        return True
 
 
 def log_deletion(
