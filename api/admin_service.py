@@ -25,11 +25,10 @@ from quorumlog.api.metadata_commands import apply_command
 from quorumlog.api.status import CallContext, aborting
 from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.capacity import with_capacity
 from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.metadata.level_raise import available_level
 from quorumlog.broker.metadata.levels import level_text
-from quorumlog.broker.metadata.model import NodeInfo, RestoreInfo, check_partition_count
+from quorumlog.broker.metadata.model import NodeInfo, RestoreInfo
 from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.port import BrokerPort, ClusterView
@@ -101,7 +100,8 @@ class AdminService(ClusterChanges):
             led = await self._broker.led_groups([partition.group for _, partition, _ in moves])
             check_reassignments(metadata, moves, alive, led)
         elif request.partitions:
-            candidates = _nodes_with_capacity(self._broker, request, candidates)
+            replicas = self._broker.metadata.topic(request.name).replicas
+            candidates = within_reach(alive, self._broker.cluster_status().unreachable, replicas)
         command = metadata_pb2.AlterTopic(
             name=request.name,
             partitions=request.partitions,
@@ -394,24 +394,6 @@ def _gossip_endpoint(member: Member) -> str:
     return f"{host}:{member.port}"
 
 
-def _nodes_with_capacity(
-    broker: BrokerPort, request: quorumlog_pb2.AlterTopicRequest, candidates: list[NodeId]
-) -> list[NodeId]:
-    """Return those of ``candidates`` that have capacity for the partitions to be added.
-
-    Raises InvalidArgument, UnknownTopic.
-    """
-    check_partition_count(request.partitions)
-    metadata = broker.metadata
-    topic = metadata.topic(request.name)
-    added = request.partitions - len(topic.partitions)
-    if added <= 0:
-        return candidates
-    limits, unreachable = broker.partition_limits(), broker.cluster_status().unreachable
-    candidates = within_reach(candidates, unreachable, topic.replicas)
-    return with_capacity(candidates, metadata.topics(), limits, added, topic.replicas)
-
-
 def create_topic(
     broker: BrokerPort, request: quorumlog_pb2.CreateTopicRequest
 ) -> metadata_pb2.Command:
@@ -420,7 +402,6 @@ def create_topic(
 
     Raises:
         Unavailable: the cluster has enough nodes, but not all of them are up.
-        InvalidArgument: the nodes cannot hold that many more partitions.
     """
     candidates = broker.alive_nodes()
     known = {*broker.cluster_status().roles, *(node.id for node in broker.metadata.nodes())}
@@ -430,16 +411,12 @@ def create_topic(
             f"{replicas} replicas need {replicas} live nodes, but only {len(candidates)} of "
             f"{len(known)} are up: try again when the others are up, or ask for fewer replicas"
         )
-    partitions = request.partitions or 1
-    check_partition_count(partitions)
-    topics, limits = broker.metadata.topics(), broker.partition_limits()
-    candidates = within_reach(candidates, broker.cluster_status().unreachable, replicas)
     command = metadata_pb2.CreateTopic(
         name=request.name,
-        partitions=partitions,
+        partitions=request.partitions or 1,
         replicas=replicas,
         config=topic_config(request.config),
-        candidates=with_capacity(candidates, topics, limits, partitions, replicas),
+        candidates=within_reach(candidates, broker.cluster_status().unreachable, replicas),
     )
     return metadata_pb2.Command(create_topic=command)
 

@@ -8,7 +8,6 @@ from quorumlog.api.convert import settings_message, topic_message
 from quorumlog.api.metadata_commands import apply_command
 from quorumlog.api.status import CallContext, aborting
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.capacity import full_nodes
 from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, level_text, raise_command
 from quorumlog.broker.metadata.model import (
     MAX_NAMED_VOTERS,
@@ -209,8 +208,7 @@ class ClusterChanges(quorumlog_pb2_grpc.AdminServicer):
     def _eligible_nodes(self, alive: Iterable[NodeId], replicas: int) -> list[NodeId]:
         """Return those of ``alive`` that can receive a replica of a partition with ``replicas``
         replicas. Nodes that clients cannot reach are included only if there are too few others."""
-        topics, limits = self._broker.metadata.topics(), self._broker.partition_limits()
-        unable = self._broker.ineligible_nodes() | full_nodes(topics, limits)
+        unable = self._broker.ineligible_nodes()
         able = [node for node in alive if node not in unable]
         return within_reach(able, self._broker.cluster_status().unreachable, replicas)
 

@@ -5,6 +5,7 @@ from typing import Final
 from google.protobuf.message import Message
 
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.metadata.capacity import within_capacity
 from quorumlog.broker.metadata.commands import check_command, raise_for
 from quorumlog.broker.metadata.level_raise import check_releases, nodes_before
 from quorumlog.broker.metadata.levels import (
@@ -30,11 +31,13 @@ async def apply_command(broker: BrokerPort, command: metadata_pb2.Command) -> in
 
     Raises:
         OutcomeUnknown: the command is committed, but this node has not applied it within 5 s.
-        InvalidArgument: ``command`` is above the feature level of the cluster.
+        InvalidArgument: ``command`` is above the feature level, or the nodes have no capacity.
         QuorumlogError: the metadata refuses the command, or it could not be committed.
     """
     _check_level(broker.metadata, command)
     check_command(command)
+    # The leader checks that too, but it may run an earlier release.
+    command = within_capacity(broker.metadata, command, broker.descriptor_limits())
     result = raise_for(await broker.propose_metadata(command))
     metadata = broker.metadata
     if not await wait_for_metadata(

@@ -86,7 +86,7 @@ async def test_new_partitions_go_to_nodes_that_clients_can_reach(
 async def test_partitions_go_to_nodes_with_capacity(
     broker: FakeBroker, service: AdminService, context: FakeContext
 ) -> None:
-    broker.limits = {NodeId("b"): 1}
+    broker.limits = {NodeId("b"): 2}
     request = pb.CreateTopicRequest(name="u", partitions=4, replicas=2)
     topic = await service.CreateTopic(request, context)
     assert {node for each in topic.partitions for node in each.replicas} == {"a", "c"}
@@ -96,7 +96,7 @@ async def test_partitions_that_exceed_the_capacity_are_refused(
     broker: FakeBroker, service: AdminService, context: FakeContext
 ) -> None:
     broker.create("u", partitions=1, replicas=3)
-    broker.limits = dict.fromkeys(map(NodeId, "abc"), 4)
+    broker.limits = dict.fromkeys(map(NodeId, "abc"), 8)
     create = pb.CreateTopicRequest(name="v", partitions=5, replicas=3)
     grow = pb.AlterTopicRequest(name="u", partitions=6)
     for call in (service.CreateTopic(create, context), service.AlterTopic(grow, context)):

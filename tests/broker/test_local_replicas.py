@@ -98,11 +98,11 @@ class Kept:
         result = self.metadata.apply(command.SerializeToString(), self.metadata.applied_index + 1)
         assert not result.error, result.message
 
-    def create(self, name: str, partitions: int) -> None:
+    def create(self, name: str, partitions: int, **config: bool) -> None:
         self.apply(
             pb.Command(
                 create_topic=pb.CreateTopic(
-                    name=name, partitions=partitions, replicas=1, candidates=[NODE]
+                    name=name, partitions=partitions, replicas=1, candidates=[NODE], config=config
                 )
             )
         )
@@ -478,24 +478,49 @@ async def test_a_group_lost_with_the_list_is_reported_as_damaged() -> None:
 
 
 @simulated
-async def test_partitions_beyond_the_capacity_stay_closed_with_the_reason() -> None:
-    capacity = PartitionCapacity(descriptors=64)
-    kept = Kept(capacity=capacity)
-    kept.create("t", capacity.new)
+@pytest.mark.parametrize(("key_index", "each"), [(False, 2), (True, 7)])
+async def test_partitions_beyond_the_capacity_stay_closed_with_the_reason(
+    key_index: bool, each: int
+) -> None:
+    capacity = PartitionCapacity(descriptors=160)
+    kept, count = Kept(capacity=capacity), capacity.new // each
+    kept.create("t", count, key_index=key_index)
     await kept.reconciler.reconcile()
     assert kept.reconciler.closed == {}
-    kept.create("u", 1)
+    kept.create("u", 1, key_index=key_index)
     await kept.reconciler.reconcile()
-    assert len(kept.host.replicas) == capacity.new
-    assert "64 open files" in kept.reconciler.closed[GroupId(capacity.new + 1)]
+    assert len(kept.host.replicas) == count
+    assert "160 open files" in kept.reconciler.closed[GroupId(count + 1)]
     await kept.host.close()
 
     # What is on the disk already is opened beyond that, as far as possible.
-    lower = PartitionCapacity(descriptors=32)
+    lower = PartitionCapacity(descriptors=112)
     assert lower.new < lower.stored < capacity.new
     again = Kept(kept.disk, lower)
-    again.create("t", capacity.new)
+    again.create("t", count, key_index=key_index)
     await again.reconciler.reconcile()
-    assert len(again.host.replicas) == lower.stored
-    assert len(again.reconciler.closed) == capacity.new - lower.stored
+    assert len(again.host.replicas) == lower.stored // each
+    assert len(again.reconciler.closed) == count - lower.stored // each
     await again.host.close()
+
+
+@simulated
+async def test_partitions_whose_new_key_index_does_not_fit_are_closed_until_it_does() -> None:
+    """A leader of release 0.2 accepts such a change."""
+    kept = Kept(capacity=PartitionCapacity(descriptors=112))
+    kept.create("t", 8)
+    await kept.reconciler.reconcile()
+
+    def with_descriptors() -> set[GroupId]:
+        return set(filter(kept.reconciler.has_descriptors, kept.host.replicas))
+
+    kept.apply(pb.Command(alter_topic={"name": "t", "config": {"key_index": True}}))
+    assert not with_descriptors()
+    await kept.reconciler.reconcile()
+    assert len(with_descriptors()) == len(kept.host.replicas) == 6
+    assert len(kept.reconciler.closed) == 2
+    kept.apply(pb.Command(alter_topic={"name": "t", "config": {"key_index": False}}))
+    await asyncio.sleep(FIRST_RETRY_S)
+    await kept.reconciler.reconcile()
+    assert len(with_descriptors()) == 8
+    await kept.host.close()

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from quorumlog.broker._pb import metadata_pb2 as pb
+from quorumlog.broker.metadata.capacity import CAPACITY_TAG
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.gossip_view import INELIGIBLE_TAG
 from quorumlog.broker.reconcilers.replacement import MAX_MOVING, STALLED_S, ReplacementReconciler
@@ -345,6 +346,28 @@ async def test_an_ineligible_node_gets_the_vote_but_no_replica() -> None:
     for partition in world.partitions():
         assert set(partition.target) == {ME, NODES[1], NODES[4]}
     assert set(world.metadata.voters) == {ME, NODES[1], NODES[3]}
+
+
+async def test_replacements_stay_within_the_capacity_of_nodes() -> None:
+    world, reconciler = make()
+    world.create("t", *NODES[:3], partitions=4)
+    world.do(pb.Command(alter_topic={"name": "t", "config": {"key_index": True}}))
+    world.tags = {NODES[3]: {CAPACITY_TAG: "4"}, NODES[4]: {CAPACITY_TAG: "10"}}
+    world.lose(LOST)
+    await wait(world, reconciler, GRACE_S + 1)
+    world.move_all()
+    await wait(world, reconciler, 1)
+    assert [world.holds(node) for node in (LOST, *NODES[3:])] == [1, 1, 2]
+    assert found(reconciler).stage is Stage.REFUSED
+
+
+async def test_a_replacement_prefers_a_rack_without_a_replica() -> None:
+    world, reconciler = make()
+    world.create("t", *NODES[:3], partitions=2)
+    world.tags = {node: {"rack": rack} for node, rack in zip(NODES, "xyzxz", strict=True)}
+    world.lose(LOST)
+    await wait(world, reconciler, GRACE_S + 1)
+    assert world.holds(NODES[4]) == 2
 
 
 async def test_an_unregistered_voter_prevents_only_the_change_of_voters() -> None:

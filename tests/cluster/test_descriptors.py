@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from examples.local_cluster import LocalCluster, NodeProcess, Place, free_address
-from quorumlog import Client
+from quorumlog import Client, RecordData
 from support.command_line import run, succeed
 from support.waiting import wait_for
 
@@ -58,6 +58,37 @@ def test_a_node_refuses_partitions_that_exceed_its_limit_of_open_files(node: Nod
         client = clients.enter_context(Client(node.listen))
         consumer = clients.enter_context(client.consumer("fits", start="earliest", follow=False))
         assert sum(1 for _ in consumer) == 2 * (PARTITIONS - 1)
+
+
+@pytest.mark.slow
+def test_clients_connect_to_a_node_with_more_key_indexes_than_it_can_open(
+    node: NodeProcess,
+) -> None:
+    def restart(launcher: tuple[str, ...]) -> None:
+        node.terminate()
+        node._launcher = launcher
+        node.start()
+        node.wait_serving()
+
+    servers, fitting = [node.listen], (DESCRIPTORS - 64) // 7
+    keyed = ("topic", "create", "keyed", "--partitions", "60", "--key-index", "on")
+    assert "LimitNOFILE" in run(servers, *keyed).stderr
+    restart(())
+    succeed(servers, *keyed)
+    with Client(node.listen) as client:
+        for partition in range(60):
+            client.append_keyed("keyed", [RecordData(b"value", key=b"key")], partition=partition)
+    restart(LAUNCHER)
+    with contextlib.ExitStack() as clients:
+        client = clients.enter_context(Client(node.listen))
+        for partition in range(fitting):
+            assert client.newest("keyed", b"key", partition=partition) is not None
+        wait_for("closed ones", lambda: client.cluster_status().replicas_closed == 60 - fitting)
+        for _ in range(15):
+            clients.enter_context(connection_to(node.listen))
+        assert "LimitNOFILE" in run(servers, "topic", "create", "more").stderr
+        succeed(servers, "topic", "alter", "keyed", "--key-index", "off", "--force")
+        wait_for("all open", lambda: not client.cluster_status().replicas_closed, timeout_s=90)
 
 
 @pytest.mark.slow

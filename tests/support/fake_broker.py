@@ -213,7 +213,7 @@ class FakeBroker:
     def ineligible_nodes(self) -> set[NodeId]:
         return self.ineligible
 
-    def partition_limits(self) -> dict[NodeId, int]:
+    def descriptor_limits(self) -> dict[NodeId, int]:
         return self.limits
 
     async def led_groups(self, groups: Sequence[GroupId]) -> LedGroups:

@@ -66,13 +66,17 @@ class KnowingRoster(Roster):
         self.states: dict[NodeId, MemberState] = {}
         self.says: dict[NodeId, str] = {}
         """The wrong addresses that nodes advertise."""
+        self.tags: dict[NodeId, dict[str, str]] = {}
+        """Further tags."""
 
     @property
     def members(self) -> list[Member]:
         return [self._seen(each, NodeId(each.tags["id"])) for each in super().members]
 
     def _seen(self, known: Member, node: NodeId) -> Member:
-        tags = known.tags | {"rpc": self.says.get(node, known.tags["rpc"])}
+        tags = (
+            known.tags | {"rpc": self.says.get(node, known.tags["rpc"])} | self.tags.get(node, {})
+        )
         return replace(known, state=self.states.get(node, known.state), tags=tags)
 
 

@@ -487,9 +487,9 @@ class Broker:
         """The nodes that cannot get a replica of an existing partition."""
         return self._controller.gossip.ineligible()
 
-    def partition_limits(self) -> dict[NodeId, int]:
-        """The largest number of partitions of each node that has a limit."""
-        return self._controller.gossip.partition_limits()
+    def descriptor_limits(self) -> dict[NodeId, int]:
+        """The file descriptors for partitions of each node that has a limit."""
+        return self._controller.gossip.descriptor_limits()
 
     async def led_groups(self, groups: Sequence[GroupId]) -> LedGroups:
         """The ``groups`` as their leaders see them."""

@@ -93,7 +93,7 @@ class Controller:
             clock: the clock of ``host``.
             retention: when old records are deleted; None: the defaults.
             balance: when leaderships return to the preferred replicas; None: the defaults.
-            capacity: the number of partitions that this node can open; None: no limit.
+            capacity: limits the partitions that this node opens; None: no limit.
             key_stores: the stores of the key indexes.
             index_worker: builds the key indexes, and does nothing else.
             compaction_worker: compacts partitions, and does nothing else.
@@ -147,6 +147,7 @@ class Controller:
             replica=lambda: self.replica,
             calls=calls,
             require_level=require_level,
+            limits=self.gossip.descriptor_limits,
         )
         self.propose_here = proposer.propose_here
         self._freshness = freshness = MetadataFreshness(
@@ -180,6 +181,7 @@ class Controller:
             host=host,
             metadata=self.metadata,
             stores=key_stores,
+            has_descriptors=local_replicas.has_descriptors,
             worker=index_worker,
             is_caught_up=lambda: self.caught_up,
         )

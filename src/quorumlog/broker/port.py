@@ -459,8 +459,8 @@ class BrokerPort(Protocol):
         (:mod:`quorumlog.replication.group_list`)."""
         ...
 
-    def partition_limits(self) -> Mapping[NodeId, int]:
-        """The largest number of partitions of each node that has a limit."""
+    def descriptor_limits(self) -> Mapping[NodeId, int]:
+        """The file descriptors for partitions of each node that has a limit."""
         ...
 
     async def led_groups(self, groups: Sequence[GroupId]) -> LedGroups:

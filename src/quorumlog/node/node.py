@@ -25,10 +25,10 @@ from quorumlog.api.peer_calls import GrpcPeerCalls
 from quorumlog.api.peers import GrpcPeers
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.controller import Controller
-from quorumlog.broker.metadata.capacity import CAPACITY_TAG, PartitionCapacity
+from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
 from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, level_text, parse_level
-from quorumlog.broker.metadata.model import MAX_PARTITIONS, UNSET, TopicConfig
+from quorumlog.broker.metadata.model import UNSET, TopicConfig
 from quorumlog.broker.reconcilers.gossip_view import RUNNING, claims_of
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
@@ -561,8 +561,7 @@ class Node:
 
     def _tags(self, cluster_id: str) -> dict[str, str]:
         optional = {"rack": self.config.rack} if self.config.rack else {}
-        if self._capacity.new < MAX_PARTITIONS:
-            optional[CAPACITY_TAG] = str(self._capacity.new)
+        optional |= self._capacity.tags()
         if self._certificates is not None:
             optional["tls"] = self._certificates.mode
         if not cluster_id:

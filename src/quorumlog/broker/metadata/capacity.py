@@ -1,53 +1,69 @@
-"""The number of partitions that a node can open. Partitions and connections need file descriptors.
+"""The file descriptors that partitions take, and how many of them a node has for partitions.
 
 A node without free file descriptors accepts no connections, but continues to lead over those that
-it has. So new partitions are refused before the descriptors run out. Every node publishes its limit
-in a gossip tag, and the placement of partitions respects it.
+it has. So partitions are refused before the descriptors run out. Every node publishes its limit in
+a gossip tag, and commands are checked against these limits before they are proposed. The state
+machine does not know the limits.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from copy import deepcopy
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.metadata.placement import load_of, place
+from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.metadata.model import MAX_PARTITIONS, Topic, TopicConfig
+from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import InvalidArgument
 from quorumlog.types import NodeId
 
 CAPACITY_TAG: Final = "parts"
-"""The gossip tag with a node's limit of partitions. Nodes of release 0.1 do not have it."""
+"""The gossip tag with a node's limit, in partitions without a key index. Nodes of release 0.1 do
+not have it."""
 
 DESCRIPTORS_PER_PARTITION: Final = 2
 """One for the active segment, and one for term and vote. Readers of old segments briefly need more.
 """
+
+DESCRIPTORS_PER_KEY_INDEX: Final = 5
+"""The database and its WAL for each of two connections, and their shared memory."""
 
 REMEDY: Final = (
     "raise the limit of open files (`ulimit -n`, LimitNOFILE in a systemd unit) and start the node "
     "again"
 )
 
+_PLACING: Final = frozenset(
+    {"create_topic", "alter_topic", "assign_replicas", "drain_node", "remove_node"}
+)
+
+
+def descriptors_of(config: TopicConfig) -> int:
+    """The file descriptors that one replica of a topic keeps open."""
+    return DESCRIPTORS_PER_PARTITION + config.key_index * DESCRIPTORS_PER_KEY_INDEX
+
 
 @dataclass(frozen=True, slots=True)
 class PartitionCapacity:
-    """How many partitions a process with at most ``descriptors`` file descriptors can open."""
+    """How a process with at most ``descriptors`` file descriptors divides them."""
 
     descriptors: int
 
     @property
     def new(self) -> int:
-        """The number of partitions up to which the node accepts new ones. It leaves a quarter of
-        the descriptors for connections."""
-        return (self.descriptors - self.descriptors // 4) // DESCRIPTORS_PER_PARTITION
+        """The descriptors of partitions up to which the node accepts new ones. It leaves a quarter
+        for connections and for itself."""
+        return max(self.descriptors - max(self.descriptors // 4, 96), 0)
 
     @property
     def stored(self) -> int:
-        """The number of partitions up to which the node opens those that are on its disk. It leaves
-        an eighth of the descriptors for connections.
+        """The descriptors of partitions up to which the node opens those that are on its disk. It
+        leaves an eighth for connections and for itself.
 
         It is larger than :attr:`new`, because the limit may have been higher when the node got
         them."""
-        return (self.descriptors - self.descriptors // 8) // DESCRIPTORS_PER_PARTITION
+        return max(self.descriptors - max(self.descriptors // 8, 64), 0)
 
     @property
     def stream_connections(self) -> int:
@@ -61,51 +77,68 @@ class PartitionCapacity:
         enough for probes and a scrape."""
         return max(self.descriptors // 64, 4)
 
-    def refusal(self, count: int) -> str:
-        """The error of a node that has ``count`` partitions open and cannot open another one."""
+    def tags(self) -> dict[str, str]:
+        """The gossip tag, unless all partitions that a cluster can have would fit."""
+        if self.new >= MAX_PARTITIONS * descriptors_of(TopicConfig(key_index=True)):
+            return {}
+        return {CAPACITY_TAG: str(self.new // DESCRIPTORS_PER_PARTITION)}
+
+    def refusal(self, used: int, needed: int) -> str:
+        """The error of a node whose partitions take ``used`` descriptors, for another partition."""
         return (
-            f"this node has {count} partitions open and cannot open more within its limit of "
-            f"{self.descriptors} open files: {REMEDY}"
+            f"the partition needs {needed} open files, but the others on this node take {used} of "
+            f"its limit of {self.descriptors} open files, and connections need the rest: {REMEDY}"
         )
 
 
-def full_nodes(topics: Iterable[Topic], limits: Mapping[NodeId, int]) -> set[NodeId]:
-    """The nodes that have reached their limit. Nodes without an entry in ``limits`` have none."""
-    if not limits:
-        return set()
-    replicas = load_of(topics).replicas
-    return {node for node, limit in limits.items() if replicas.get(node, 0) >= limit}
+def free_descriptors(topics: Iterable[Topic], limits: Mapping[NodeId, int]) -> dict[NodeId, int]:
+    """What ``topics`` leave of each of the ``limits``; negative beyond it. A replica that moves
+    counts on both nodes."""
+    used: Counter[NodeId] = Counter()
+    for topic in topics if limits else ():
+        descriptors = descriptors_of(topic.config)
+        for partition in topic.partitions:
+            for node in partition.holders:
+                used[node] += descriptors
+    return {node: limit - used[node] for node, limit in limits.items()}
 
 
-def with_capacity(
-    candidates: Collection[NodeId],
-    topics: Sequence[Topic],
-    limits: Mapping[NodeId, int],
-    partitions: int,
-    replicas: int,
-) -> list[NodeId]:
-    """The ``candidates`` on which the new partitions can be placed without exceeding a limit.
+def may_take_descriptors(command: metadata_pb2.Command) -> bool:
+    return command.WhichOneof("command") in _PLACING
+
+
+def within_capacity(
+    metadata: MetadataState, command: metadata_pb2.Command, limits: Mapping[NodeId, int]
+) -> metadata_pb2.Command:
+    """``command`` without the candidates whose ``limits`` it would exceed.
+
+    Nodes without an entry have no limit. A node that is beyond its limit only takes nothing more.
 
     Raises:
-        InvalidArgument: the capacity of the candidates is too small.
+        InvalidArgument: the command does not fit.
     """
-    fitting = sorted(candidates)
-    if not limits or not 1 <= replicas <= len(fitting):
-        return fitting  # `check_replica_count` reports a wrong number of replicas
-    before = load_of(topics)
-    over: dict[NodeId, int] = {}
-    while len(fitting) >= replicas:
-        load = deepcopy(before)
-        place(partitions, replicas, fitting, load)
-        exceeded = {
-            node for node in fitting if node in limits and load.replicas.get(node, 0) > limits[node]
-        }
+    if not limits or not may_take_descriptors(command):
+        return command
+    before, fitted = free_descriptors(metadata.topics(), limits), deepcopy(command)
+    candidates = getattr(getattr(fitted, fitted.WhichOneof("command") or ""), "candidates", [])
+    needed: dict[NodeId, int] = {}
+    while (topics := metadata.topics_after(fitted)) is not None:
+        after = free_descriptors(topics, limits)
+        exceeded = [node for node, free in after.items() if free < min(before[node], 0)]
         if not exceeded:
-            return fitting
-        over.update((node, limits[node]) for node in exceeded)
-        fitting = [node for node in fitting if node not in exceeded]
-    capacity = sum(max(limit - before.replicas.get(node, 0), 0) for node, limit in over.items())
+            return fitted
+        needed = {node: before[node] - after[node] for node in exceeded} | needed
+        others = [node for node in candidates if node not in exceeded]
+        if len(others) == len(candidates):
+            break
+        candidates[:] = others
+    if not needed:
+        return command  # the metadata refuses it for another reason
+    node = min(needed)
+    known = metadata.node(node)
     raise InvalidArgument(
-        f"{partitions} partitions with {replicas} replicas exceed the limits of open files: "
-        f"{len(over)} nodes can hold only {capacity} more replicas in total; {REMEDY}, or add nodes"
+        f"node {known.name if known and known.name else node} would need {needed[node]} more open "
+        f"files, but has only {max(before[node], 0)} left for partitions (one takes "
+        f"{DESCRIPTORS_PER_PARTITION}, or {descriptors_of(TopicConfig(key_index=True))} with a key "
+        f"index): {REMEDY}, or add nodes"
     )

@@ -6,7 +6,7 @@ committed. Another command may replace a reassignment that is not complete. The 
 one may already be members, so they keep their data until the report (``superseded_replicas``).
 """
 
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
@@ -141,13 +141,12 @@ def evacuation(
     node: NodeId,
     eligible: Iterable[NodeId],
     replacement: NodeId | None,
-    is_included: Callable[[PartitionInfo], bool] = lambda partition: True,
 ) -> list[Reassignment]:
     """The reassignments that move all replicas off ``node``.
 
     A replica moves to ``replacement``, if that is given and has no replica of the partition yet.
     Otherwise it moves to the eligible node with the fewest replicas. Replicas on other nodes do not
-    move. Only partitions for which ``is_included`` returns true are reassigned.
+    move.
 
     Raises:
         UnsafeChange: every eligible node already has a replica of a partition.
@@ -158,7 +157,7 @@ def evacuation(
     for topic in topics:
         for partition in topic.partitions:
             target = partition.target
-            if node not in target or not is_included(partition):
+            if node not in target:
                 continue
             free = [each for each in candidates if each not in target]
             if replacement is not None and replacement not in target:

@@ -1,10 +1,11 @@
 """Proposes commands to the metadata group, on this node or through its leader."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.metadata.capacity import may_take_descriptors, within_capacity
 from quorumlog.broker.metadata.commands import BARRIER, check_command, parse_command, raise_for
 from quorumlog.broker.metadata.events import Change
 from quorumlog.broker.metadata.level_raise import mark_directories
@@ -28,15 +29,19 @@ class MetadataProposer:
         metadata: MetadataState,
         replica: Callable[[], Replica],
         calls: PeerCalls,
+        limits: Callable[[], Mapping[NodeId, int]],
         require_level: Callable[[Level], Awaitable[None]],
     ) -> None:
         """``replica`` returns the replica of group 0, or raises Unavailable. ``require_level``
-        makes the releases before a level refuse the directory of this node."""
+        makes the releases before a level refuse the directory of this node. ``limits`` returns the
+        file descriptors that nodes have for partitions."""
         self._node_id = node_id
         self._metadata = metadata
         self._replica = replica
         self._calls = calls
         self._require_level_here = require_level
+        self._limits = limits
+        self._placing = asyncio.Lock()
 
     async def propose(self, command: metadata_pb2.Command) -> metadata_pb2.Result:
         """Apply ``command`` through the leader, and return the result.
@@ -64,8 +69,8 @@ class MetadataProposer:
         """Apply a command at the leader, which must be this node. A refusal is in the result.
 
         Raises:
-            InvalidArgument: this release does not know the command, no state could accept it, or
-                it is above the feature level.
+            InvalidArgument: this release does not know the command, no state could accept it, it
+                is above the feature level, or the nodes have no capacity for it.
             UnsafeChange: the command raises the level, and a node does not confirm that.
             NotLeader, and what :meth:`Replica.propose` raises.
         """
@@ -83,7 +88,12 @@ class MetadataProposer:
             async with asyncio.timeout(_TIMEOUT_S):
                 await self._replica().read_barrier()
             return metadata_pb2.Result(index=self._metadata.applied_index)
-        return await self._commit(encoded)
+        if not may_take_descriptors(command) or not (limits := self._limits()):
+            return await self._commit(encoded)
+        # One at a time, because commands that fit alone may not fit together.
+        async with asyncio.timeout(_TIMEOUT_S), self._placing:
+            fitted = within_capacity(self._metadata, command, limits)
+            return await self._commit(fitted.SerializeToString(deterministic=True))
 
     async def _require_level(self, node: NodeId, level: Level, is_trial: bool) -> None:
         if node != self._node_id:

@@ -5,6 +5,7 @@ the same state. ``_pb/metadata.proto`` describes the commands.
 """
 
 from collections.abc import Callable, Iterable
+from copy import copy, deepcopy
 from dataclasses import replace
 
 from quorumlog.broker._pb import metadata_pb2
@@ -220,6 +221,14 @@ class MetadataState:
     def groups_of(self, node_id: NodeId) -> list[tuple[Topic, PartitionInfo]]:
         """The partitions whose data ``node_id`` must keep, sorted by group. Checks every one."""
         return self._partitions.of_node(node_id)
+
+    def topics_after(self, command: metadata_pb2.Command) -> list[Topic] | None:
+        """The topics as they would be after ``command``; None if it would be refused."""
+        trial = copy(self)
+        trial._nodes, trial._partitions = deepcopy(self._nodes), PartitionTable(self.topics())
+        trial._observers = []
+        result = trial.apply(command.SerializeToString(), self.applied_index + 1)
+        return None if result.error else trial.topics()
 
     def on_change(self, observer: Callable[[Change], None]) -> Callable[[], None]:
         """Call ``observer`` after each change. Returns a function that removes the observer."""

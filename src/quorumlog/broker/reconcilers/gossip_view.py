@@ -7,7 +7,7 @@ are no nodes (Serf agents), are ignored.
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from quorumlog.broker.metadata.capacity import CAPACITY_TAG
+from quorumlog.broker.metadata.capacity import CAPACITY_TAG, DESCRIPTORS_PER_PARTITION
 from quorumlog.ports import Member, Membership, MemberState
 from quorumlog.types import NodeId
 
@@ -92,13 +92,13 @@ class GossipView:
             if members[0].tags.get("rack")
         }
 
-    def partition_limits(self) -> dict[NodeId, int]:
-        """The largest number of partitions of each node that has the tag ``CAPACITY_TAG``."""
+    def descriptor_limits(self) -> dict[NodeId, int]:
+        """The file descriptors for partitions of each node that has the tag ``CAPACITY_TAG``."""
         limits: dict[NodeId, int] = {}
         for node, members in self.claims().items():
             limit = members[0].tags.get(CAPACITY_TAG, "")
             if limit.isascii() and limit.isdigit() and len(limit) < 10:
-                limits[node] = int(limit)
+                limits[node] = int(limit) * DESCRIPTORS_PER_PARTITION
         return limits
 
     def address_of(self, node: NodeId) -> str | None:

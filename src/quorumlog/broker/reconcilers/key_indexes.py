@@ -82,11 +82,13 @@ class KeyIndexReconciler:
         host: GroupHost,
         metadata: MetadataState,
         stores: KeyStores,
+        has_descriptors: Callable[[GroupId], bool],
         worker: Worker,
         is_caught_up: Callable[[], bool],
     ) -> None:
         """
         Args:
+            has_descriptors: tells whether file descriptors are reserved for the index of a group.
             worker: only for indexes, because building one takes long.
             is_caught_up: tells whether ``metadata`` contains everything that was committed before
                 this node started.
@@ -96,6 +98,7 @@ class KeyIndexReconciler:
         self._host = host
         self._metadata = metadata
         self._stores = stores
+        self._has_descriptors = has_descriptors
         self._worker = worker
         self._is_caught_up = is_caught_up
         self._stored: set[GroupId] | None = None
@@ -112,7 +115,8 @@ class KeyIndexReconciler:
                 del self.indexes[group]
                 await index.close()
         for group, replica in replicas.items():
-            if group not in self.indexes and replica is not None and _is_readable(replica):
+            is_due = group not in self.indexes and self._has_descriptors(group)
+            if is_due and replica is not None and _is_readable(replica):
                 await self._open(group, replica)
         if self._is_caught_up():
             await self._remove_unused(assigned)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cache, partial
 from typing import Final
 
-from quorumlog.broker.metadata.capacity import PartitionCapacity
+from quorumlog.broker.metadata.capacity import PartitionCapacity, descriptors_of
 from quorumlog.broker.metadata.events import Change, PartitionChanged, PartitionRemoved
 from quorumlog.broker.metadata.model import PartitionInfo, TopicConfig
 from quorumlog.broker.metadata.past_groups import first_new_group
@@ -94,7 +94,7 @@ class LocalReplicaReconciler:
             is_confirmed: tells whether ``metadata`` was confirmed after the reassignment of a group
                 that began at this index.
             requeue: triggers another :meth:`reconcile`.
-            capacity: limits the number of open partitions; None: no limit.
+            capacity: limits the open partitions; None: no limit.
         """
         self.machines: dict[GroupId, PartitionMachine] = {}
         self.has_tried_all = False
@@ -111,7 +111,9 @@ class LocalReplicaReconciler:
         self._capacity = capacity
         self._stored: frozenset[GroupId] = frozenset()
         self._opened_with: dict[GroupId, LogConfig] = {}
-        self._opening: set[GroupId] = set()
+        self._reserved: dict[GroupId, int] = {}
+        """The file descriptors of each partition that is open or being opened."""
+        self._reserved_sum = 0
         self._elections = FirstElections(0)
         self._removed: list[GroupId] = []
         self._leftovers: set[GroupId] = set()
@@ -138,6 +140,11 @@ class LocalReplicaReconciler:
     def closed(self) -> dict[GroupId, str]:
         """The partitions that could not be opened or removed, with the reasons."""
         return {group: failure.reason for group, failure in self._failures.items()}
+
+    def has_descriptors(self, group: GroupId) -> bool:
+        """Whether the file descriptors are reserved that the settings of ``group`` need."""
+        exists = self._metadata.group(group) is not None
+        return exists and self._reserved.get(group) == self._descriptors_of(group)
 
     async def reconcile(self) -> float | None:
         """Open, reopen and remove replicas.
@@ -328,11 +335,14 @@ class LocalReplicaReconciler:
         """Open the partitions that are not open with their present settings, in the order of their
         groups, as the other nodes do."""
         config_of = cache(self._log_config)
+        for group in self._reserved.keys() - self._host.replicas.keys():
+            self._reserve(group, 0)
         due: list[tuple[GroupId, LogConfig]] = []
         for topic, partition in self._metadata.groups_of(self._node_id):
             group, config = partition.group, config_of(topic.config)
             is_open = group in self._host.replicas and self._opened_with[group] == config
-            if not is_open or group in self._failures:
+            is_reserved = self._reserved.get(group) == descriptors_of(topic.config)
+            if not is_open or not is_reserved or group in self._failures:
                 due.append((group, config))
         self._elections = FirstElections(len(due))
         for first in range(0, len(due), ROUND_SIZE):
@@ -354,24 +364,39 @@ class LocalReplicaReconciler:
         partition = self._metadata.group(group)
         if partition is None or self._node_id not in partition.holders:
             return  # deleted or reassigned while others were opened: the next call removes it
-        if group in self._host.replicas and self._opened_with[group] != config:
-            await self._host.close_group(group)
+        needed = self._descriptors_of(group)
         if group in self._host.replicas:
-            return
+            if self._opened_with[group] == config and not self._refusal(group, needed):
+                self._reserve(group, needed)
+                return
+            await self._host.close_group(group)
         if group not in self._opened_with and not await self._may_open(group):
             return
-        self._check_capacity(group)
-        await self._open(partition, config)
+        try:
+            if refusal := self._refusal(group, needed):
+                raise Overloaded(refusal)
+            self._reserve(group, needed)
+            await self._open(partition, config)
+        except BaseException:
+            self._reserve(group, 0)
+            raise
 
-    def _check_capacity(self, group: GroupId) -> None:
-        """Raise Overloaded if ``group`` would take file descriptors that connections need."""
+    def _descriptors_of(self, group: GroupId) -> int:
+        return descriptors_of(self._metadata.topic_of(group).config)
+
+    def _refusal(self, group: GroupId, needed: int) -> str:
+        """The error if ``group`` would take file descriptors that connections need, or empty."""
         if self._capacity is None:
-            return
+            return ""
         is_here = group in self._stored or group in self._opened_with
-        replicas = self._host.replicas
-        count = len(replicas) - (METADATA_GROUP in replicas) + len(self._opening)
-        if count >= (self._capacity.stored if is_here else self._capacity.new):
-            raise Overloaded(self._capacity.refusal(count))
+        used = self._reserved_sum - self._reserved.get(group, 0)
+        fits = used + needed <= (self._capacity.stored if is_here else self._capacity.new)
+        return "" if fits else self._capacity.refusal(used, needed)
+
+    def _reserve(self, group: GroupId, descriptors: int) -> None:
+        self._reserved_sum += descriptors - self._reserved.pop(group, 0)
+        if descriptors:
+            self._reserved[group] = descriptors
 
     async def _may_open(self, group: GroupId) -> bool:
         """Whether ``group`` can be opened for the first time now. If not, a later call does it."""
@@ -387,7 +412,6 @@ class LocalReplicaReconciler:
         # A replica that was added later gets the configuration from the group's leader.
         is_member = self._node_id in partition.replicas
         members = Members(partition.replicas if is_member else ())
-        self._opening.add(group)
         try:
             replica = await self._host.open_group(group, members, machine, config)
         except BaseException:
@@ -395,7 +419,5 @@ class LocalReplicaReconciler:
             self._leftovers.add(group)
             del self.machines[group]
             raise
-        finally:
-            self._opening.discard(group)
         if replica.log.last_index == 0 and not partition.config_index:
             self._elections.add(replica, is_preferred=partition.replicas[0] == self._node_id)

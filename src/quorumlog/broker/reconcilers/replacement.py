@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.capacity import full_nodes
+from quorumlog.broker.metadata.capacity import DESCRIPTORS_PER_PARTITION, free_descriptors
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo, PartitionInfo
 from quorumlog.broker.metadata.placement import replicas_needed, within_reach
 from quorumlog.broker.metadata.state import MetadataState
@@ -24,6 +24,7 @@ from quorumlog.broker.reconcilers.liveness import (
     counted_silence_s,
     recorded_absence_s,
 )
+from quorumlog.broker.reconcilers.new_replicas import NewReplicas
 from quorumlog.broker.reconcilers.replacement_plan import (
     Replacement,
     ReplacementSteps,
@@ -195,13 +196,8 @@ class ReplacementReconciler:
                 if each.id == self._node_id
                 or (gossip.get(each.id) is MemberState.ALIVE and self._has_contact(each.id))
             ]
-            full = full_nodes(metadata.topics(), self._gossip.partition_limits())
-            unable = self._gossip.ineligible() | full
-            able = [each for each in alive if each not in unable]
-            unreachable = {each for each in able if self._is_unreachable(each)}
-            replicas = replicas_needed(metadata.groups_of(node.id))
-            eligible = within_reach(able, unreachable, replicas)
-            steps = find_steps(metadata, node.id, voting, alive, eligible, MAX_MOVING - moving)
+            chooser = self._new_replicas(node.id, alive)
+            steps = find_steps(metadata, node.id, voting, alive, chooser, MAX_MOVING - moving)
             moving += await self._begin(node.id, steps)
             refusals = steps.refusals
             if not moving:
@@ -213,6 +209,18 @@ class ReplacementReconciler:
         if len(refusals) > 1:
             reason += f" (and {len(refusals) - 1} more like this)"
         return replace(found, stage=Stage.MOVING if is_under_way else Stage.REFUSED, reason=reason)
+
+    def _new_replicas(self, failed: NodeId, alive: Sequence[NodeId]) -> NewReplicas:
+        """Unreachable nodes get replicas only if there are too few others."""
+        metadata, limits = self._metadata, self._gossip.descriptor_limits()
+        free = free_descriptors(metadata.topics(), limits)
+        full = {node for node, count in free.items() if count < DESCRIPTORS_PER_PARTITION}
+        unable = self._gossip.ineligible() | full
+        able = [each for each in alive if each not in unable]
+        unreachable = {each for each in able if self._is_unreachable(each)}
+        reachable = within_reach(able, unreachable, replicas_needed(metadata.groups_of(failed)))
+        eligible = metadata.eligible_nodes(reachable)
+        return NewReplicas(metadata.topics(), eligible, limits, self._gossip.racks())
 
     async def _begin(self, node: NodeId, steps: ReplacementSteps) -> int:
         """Propose ``steps`` while ``node`` remains silent, and return how many were proposed."""

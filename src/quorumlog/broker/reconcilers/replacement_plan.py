@@ -13,6 +13,7 @@ from typing import Final
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo, PartitionInfo, Topic
 from quorumlog.broker.metadata.placement import Reassignment, evacuation
 from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.reconcilers.new_replicas import NewReplicas
 from quorumlog.broker.reconcilers.safety import (
     check_metadata_voters,
     check_reassignments,
@@ -22,7 +23,7 @@ from quorumlog.broker.reconcilers.safety import (
 from quorumlog.broker.status.led_groups import LedGroups
 from quorumlog.errors import UnsafeChange
 from quorumlog.ports import MemberState
-from quorumlog.types import GroupId, NodeId
+from quorumlog.types import NodeId
 
 _UNKNOWN: Final[LedGroups] = {}
 """The plan does not ask the leaders of all partitions every second. So it may reassign a partition
@@ -120,7 +121,7 @@ def find_steps(
     node: NodeId,
     voting: Sequence[NodeId],
     alive: Sequence[NodeId],
-    eligible: Sequence[NodeId],
+    new_replicas: NewReplicas,
     max_reassignments: int,
 ) -> ReplacementSteps:
     """The next steps that replace the replicas and the vote of ``node``. Each is safe by itself.
@@ -128,7 +129,7 @@ def find_steps(
     Args:
         voting: the present voters of the metadata.
         alive: the nodes that are certainly up.
-        eligible: the nodes among them that can get new replicas.
+        new_replicas: chooses among them.
         max_reassignments: the number of partitions that may be reassigned now.
     """
     refusals: list[str] = []
@@ -139,23 +140,21 @@ def find_steps(
             voters = _voters_instead(metadata, present, node, alive)
         except UnsafeChange as error:
             refusals.append(str(error))
-    eligible = metadata.eligible_nodes(eligible)
     reassignments: list[Reassignment] = []
-    chosen: set[GroupId] = set()
     for topic in metadata.topics():
         for partition in topic.partitions:
-            if node not in partition.target or len(chosen) == max_reassignments:
+            if node not in partition.target or len(reassignments) == max_reassignments:
                 continue
+            able = new_replicas.able(topic, partition)
             try:
-                _check_movable(metadata, topic, partition, node, eligible, alive)
+                _check_movable(metadata, topic, partition, node, able, alive)
             except UnsafeChange as error:
                 refusals.append(str(error))
-            else:
-                chosen.add(partition.group)
-    if chosen:
-        reassignments = evacuation(
-            metadata.topics(), node, eligible, None, lambda each: each.group in chosen
-        )
+                continue
+            kept = [each for each in partition.target if each != node]
+            (successor,) = new_replicas.choose(topic, partition, kept, 1)
+            target = tuple(successor if each == node else each for each in partition.target)
+            reassignments.append((topic, partition, target))
     return ReplacementSteps(tuple(reassignments), voters, tuple(refusals))
 
 

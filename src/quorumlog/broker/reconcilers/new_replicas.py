@@ -1,0 +1,55 @@
+"""Chooses the nodes for replicas that the cluster adds to existing partitions by itself; pure."""
+
+import math
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+
+from quorumlog.broker.metadata.capacity import descriptors_of, free_descriptors
+from quorumlog.broker.metadata.model import PartitionInfo, Topic
+from quorumlog.broker.metadata.placement import load_of
+from quorumlog.types import NodeId
+
+
+class NewReplicas:
+    """Plans one round of reassignments. Each choice takes the earlier ones into account."""
+
+    def __init__(
+        self,
+        topics: Sequence[Topic],
+        eligible: Iterable[NodeId],
+        limits: Mapping[NodeId, int],
+        racks: Mapping[NodeId, str],
+    ) -> None:
+        """``limits`` are the file descriptors that nodes have for partitions."""
+        self._eligible = sorted(eligible)
+        self._replicas = Counter(load_of(topics).replicas)
+        self._free = free_descriptors(topics, limits)
+        self._racks = racks
+
+    def able(self, topic: Topic, partition: PartitionInfo) -> list[NodeId]:
+        """The eligible nodes that have capacity for another replica of ``partition``."""
+        needed = descriptors_of(topic.config)
+        return [
+            node
+            for node in self._eligible
+            if node not in partition.target and self._free.get(node, math.inf) >= needed
+        ]
+
+    def choose(
+        self, topic: Topic, partition: PartitionInfo, kept: Sequence[NodeId], count: int
+    ) -> tuple[NodeId, ...]:
+        """``count`` of the :meth:`able` nodes, to join the replicas on ``kept``. Racks with fewer
+        replicas of the partition come first, then nodes with fewer replicas in all."""
+        able, chosen = self.able(topic, partition), list[NodeId]()
+        in_rack = Counter(self._racks.get(node) for node in kept)
+        for _ in range(count):
+            best = min(
+                able, key=lambda each: (in_rack[self._racks.get(each)], self._replicas[each])
+            )
+            able.remove(best)
+            chosen.append(best)
+            in_rack[self._racks.get(best)] += 1
+            self._replicas[best] += 1
+            if best in self._free:
+                self._free[best] -= descriptors_of(topic.config)
+        return tuple(chosen)
