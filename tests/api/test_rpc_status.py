@@ -77,7 +77,11 @@ def test_every_error_is_exported_by_the_package() -> None:
 
 
 def test_every_error_has_a_unique_reason() -> None:
-    reasons = [kind.reason for kind in tree(QuorumlogError)]
+    # Release 0.2 has reported a restore as TOPIC_RECREATED, and its clients know no other reason.
+    assert quorumlog.ClusterRestored.reason == quorumlog.TopicRecreated.reason
+    reasons = [
+        kind.reason for kind in tree(QuorumlogError) if kind is not quorumlog.ClusterRestored
+    ]
     assert len(set(reasons)) == len(reasons)
 
 

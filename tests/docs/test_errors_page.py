@@ -77,7 +77,8 @@ def test_exit_code_and_grpc_status_are_those_of_the_code(kind: type[QuorumlogErr
         statuses = {cells[0].strip("`"): names(cells[1]) for cells in rows(section("gRPC status"))}
         listed = next((status for status in statuses if name in statuses[status]), "INTERNAL")
         assert grpc.StatusCode[listed] is code_of(error)
-        assert error.reason == "INTERNAL" or error.reason.replace("_", "") == name.upper()
+        sent_as = "TopicRecreated" if name == "ClusterRestored" else name
+        assert error.reason == "INTERNAL" or error.reason.replace("_", "") == sent_as.upper()
 
 
 def test_the_exit_codes_and_other_reasons_are_those_of_the_command_line() -> None:

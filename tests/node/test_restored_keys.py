@@ -13,7 +13,7 @@ from quorumlog.errors import ConfigError, KeyMissing, NotFound, WrongKey
 from quorumlog.log.key_ring import KeyRing, write_new_key
 from quorumlog.node.backup import back_up_node, restore_node, restore_partition
 from quorumlog.node.node import Node
-from support.local_nodes import client_of, config_in, produce, read_all
+from support.local_nodes import client_of, config_in, produce, read_all, until_alive
 
 DAY = date(2026, 12, 1)
 
@@ -38,6 +38,7 @@ async def test_nodes_with_different_keys_of_one_name_are_restored_under_the_last
             Node(config_in(tmp_path / "b", keys=b, **joining)),
             quorumlog.AsyncClient(first.address) as client,
         ):
+            await until_alive(client, 2)
             await client.create_topic("events", partitions=2, replicas=1)
             await produce(client, "events", 0, 100)
             expected = await read_all(client, "events")

@@ -20,7 +20,7 @@ from quorumlog.node.node import Node
 from quorumlog.system import SystemClock, SystemDisk
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.restoring import NUMBERS_PER_MS, LostTime
-from support.local_nodes import client_of, config_in
+from support.local_nodes import client_of, config_in, until_alive
 from support.waiting import until
 
 NOW_MS = 1_800_000_000_000
@@ -186,6 +186,7 @@ async def test_a_restored_table_is_replicated_compacted_and_read_at_a_follower(t
     async with Node(config_in(tmp_path / "new", retention_interval_ms=100)) as node:
         joining = config_in(tmp_path / "second", join=(node.gossip_address,), bootstrap_expect=0)
         async with Node(joining) as follower, quorumlog.AsyncClient(node.address) as client:
+            await until_alive(client, 2)
             await client.alter_topic("t", replicas=2)
             await until(local_get)
             table = client.table("t")

@@ -7,6 +7,7 @@ from pathlib import Path
 import quorumlog
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
+from support.waiting import until
 
 
 def config_in(directory: Path, **settings: object) -> NodeConfig:
@@ -22,6 +23,16 @@ async def client_of(directory: Path, **settings: object) -> AsyncIterator[quorum
         quorumlog.AsyncClient(node.address) as client,
     ):
         yield client
+
+
+async def until_alive(client: quorumlog.AsyncClient, count: int) -> None:
+    """Wait until ``count`` nodes can get replicas."""
+
+    async def are_alive() -> bool:
+        nodes = (await client.cluster_status()).nodes
+        return sum(each.state == "alive" and each.standing == "active" for each in nodes) == count
+
+    await until(are_alive)
 
 
 async def produce(client: quorumlog.AsyncClient, topic: str, begin: int, end: int) -> None:

@@ -12,6 +12,7 @@ SPECIAL: dict[type[QuorumlogError], QuorumlogError] = {
     errors.UnknownTopic: errors.UnknownTopic("orders"),
     errors.PartitionOutOfRange: errors.PartitionOutOfRange("orders", 7, 3),
     errors.TopicExists: errors.TopicExists("orders"),
+    errors.ClusterRestored: errors.ClusterRestored("orders", "5f3a9c1e-3", "0c11d2a7-3", 1),
     errors.TopicRecreated: errors.TopicRecreated("orders", "5f3a9c1e-1", "5f3a9c1e-2"),
     errors.OffsetOutOfRange: errors.OffsetOutOfRange(99, 10, 20),
     errors.IndexOutOfRange: errors.IndexOutOfRange(9, 1, 4),
