@@ -26,8 +26,9 @@ from quorumlog.api.status import CallContext, aborting
 from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.commands import BARRIER
+from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS
 from quorumlog.broker.metadata.level_raise import available_level
-from quorumlog.broker.metadata.levels import level_text
+from quorumlog.broker.metadata.levels import LEVEL_0_3, level_text
 from quorumlog.broker.metadata.model import NodeInfo, RestoreInfo
 from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.metadata.state import MetadataState
@@ -42,8 +43,6 @@ from quorumlog.logger import get_logger
 from quorumlog.ports import Member
 from quorumlog.rpc_status import clip
 from quorumlog.types import PAGE_BYTES, GroupId, NodeId
-
-DEFAULT_REPLICAS: Final = 3
 
 _PREFER_TIMEOUT_S: Final = 2.0
 
@@ -418,6 +417,8 @@ def create_topic(
         config=topic_config(request.config),
         candidates=within_reach(candidates, broker.cluster_status().unreachable, replicas),
     )
+    if broker.metadata.has_level(LEVEL_0_3):
+        command.target_replicas = request.replicas or DEFAULT_REPLICAS
     return metadata_pb2.Command(create_topic=command)
 
 

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorumlog.api._pb import quorumlog_pb2
+from quorumlog.broker.metadata.growth import count_active, replicas_due
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.port import BrokerPort
@@ -28,7 +29,7 @@ MAX_CLOSED_NAMED: Final = 20
 
 
 class ReplicationSummary:
-    """Counts all partitions in one pass, which takes about half a microsecond per partition:
+    """Counts all partitions in one pass, which takes about a microsecond per partition:
     partitions with the same replicas in the same state are counted together."""
 
     def __init__(
@@ -44,30 +45,34 @@ class ReplicationSummary:
         """The number of replicas whose state their leader has reported, by node."""
         self._states = states
         self._metadata = metadata
-        alike: Counter[tuple[GroupView, tuple[NodeId, ...]]] = Counter()
+        alike: Counter[tuple[GroupView, tuple[NodeId, ...], int]] = Counter()
+        nodes = count_active(metadata.nodes())
         for topic in metadata.topics():
             self.partitions += len(topic.partitions)
             for partition in topic.partitions:
                 view = states.view(partition.group) if states is not None else None
+                due = replicas_due(topic, partition, nodes)
                 if view is None:
-                    self._count_unreported(broker, partition)
+                    self._count_unreported(broker, partition, due)
                 else:
-                    alike[view, partition.replicas] += 1
+                    alike[view, partition.replicas, due] += 1
                 if partition.pending_replicas:
                     self.moving += 1
-        for (view, replicas), count in alike.items():
-            self._count_reported(view, replicas, count)
+        for (view, replicas, due), count in alike.items():
+            self._count_reported(view, replicas, due, count)
 
-    def _count_reported(self, view: GroupView, replicas: tuple[NodeId, ...], count: int) -> None:
+    def _count_reported(
+        self, view: GroupView, replicas: tuple[NodeId, ...], due: int, count: int
+    ) -> None:
         self.leads[view.leader] += count
         for node in replicas:
             self.holds[node] += count
             self.reported[node] += count
             self.in_sync[node] += count * (node in view.in_sync)
-        if not view.in_sync.issuperset(replicas):
+        if len(replicas) < due or not view.in_sync.issuperset(replicas):
             self.under_replicated += count
 
-    def _count_unreported(self, broker: BrokerPort, partition: PartitionInfo) -> None:
+    def _count_unreported(self, broker: BrokerPort, partition: PartitionInfo, due: int) -> None:
         self.holds.update(partition.replicas)
         states = self._states
         leader = broker.partition_status(partition.group).leader
@@ -77,6 +82,7 @@ class ReplicationSummary:
             return
         self.leads[leader] += 1
         self.unknown += 1
+        self.under_replicated += len(partition.replicas) < due
 
     def fill_node(self, node: quorumlog_pb2.Node) -> None:
         """Set the fields of ``node`` about its replicas."""

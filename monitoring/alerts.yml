@@ -45,7 +45,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Some partitions have replicas that are not in sync."
+          summary: "Some partitions have replicas that are missing or not in sync."
           description: "See `quorumlog cluster status`. Do not stop further nodes."
 
       - alert: QuorumlogReplicasClosed

@@ -16,6 +16,9 @@ QUEUE_TABLE: Final = "quorumlog-queue."
 IDS_TABLE: Final = "quorumlog-ids."
 OUTBOX_TABLE: Final = "quorumlog-outbox."
 
+DEAD_LETTERS: Final = ".dead-letters"
+"""The end of the name of a queue's topic for dead letters."""
+
 _NAME = re.compile(r"[a-zA-Z0-9._-]+")
 
 
@@ -26,7 +29,7 @@ def is_internal_table(name: str) -> bool:
 
 
 def dead_letter_topic(topic: str, group: str) -> str:
-    return f"{topic}.{group}.dead-letters"
+    return f"{topic}.{group}{DEAD_LETTERS}"
 
 
 def check_topic_name(name: str) -> None:

@@ -116,7 +116,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorumlog, severity: warning}
             exp_annotations:
-              summary: "Some partitions have replicas that are not in sync."
+              summary: "Some partitions have replicas that are missing or not in sync."
               description: "See `quorumlog cluster status`. Do not stop further nodes."
   - interval: 1m
     input_series:

@@ -88,9 +88,6 @@ async def test_an_event_store_continues_as_a_replicated_topic(tmp_path: Path) ->
         async with asyncio.timeout(60):
             in_sync: list[str] = []
             while len(in_sync) < 3:
-                # This is refused until the new nodes are known to be alive.
-                with suppress(InvalidArgument):
-                    await client.alter_topic("accounts", replicas=3)
                 await asyncio.sleep(0.1)
                 (partition,) = (await client.describe_topic("accounts")).partitions
                 in_sync = [

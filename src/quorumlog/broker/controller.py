@@ -25,6 +25,7 @@ from quorumlog.broker.reconcilers.compaction import CompactionReconciler
 from quorumlog.broker.reconcilers.drain import DrainReconciler
 from quorumlog.broker.reconcilers.freshness import MetadataFreshness
 from quorumlog.broker.reconcilers.gossip_view import GossipView
+from quorumlog.broker.reconcilers.growth import GrowthReconciler
 from quorumlog.broker.reconcilers.key_indexes import KeyIndexReconciler, KeyStores
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig, LeaderBalanceReconciler
 from quorumlog.broker.reconcilers.liveness import FailureDetector, LivenessReconciler
@@ -258,6 +259,17 @@ class Controller:
             # One leader records an absence, another one judges how long it was.
             clock=host.clock,
         )
+        self._growth = GrowthReconciler(
+            node_id=node_id,
+            metadata=self.metadata,
+            gossip=self.gossip,
+            replica=lambda: self.replica,
+            has_contact=host.has_contact,
+            is_unreachable=self.reachability.is_unreachable,
+            led_groups=self.survey.led_groups,
+            propose=self._proposer.propose_as_leader,
+            clock=clock,
+        )
         self._liveness = LivenessReconciler(
             metadata=self.metadata,
             gossip=self.gossip,
@@ -307,6 +319,7 @@ class Controller:
         periodic: list[Reconciler] = [
             self._liveness,
             self._replacement,
+            self._growth,
             self.reachability,
             self._metadata_voters,
             _IdleFiles(self._host),

@@ -140,6 +140,6 @@ def print_next_steps(data_dir: str, keys: tuple[str, ...]) -> None:
     """Print how to continue with ``data_dir``, the first node of a new cluster."""
     flags = f"--data-dir {data_dir}" + (f" --keys {keys[-1]}" if keys else "")
     print(
-        f"start the node with `quorumlog serve {flags}`; once other nodes have "
-        "joined, raise the replicas of each topic with `quorumlog topic alter NAME --replicas N`"
+        f"start the node with `quorumlog serve {flags}`, then further nodes with `--join`: the "
+        "topics get their replicas by themselves"
     )

@@ -145,8 +145,8 @@ def topic() -> None:
     type=click.IntRange(1),
     metavar="N",
     help=(
-        "Number of replicas of each partition. [default: 3, or the number of nodes if "
-        "there are fewer]"
+        "Number of replicas of each partition. [default: 3; in a smaller cluster, the topic "
+        "gets them as nodes join]"
     ),
 )
 @click.option(

@@ -298,8 +298,8 @@ class ClusterInfo:
 
     - ``has_majority``: False if that node knows no leader of the metadata. Then nothing can be
       changed, and this information may be outdated.
-    - ``partitions_under_replicated``: the number of partitions with a replica that is not in sync
-      (:class:`ReplicaInfo`), or None if unknown.
+    - ``partitions_under_replicated``: the number of partitions with a replica that is missing or
+      not in sync (:class:`ReplicaInfo`), or None if unknown.
     - ``partitions_unknown``: the number of partitions whose leader does not report their replicas.
     - ``closed``: some of the ``replicas_closed`` closed replicas.
     - ``others``: gossip members that are not in ``nodes``.

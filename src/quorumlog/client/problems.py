@@ -68,6 +68,13 @@ def _under_replicated(info: ClusterInfo, reporting: Collection[str]) -> Iterator
             if node.replicas_in_sync is not None and node.replicas_in_sync < node.replicas
         ]
         where = f"; replicas on {', '.join(sorted(behind))} are not in sync" if behind else ""
+        if not behind and not info.partitions_without_leader:
+            yield _Finding(
+                f"{_partitions_have(count)} too few replicas",
+                "The cluster adds them by itself if three nodes are up and have capacity. The "
+                "metadata's leader logs what prevents that as `replicas_not_added`.",
+            )
+            return
         yield _Finding(
             f"{_partitions_have(count)} too few replicas in sync{where}",
             "Start the nodes that are down, and stop no further one until the replicas have "

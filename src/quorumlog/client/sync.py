@@ -147,8 +147,8 @@ class Client(Coordinator):
         """Create a topic, and return it once it can be used.
 
         Args:
-            replicas: number of replicas of each partition. 0: three, or the number of nodes if
-                there are fewer.
+            replicas: number of replicas of each partition. 0: three. In a smaller cluster, the
+                topic gets them as nodes join.
             fsync: ``always`` or ``interval``, see :class:`TopicConfig`.
             exist_ok: if the topic exists, return it unchanged instead of raising ``TopicExists``.
             config: a :class:`TopicConfig`, or a dict with some of its fields.

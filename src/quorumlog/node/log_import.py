@@ -77,8 +77,8 @@ def import_logs(
     of embedded logs and event stores.
 
     The files are copied, so offsets, times, versions and record ids stay the same. The logs are not
-    changed. Start the node with :class:`quorumlog.Node` or ``quorumlog serve``, add other nodes,
-    and increase the number of replicas.
+    changed. Start the node with :class:`quorumlog.Node` or ``quorumlog serve``. The topics get
+    three replicas as other nodes join.
 
     Args:
         logs: the directory of the log for each topic. The topic has one partition, and a key index

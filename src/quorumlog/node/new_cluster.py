@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
+from quorumlog.broker.metadata.growth import with_target
 from quorumlog.broker.metadata.levels import NEWEST
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.log.config import LogConfig
@@ -53,6 +54,7 @@ class NewCluster:
 
         Args:
             metadata: has the topics. Its nodes are dropped, and this node gets all replicas.
+                The topics grow to their previous number of replicas as other nodes join.
             end: the log of the metadata begins here.
         """
         disk, directory = self._disk, self.path_of(METADATA_GROUP)
@@ -67,7 +69,9 @@ class NewCluster:
             voters=(),
             voters_index=0,
             level=NEWEST,
-            topics=tuple(map(self._owned, metadata.topics)),
+            topics=tuple(
+                self._owned(with_target(topic, len(metadata.nodes))) for topic in metadata.topics
+            ),
         )
         configuration = Members((self.node_id,)).encode()
         state = metadata_snapshot.encode(contents)

@@ -35,7 +35,7 @@ REMEDY: Final = (
 )
 
 _PLACING: Final = frozenset(
-    {"create_topic", "alter_topic", "assign_replicas", "drain_node", "remove_node"}
+    {"create_topic", "alter_topic", "assign_replicas", "add_replicas", "drain_node", "remove_node"}
 )
 
 

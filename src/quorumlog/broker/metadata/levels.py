@@ -30,8 +30,9 @@ FIELDS: Final[dict[str, dict[Level, str]]] = {
         "assign_replicas replicas_moved drain_node remove_node forget_node set_voters set_cluster "
         "trim_log note_presence",
         LEVEL_0_2: "change_permissions",
-        LEVEL_0_3: "raise_level",
+        LEVEL_0_3: "raise_level add_replicas",
     },
+    "AddReplicas": {LEVEL_0_3: "partitions"},
     "AlterTopic": {
         LEVEL_0_1: "name partitions config candidates replicas",
         LEVEL_0_2: "first_group",
@@ -41,7 +42,10 @@ FIELDS: Final[dict[str, dict[Level, str]]] = {
         LEVEL_0_2: "now_ms subject enabled add_rules remove_rules add_token revoke_token "
         "subject_rules"
     },
-    "CreateTopic": {LEVEL_0_1: "name partitions replicas config candidates"},
+    "CreateTopic": {
+        LEVEL_0_1: "name partitions replicas config candidates",
+        LEVEL_0_3: "target_replicas",
+    },
     "DeleteTopic": {LEVEL_0_1: "name", LEVEL_0_2: "first_group"},
     "DrainNode": {LEVEL_0_1: "node undo replicas candidates"},
     "ForgetNode": {LEVEL_0_1: "node"},

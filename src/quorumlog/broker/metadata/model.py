@@ -252,12 +252,15 @@ class PartitionInfo:
 
 @dataclass(frozen=True, slots=True)
 class Topic:
-    """``partitions[n]`` is partition n. Each partition has ``replicas`` replicas."""
+    """``partitions[n]`` is partition n. A new partition gets ``replicas`` replicas."""
 
     name: str
     replicas: int
     config: TopicConfig
     partitions: tuple[PartitionInfo, ...]
+    target_replicas: int = 0
+    """The number of replicas to which the topic grows as nodes join; 0: it is not stored
+    (:mod:`quorumlog.broker.metadata.growth`)."""
 
 
 def check_partition_count(partitions: int) -> None:

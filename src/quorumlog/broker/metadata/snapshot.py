@@ -11,7 +11,7 @@ key                   value
 ``voters``            ``[index, [id, ...]]``
 ``settings``          the fields of :class:`ClusterSettings`
 ``topics``            ``[{name, replicas, config, partitions}, ...]``; ``config`` has the fields of
-                      :class:`TopicConfig`
+                      :class:`TopicConfig`. With ``target_replicas`` if that is stored
 ``partitions``        ``[[group, replicas, pending_replicas, superseded_replicas,
                       reassignment_index, config_index], ...]``, in the order of their numbers
 ``permissions``       ``{on, rules, tokens, subjects}``; only if any of them is set. Releases that
@@ -65,7 +65,7 @@ _KEYS: Final = {
     *("format", "applied_index", "next_group", "next_producer_id", "free_index"),
     *("nodes", "removed", "voters", "settings", "topics", "permissions", "level", "restored"),
 }
-_TOPIC_KEYS: Final = {"name", "replicas", "config", "partitions", "fsync"}
+_TOPIC_KEYS: Final = {"name", "replicas", "config", "partitions", "fsync", "target_replicas"}
 _SETTINGS_OF_0_1: Final = {
     name for message in ("TopicConfig", "SetCluster") for name in FIELDS[message][LEVEL_0_1].split()
 }
@@ -118,6 +118,7 @@ def encode(contents: Contents) -> bytes:
                 "config": _encode_settings(topic.config, _TOPIC_DEFAULTS),
                 "partitions": [_encode_partition(each) for each in topic.partitions],
             }
+            | ({"target_replicas": topic.target_replicas} if topic.target_replicas else {})
             for topic in contents.topics
         ],
     }
@@ -236,6 +237,7 @@ def _decode_topic(tree: dict[str, Any], format_number: int) -> Topic:
         int(tree["replicas"]),
         config,
         tuple(_decode_partition(number, *each) for number, each in enumerate(tree["partitions"])),
+        int(tree.get("target_replicas", 0)),
     )
 
 

@@ -21,6 +21,7 @@ from quorumlog.broker.metadata.events import (
     node_changes,
     topic_changes,
 )
+from quorumlog.broker.metadata.growth import with_grown_count, with_target
 from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, Level, parse_level
 from quorumlog.broker.metadata.model import (
     MAX_PARTITIONS,
@@ -286,6 +287,8 @@ class MetadataState:
                 return []
             case "assign_replicas":
                 return self._assign_replicas(command.assign_replicas, index)
+            case "add_replicas":
+                return self._add_replicas(command.add_replicas, index)
             case "replicas_moved":
                 return self._replicas_moved(command.replicas_moved)
             case "drain_node":
@@ -304,15 +307,21 @@ class MetadataState:
                 self.policy = permissions.changed(self.policy, command.change_permissions)
                 return []
             case "raise_level":
-                if not self.has_level(level := parse_level(command.raise_level.level)):
-                    self._raised_level = level
-                return []
+                return self._raise_level(parse_level(command.raise_level.level))
             case "trim_log":
                 # Only committed batches may be deleted: everything before this command is.
                 self.free_index = max(self.free_index, min(command.trim_log.free_index, index - 1))
                 return []
             case other:
                 raise InvariantViolation(f"there is no handler for the metadata command {other}")
+
+    def _raise_level(self, level: Level) -> list[Change]:
+        if self.has_level(level):
+            return []
+        self._raised_level, nodes = level, len(self.nodes())
+        if level < LEVEL_0_3:
+            return []
+        return self._store([with_target(topic, nodes) for topic in self.topics()])
 
     # ------------------------------------------------------------------------------------- nodes
 
@@ -396,6 +405,24 @@ class MetadataState:
         topic = self._partitions.topic_of(partition.group)
         return self._reassign([(topic, partition, target)], index)
 
+    def _add_replicas(self, message: metadata_pb2.AddReplicas, index: int) -> list[Change]:
+        grown: list[Reassignment] = []
+        for each in message.partitions:
+            partition = self._partitions.partition(GroupId(each.group))
+            if partition is None or partition.pending_replicas:
+                continue
+            topic, count = self._partitions.topic_of(partition.group), len(partition.replicas)
+            target = tuple(NodeId(node) for node in each.wanted)
+            if (
+                target[:count] == partition.replicas
+                and topic.replicas <= count < len(target) <= topic.target_replicas
+                and len(self._nodes.eligible_nodes(target[count:])) == len(target) - count
+            ):
+                grown.append((topic, partition, target))
+        changes = self._reassign(grown, index)
+        names = sorted({topic.name for topic, _, _ in grown})
+        return changes + self._store([with_grown_count(self.topic(name)) for name in names])
+
     def _replicas_moved(self, message: metadata_pb2.ReplicasMoved) -> list[Change]:
         changed: list[PartitionInfo] = []
         for each in message.moved:
@@ -420,7 +447,7 @@ class MetadataState:
         config = TopicConfig.of_new_topic(message.config)
         check_cleanup(TopicConfig(), config)
         check_table(config, message.partitions)
-        topic = Topic(message.name, message.replicas, config, ())
+        topic = Topic(message.name, message.replicas, config, (), message.target_replicas)
         return self._grow(topic, message.partitions, message.candidates)
 
     def _alter_topic(self, message: metadata_pb2.AlterTopic, index: int) -> list[Change]:
@@ -440,6 +467,8 @@ class MetadataState:
         check_cleanup(topic.config, config)
         check_table(config, partitions)
         altered = replace(topic, config=config, replicas=replicas)
+        if message.replicas and self.has_level(LEVEL_0_3):
+            altered = replace(altered, target_replicas=replicas)
         reassignments: list[Reassignment] = []
         if message.replicas:
             eligible = self._nodes.eligible_nodes(message.candidates)
@@ -470,6 +499,11 @@ class MetadataState:
             ]
             self.next_group += missing
         return self._partitions.grow(topic, added)
+
+    def _store(self, topics: Iterable[Topic]) -> list[Change]:
+        """Store the ``topics`` that have changed. They must have their present partitions."""
+        changed = [topic for topic in topics if topic != self.topic(topic.name)]
+        return [change for topic in changed for change in self._partitions.grow(topic, ())]
 
     def _delete_topic(self, message: metadata_pb2.DeleteTopic) -> list[Change]:
         return self._partitions.drop(self._topic_of(message))

@@ -65,8 +65,8 @@ def restore_node(
     """Create the new directory ``data_dir`` for the first node of a new cluster.
 
     It has all topics, records, offsets and checkpoints in ``backups``, which must be of nodes of
-    the same cluster. Start the node with :class:`quorumlog.Node` or ``quorumlog serve``, add other
-    nodes, and increase the number of replicas.
+    the same cluster. Start the node with :class:`quorumlog.Node` or ``quorumlog serve``. As other
+    nodes join, the topics return to the number of replicas that they had.
 
     Args:
         keys: encryption keys, or the path of their file. Required if the logs are encrypted. If

@@ -86,7 +86,7 @@ REPLICAS = _gauge(
 QUIESCED = _gauge("quorumlog_quiesced_replicas", "Replicas whose partitions are idle.")
 UNDER_REPLICATED = _gauge(
     "quorumlog_under_replicated_partitions",
-    "Partitions that this node leads, and of which a replica is not in sync.",
+    "Partitions that this node leads, and of which a replica is missing or not in sync.",
 )
 LEADER_CHANGES = _counter(
     "quorumlog_raft_leader_changes_total",

@@ -5,6 +5,7 @@ from collections import Counter
 from typing import Final
 
 from quorumlog.broker.controller import Controller
+from quorumlog.broker.metadata.growth import count_active, replicas_due
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
@@ -54,20 +55,23 @@ class PartitionMetrics:
         self._expired_leases: Counter[str] = Counter()
 
     async def collect(self, samples: Samples, slices: TimeSlices) -> None:
-        sums = _Sums()
+        sums, nodes = _Sums(), count_active(self._metadata.nodes())
         labels: dict[GroupId, str] = {}
         for group, replica in self._host.replicas.copy().items():
             await slices.pause_if_due()
             machine = replica.state_machine
-            if self._metadata.group(group) is None or not isinstance(machine, PartitionMachine):
+            partition = self._metadata.group(group)
+            if partition is None or not isinstance(machine, PartitionMachine):
                 continue
-            label = labels[group] = self._label_of(self._metadata.topic_of(group))
+            topic = self._metadata.topic_of(group)
+            label = labels[group] = self._label_of(topic)
             if label not in self._traffic:
                 self._traffic[label] = Traffic()
             self._traffic[label].take_from(machine.traffic)
             sums.add_replica(replica)
             if replica.serving:
-                sums.add_leader(replica, label, self._host.node_id)
+                lacks = len(partition.replicas) < replicas_due(topic, partition, nodes)
+                sums.add_leader(replica, label, self._host.node_id, lacks)
             if (server := self._tables.server_of(group)) is not None:
                 self._expired_leases[label] += server.expired_leases
                 server.expired_leases = 0
@@ -116,12 +120,14 @@ class _Sums:
         self._quiesced += replica.core.quiesced
         self._unapplied += max(replica.core.commit_index - replica.applied_index, 0)
 
-    def add_leader(self, replica: Replica, label: str, node_id: NodeId) -> None:
+    def add_leader(
+        self, replica: Replica, label: str, node_id: NodeId, lacks_replicas: bool
+    ) -> None:
         self._records[label] += max(replica.high_watermark.value - replica.log.start_offset, 0)
         self._uncommitted += replica.log.last_index - replica.core.commit_index
         views = seen_by_leader(node_id, replica)
         behind = [each for each in views if each.state is not ReplicaState.IN_SYNC]
-        self._under_replicated += bool(behind)
+        self._under_replicated += lacks_replicas or bool(behind)
         for view in behind:
             self._behind[view.node] += 1
             self._lag_records[view.node] += view.lag_records

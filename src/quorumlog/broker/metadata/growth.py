@@ -1,0 +1,69 @@
+"""How many replicas a topic should have, and gets as nodes join; pure (docs/decisions/0039)."""
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Final
+
+from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo, PartitionInfo, Topic
+from quorumlog.names import DEAD_LETTERS, is_internal_table
+
+DEFAULT_REPLICAS: Final = 3
+
+
+def count_active(nodes: Iterable[NodeInfo]) -> int:
+    """The nodes that are neither draining nor being removed, whether they are up or not."""
+    return sum(node.status is MembershipStatus.ACTIVE for node in nodes)
+
+
+def is_implicit(topic: Topic) -> bool:
+    """Whether ``topic`` is one that clients create by themselves, always with the default."""
+    if topic.config.table:
+        return is_internal_table(topic.name)
+    return topic.name.endswith(DEAD_LETTERS) and len(topic.partitions) == 1
+
+
+def target_of(topic: Topic) -> int:
+    """The number of replicas to which ``topic`` grows.
+
+    Below feature level 0.3, neither that nor the choice of an operator is stored. Then only
+    implicit topics grow, and only if their replicas were never changed."""
+    if topic.target_replicas:
+        return topic.target_replicas
+    is_default = is_implicit(topic) and not topic.partitions[0].reassignment_index
+    return max(topic.replicas, DEFAULT_REPLICAS) if is_default else topic.replicas
+
+
+def with_target(topic: Topic, nodes: int) -> Topic:
+    """``topic`` with a stored target, in a cluster of this number of ``nodes``.
+
+    A topic of an earlier release has none. If it has a replica on every node, it counts as created
+    with the default. The state machine calls this, so the rule must never change."""
+    if topic.target_replicas:
+        return topic
+    is_default = is_implicit(topic) or topic.replicas >= nodes
+    target = max(topic.replicas, DEFAULT_REPLICAS) if is_default else topic.replicas
+    return replace(topic, target_replicas=target)
+
+
+def with_grown_count(topic: Topic) -> Topic:
+    """``topic`` with the number of replicas that all its growing partitions have reached."""
+    counts = [len(each.target) for each in topic.partitions if len(each.target) >= topic.replicas]
+    return replace(topic, replicas=min(*counts, topic.target_replicas))
+
+
+def replicas_due(topic: Topic, partition: PartitionInfo, nodes: int) -> int:
+    """The number of replicas that ``partition`` should and could have on this number of ``nodes``.
+
+    If it has fewer than its topic, an operator has chosen that for this partition."""
+    count = len(partition.target)
+    if count < topic.replicas or count >= nodes:
+        return count
+    return max(count, min(target_of(topic), nodes))
+
+
+def grown_count(target: int, possible: int) -> int:
+    """The number of replicas to grow to, if ``possible`` nodes can have one.
+
+    An even number tolerates no more failures than the odd one before it, and needs one more node
+    for its majority. So it is no step on the way to ``target``."""
+    return target if possible >= target else possible - (possible + 1) % 2
