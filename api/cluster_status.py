@@ -26,6 +26,7 @@ _MAX_DESCRIPTION_BYTES: Final = 12 * 1024 * 1024
 
 MAX_CLOSED_NAMED: Final = 20
 """Maximum number of closed replicas that a status lists. It also has the total number."""
+MAX_LEADERLESS_NAMED: Final = 5
 
 
 class ReplicationSummary:
@@ -38,6 +39,7 @@ class ReplicationSummary:
         """``states`` is None if this node does not know the partitions."""
         self.partitions = self.moving = 0
         self.without_leader = self.under_replicated = self.unknown = 0
+        self.leaderless: list[str] = []
         self.leads: Counter[NodeId] = Counter()
         self.holds: Counter[NodeId] = Counter()
         self.in_sync: Counter[NodeId] = Counter()
@@ -78,6 +80,9 @@ class ReplicationSummary:
         leader = broker.partition_status(partition.group).leader
         if leader is None or (states is not None and states.has_no_leader(partition.holders)):
             self.without_leader += 1
+            if len(self.leaderless) < MAX_LEADERLESS_NAMED:
+                topic = self._metadata.topic_of(partition.group)
+                self.leaderless.append(f"{topic.name}/{partition.partition}")
             self.under_replicated += 1
             return
         self.leads[leader] += 1
@@ -107,6 +112,7 @@ class ReplicationSummary:
         status.partitions = self.partitions
         status.partitions_moving = self.moving
         status.partitions_without_leader = self.without_leader
+        status.leaderless.extend(self.leaderless)
         if self._states is None:
             return
         status.partitions_under_replicated = self.under_replicated

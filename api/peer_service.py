@@ -133,6 +133,7 @@ class PeerService(peer_pb2_grpc.PeerServicer):
         groups = [GroupId(group) for group in request.groups]
         return replica_states_reply(await self._port.replica_states(groups))
 
+    @aborting
     async def Problems(
         self, request: peer_pb2.ProblemsRequest, context: CallContext
     ) -> peer_pb2.ProblemsReply:

@@ -695,7 +695,7 @@ class ClusterStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ClusterStatus(_message.Message):
-    __slots__ = ("cluster_id", "node_id", "version", "nodes", "leader", "term", "commit_index", "topics", "partitions", "partitions_without_leader", "partitions_moving", "settings", "others", "has_majority", "partitions_under_replicated", "partitions_unknown", "closed", "replicas_closed", "permissions", "feature_level", "available_feature_level", "problems", "reporting_nodes", "restored")
+    __slots__ = ("cluster_id", "node_id", "version", "nodes", "leader", "term", "commit_index", "topics", "partitions", "partitions_without_leader", "partitions_moving", "settings", "others", "has_majority", "partitions_under_replicated", "partitions_unknown", "closed", "replicas_closed", "permissions", "feature_level", "available_feature_level", "problems", "reporting_nodes", "leaderless", "restored")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -719,6 +719,7 @@ class ClusterStatus(_message.Message):
     AVAILABLE_FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     PROBLEMS_FIELD_NUMBER: _ClassVar[int]
     REPORTING_NODES_FIELD_NUMBER: _ClassVar[int]
+    LEADERLESS_FIELD_NUMBER: _ClassVar[int]
     RESTORED_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node_id: str
@@ -743,8 +744,9 @@ class ClusterStatus(_message.Message):
     available_feature_level: str
     problems: _containers.RepeatedCompositeFieldContainer[Problem]
     reporting_nodes: _containers.RepeatedScalarFieldContainer[str]
+    leaderless: _containers.RepeatedScalarFieldContainer[str]
     restored: Restore
-    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., version: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., topics: _Optional[int] = ..., partitions: _Optional[int] = ..., partitions_without_leader: _Optional[int] = ..., partitions_moving: _Optional[int] = ..., settings: _Optional[_Union[ClusterSettings, _Mapping]] = ..., others: _Optional[_Iterable[_Union[GossipMember, _Mapping]]] = ..., has_majority: bool = ..., partitions_under_replicated: _Optional[int] = ..., partitions_unknown: _Optional[int] = ..., closed: _Optional[_Iterable[_Union[ClosedReplica, _Mapping]]] = ..., replicas_closed: _Optional[int] = ..., permissions: bool = ..., feature_level: _Optional[str] = ..., available_feature_level: _Optional[str] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., reporting_nodes: _Optional[_Iterable[str]] = ..., restored: _Optional[_Union[Restore, _Mapping]] = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., version: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., topics: _Optional[int] = ..., partitions: _Optional[int] = ..., partitions_without_leader: _Optional[int] = ..., partitions_moving: _Optional[int] = ..., settings: _Optional[_Union[ClusterSettings, _Mapping]] = ..., others: _Optional[_Iterable[_Union[GossipMember, _Mapping]]] = ..., has_majority: bool = ..., partitions_under_replicated: _Optional[int] = ..., partitions_unknown: _Optional[int] = ..., closed: _Optional[_Iterable[_Union[ClosedReplica, _Mapping]]] = ..., replicas_closed: _Optional[int] = ..., permissions: bool = ..., feature_level: _Optional[str] = ..., available_feature_level: _Optional[str] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., reporting_nodes: _Optional[_Iterable[str]] = ..., leaderless: _Optional[_Iterable[str]] = ..., restored: _Optional[_Union[Restore, _Mapping]] = ...) -> None: ...
 
 class Problem(_message.Message):
     __slots__ = ("name", "severity", "message", "action", "node", "topic", "group")

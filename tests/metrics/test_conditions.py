@@ -223,6 +223,17 @@ async def test_a_node_keeps_its_history_without_scrapes_and_callers():
     running.cancel()
 
 
+@simulated
+async def test_a_failure_of_the_watch_is_a_problem_and_a_stop_sends_callers_elsewhere():
+    watch = watch_of(lambda *_: asyncio.sleep(0), lambda node: asyncio.sleep(1), lambda _: 1 / 0)
+    assert [each.message for each in await watch.here()] == ["a cannot find its problems"]
+    asking = asyncio.create_task(watch.of_nodes(["b"]))
+    await asyncio.sleep(0.1)
+    await watch.close()
+    with pytest.raises(Unavailable, match="a is stopping"):
+        await asking
+
+
 def names_in(b=(), **fields):
     """The problems of a status that node a returns, as pairs of name and node."""
     alive = {"state": "alive", "version": "0.3.0", "standing": "active"}

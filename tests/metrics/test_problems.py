@@ -1,6 +1,7 @@
 """Problems of real nodes appear in the status, and go away again."""
 
 import asyncio
+import errno
 import json
 import os
 import resource
@@ -15,14 +16,16 @@ from random import Random
 
 import pytest
 
-from quorumlog import AsyncClient, Node
+from quorumlog import AsyncClient, Node, QuorumlogError
 from quorumlog.cli.main import cli
-from quorumlog.errors import Corrupt
+from quorumlog.errors import Corrupt, TableFull
 from quorumlog.groups import queue_state
 from quorumlog.node import node as node_module
 from quorumlog.node.metrics import checkpoint_lag, files, problems
 from quorumlog.system import SystemClock, SystemDisk
+from quorumlog.tables import limits
 from quorumlog.tls import certificates
+from quorumlog.types import METADATA_GROUP
 from sim.disk import SimDisk
 from support.certificates import Issuer, replace_certificate, settings_of
 from support.permissions import token_for, token_settings, turn_on
@@ -107,7 +110,7 @@ async def fill_until_refused(client):
         return await expect(client, "DiskFull", among=["RequestsFail", "CleaningFails"])
     finally:
         sending.cancel()
-        await asyncio.wait([sending])
+        await asyncio.gather(sending, return_exceptions=True)
 
 
 @pytest.mark.slow
@@ -247,17 +250,85 @@ async def test_tokens_that_expire_are_shown_without_their_names(tmp_path, clock)
                 await expect(client)
 
 
-async def test_open_files_near_the_limit(client):
-    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+async def test_open_files_near_and_at_the_limit(client):
+    before = resource.getrlimit(resource.RLIMIT_NOFILE)
     taken = [os.open(os.devnull, os.O_RDONLY) for _ in range(600)]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/dev/fd")) + 30, limits[1]))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/dev/fd")) + 30, before[1]))
     try:
         await expect(client, "OpenFiles")
+        with suppress(OSError):
+            while True:
+                taken.append(os.open(os.devnull, os.O_RDONLY))
+        for _ in range(2):
+            await expect(client, "OpenFiles")
     finally:
-        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        resource.setrlimit(resource.RLIMIT_NOFILE, before)
         for descriptor in taken:
             os.close(descriptor)
     await expect(client)
+
+
+async def test_requests_that_fail_because_a_table_is_full(client, monkeypatch):
+    await client.table("settings").put("a", b"1")
+    monkeypatch.setattr(limits, "MAX_TABLE_BYTES", 0)
+    for number in range(31):
+        with pytest.raises(TableFull):
+            await client.table("settings").put(f"key{number}", b"value")
+    (problem,) = await expect(client, "RequestsFail")
+    assert problem.message == "a has failed 31 requests with TABLE_FULL in the last 5 minutes"
+
+
+@pytest.mark.slow
+async def test_a_disk_that_cannot_remove_files_and_then_cannot_write(tmp_path, monkeypatch):
+    def fail(*arguments):
+        raise OSError(errno.EIO, "Input/output error")
+
+    async with (
+        node_in(tmp_path, name="a", retention_interval_ms=100) as node,
+        AsyncClient(node.address, request_timeout_s=5) as client,
+    ):
+        await client.create_topic("t", retention_records=1, segment_bytes=1 << 16)
+        with monkeypatch.context() as patch:
+            patch.setattr(SystemDisk, "remove", fail)
+            await send(client, 4, 40_000)
+            await expect(client, "CleaningFails")
+        monkeypatch.setattr(os, "fdatasync", fail)
+        also = ["CleaningFails", "RequestsFail", "UnderReplicated", "NodeNotReady"]
+        with suppress(QuorumlogError):
+            await client.commit_checkpoint("t", "c", {0: 4})
+        leaderless, closed = await expect(
+            client, "PartitionsWithoutLeader", "ReplicasClosed", among=also
+        )
+        assert leaderless.message == "1 partition has no leader: t/0"
+        assert closed.message.startswith("a has closed its replica of t/0: ")
+        with suppress(QuorumlogError):
+            await client.create_topic("u")
+        also += ["PartitionsWithoutLeader", "ReplicasClosed"]
+        await expect(client, "NoMetadataLeader", among=also)
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+async def test_a_wrong_clock_and_frequent_elections(tmp_path, clock):
+    async with three_nodes(tmp_path) as nodes, AsyncClient(nodes[0].address) as client:
+        await expect(client)
+        own = nodes[0].host.clock._own_wall_ms.__self__
+        own.ahead_s = HOUR_S
+        (problem,) = await expect(client, "ClocksDisagree")
+        assert problem.message.startswith("the clock of a differs from those of most nodes")
+        own.ahead_s = 0
+        await expect(client)
+
+        def has_elected_often():
+            for node, successor in zip(nodes, [*nodes[1:], nodes[0]], strict=True):
+                replica = node.host.replicas[METADATA_GROUP]
+                if replica.serving and not replica.transferring:
+                    if min(each.host.counts.metadata_leaders for each in nodes) > 5:
+                        return True
+                    replica.transfer_leadership(successor.node_id)
+
+        await until(has_elected_often, 60)
+        await expect(client, *["FrequentElections"] * 3)
 
 
 async def test_a_damaged_only_copy(node, client):

@@ -534,7 +534,8 @@ class Broker:
         roles.update({node: "voter" for node in members.voters})
         return ClusterView(
             cluster_id=self._controller.cluster_id,
-            leader=replica.core.leader_id,
+            # A fenced replica remembers its last leader.
+            leader=replica.core.leader_id if replica.takes_part else None,
             term=replica.core.term,
             commit_index=replica.core.commit_index,
             roles=roles,

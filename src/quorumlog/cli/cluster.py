@@ -4,7 +4,6 @@ the other commands."""
 import asyncio
 import dataclasses
 import sys
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -21,7 +20,6 @@ if TYPE_CHECKING:
         ClusterInfo,
         ClusterSettings,
         NodeInfo,
-        ProblemInfo,
         ReplacementInfo,
         StopInfo,
     )
@@ -109,7 +107,7 @@ def _print_status(info: "ClusterInfo") -> None:
         )
     if info.permissions:
         print("permissions are on")
-    _print_problems(info.problems)
+    _print_problems(info)
 
 
 def _exposure(node: "NodeInfo") -> str:
@@ -120,9 +118,12 @@ def _exposure(node: "NodeInfo") -> str:
     return f"accepts clear text from other machines, {risk}: {remedy}"
 
 
-def _print_problems(problems: "Sequence[ProblemInfo]") -> None:
-    print(f"\n{plural(len(problems), 'problem')}:" if problems else "no problems")
-    for each in problems:
+def _print_problems(info: "ClusterInfo") -> None:
+    if info.problems:
+        print(f"\n{plural(len(info.problems), 'problem')}:")
+    elif not any(node.unreachable or node.exposed or node.unauthenticated for node in info.nodes):
+        print("no problems")
+    for each in info.problems:
         print(f"{each.severity:<8}  {each.message}\n{'':<8}  {each.action}")
 
 

@@ -3,16 +3,17 @@
 The client finds the latter, so that it also shows them for nodes of earlier releases.
 """
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
+from quorumlog.broker.metadata.levels import release_of
 from quorumlog.client.models import ClusterInfo, NodeInfo, ProblemInfo, cluster_info
 
 MAX_CLOSED: Final = 5
 
-_WITHOUT_REPORTS: Final = ("0.1.", "0.2.")
+_FIRST_WITH_REPORTS: Final = (0, 3)
 _RUNNING: Final = ("alive", "suspect")
 
 
@@ -29,7 +30,7 @@ def status_of(message: pb.ClusterStatus) -> ClusterInfo:
     found = [
         ProblemInfo(name, severity, *each)
         for name, (severity, condition) in CONDITIONS.items()
-        for each in condition(info, message.reporting_nodes)
+        for each in condition(info, message)
     ]
     # If a majority of the clocks agree, the wrong one is known, and the pairs add nothing.
     known = {each.name for each in found} & {"ClocksDisagree"}
@@ -44,7 +45,7 @@ def status_of(message: pb.ClusterStatus) -> ClusterInfo:
     return replace(info, problems=tuple(problems))
 
 
-def _no_metadata_leader(info: ClusterInfo, reporting: Collection[str]) -> Iterator[_Finding]:
+def _no_metadata_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
     if not info.has_majority:
         yield _Finding(
             "the metadata has no leader, so this status may be outdated",
@@ -52,15 +53,16 @@ def _no_metadata_leader(info: ClusterInfo, reporting: Collection[str]) -> Iterat
         )
 
 
-def _without_leader(info: ClusterInfo, reporting: Collection[str]) -> Iterator[_Finding]:
+def _without_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
     if count := info.partitions_without_leader:
+        named = ", ".join([*status.leaderless, "..."][:count])
         yield _Finding(
-            f"{_partitions_have(count)} no leader",
+            f"{_partitions_have(count)} no leader{f': {named}' if status.leaderless else ''}",
             "Start a majority of the replicas. `quorumlog topic describe` shows their nodes.",
         )
 
 
-def _under_replicated(info: ClusterInfo, reporting: Collection[str]) -> Iterator[_Finding]:
+def _under_replicated(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
     if count := info.partitions_under_replicated:
         behind = [
             _name(node)
@@ -82,8 +84,8 @@ def _under_replicated(info: ClusterInfo, reporting: Collection[str]) -> Iterator
         )
 
 
-def _node_down(info: ClusterInfo, reporting: Collection[str]) -> Iterator[_Finding]:
-    for node in _without_report(info, reporting):
+def _node_down(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    for node in _without_report(info, status):
         if node.state not in _RUNNING:
             state = f"has {node.state}" if node.state in ("failed", "left") else "is not in gossip"
             yield _Finding(
@@ -91,7 +93,7 @@ def _node_down(info: ClusterInfo, reporting: Collection[str]) -> Iterator[_Findi
                 f"Start it, or run `quorumlog cluster remove {_name(node)}` if it will not return.",
                 node.id,
             )
-        elif reporting and not node.version.startswith(_WITHOUT_REPORTS):
+        elif status.reporting_nodes and not _is_old(node):
             yield _Finding(
                 f"{_name(node)} does not respond to {_name_of(info, info.node_id)}, so its "
                 "problems are unknown",
@@ -100,11 +102,12 @@ def _node_down(info: ClusterInfo, reporting: Collection[str]) -> Iterator[_Findi
             )
 
 
-def _unknown(info: ClusterInfo, reporting: Collection[str]) -> Iterator[_Finding]:
-    for node in _without_report(info, reporting):
-        is_old = node.version.startswith(_WITHOUT_REPORTS) if reporting else node.id == info.node_id
+def _unknown(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    has_asked = bool(status.reporting_nodes)
+    for node in _without_report(info, status):
+        is_old = _is_old(node) if has_asked else node.id == info.node_id
         if is_old and node.state in _RUNNING:
-            whose = "its problems" if reporting else "the problems of any node"
+            whose = "its problems" if has_asked else "the problems of any node"
             yield _Finding(
                 f"{_name(node)} runs release {node.version}, which does not report {whose}, such "
                 "as a full disk",
@@ -118,7 +121,7 @@ def _unknown(info: ClusterInfo, reporting: Collection[str]) -> Iterator[_Finding
         )
 
 
-def _replicas_closed(info: ClusterInfo, reporting: Collection[str]) -> Iterator[_Finding]:
+def _replicas_closed(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
     action = "Correct the cause, and restart the node if the replica stays closed."
     named = info.closed[:MAX_CLOSED]
     for each in named:
@@ -130,7 +133,7 @@ def _replicas_closed(info: ClusterInfo, reporting: Collection[str]) -> Iterator[
         yield _Finding(message, "See `quorumlog topic describe`, or the logs of the nodes.")
 
 
-def _clocks_disagree(info: ClusterInfo, reporting: Collection[str]) -> Iterator[_Finding]:
+def _clocks_disagree(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
     for node in info.nodes:
         if node.clock == "disputed":
             message = f"the clock of {_name(node)} differs from those of most nodes"
@@ -140,8 +143,13 @@ def _clocks_disagree(info: ClusterInfo, reporting: Collection[str]) -> Iterator[
             yield _Finding(message, "Synchronize the clocks of all nodes.", node.id)
 
 
-def _without_report(info: ClusterInfo, reporting: Collection[str]) -> Iterator[NodeInfo]:
+def _without_report(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[NodeInfo]:
+    reporting = set(status.reporting_nodes)
     return (each for each in info.nodes if each.id not in reporting and each.standing != "removed")
+
+
+def _is_old(node: NodeInfo) -> bool:
+    return bool(node.version) and release_of(node.version) < _FIRST_WITH_REPORTS
 
 
 def _partitions_have(count: int) -> str:
@@ -157,7 +165,7 @@ def _name_of(info: ClusterInfo, node_id: str) -> str:
 
 
 CONDITIONS: Final[
-    Mapping[str, tuple[str, Callable[[ClusterInfo, Collection[str]], Iterator[_Finding]]]]
+    Mapping[str, tuple[str, Callable[[ClusterInfo, pb.ClusterStatus], Iterator[_Finding]]]]
 ] = {
     "NoMetadataLeader": ("critical", _no_metadata_leader),
     "PartitionsWithoutLeader": ("critical", _without_leader),
@@ -167,4 +175,4 @@ CONDITIONS: Final[
     "ClocksDisagree": ("warning", _clocks_disagree),
     "ProblemsUnknown": ("warning", _unknown),
 }
-"""As in ``node/metrics/conditions.py``. Each gets the status, and the nodes that have reported."""
+"""As in ``node/metrics/conditions.py``. Each gets the status in both forms."""

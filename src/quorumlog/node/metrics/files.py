@@ -14,6 +14,7 @@ from quorumlog.node.metrics import families as f
 from quorumlog.ports import Disk, Worker
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.system import descriptor_limit, has_free_descriptor
 from quorumlog.time_slices import TimeSlices
 from quorumlog.types import GroupId
 
@@ -57,6 +58,8 @@ class FileMetrics:
                 sizes[label] += replicas[group].log.maintenance.size_bytes()
         for label, size_bytes in sizes.items():
             samples.set(f.TOPIC_SIZE, size_bytes, label)
+        if not has_free_descriptor():  # they cannot be listed, but the alert must not end
+            samples.set(f.OPEN_FDS, descriptor_limit())
         if (space := self._disk.space(self._directory)) is not None:
             samples.set(f.DISK_SIZE, space.total_bytes)
             samples.set(f.DISK_FREE, space.free_bytes)

@@ -6,14 +6,14 @@ from typing import Final, NoReturn
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.status.survey import RECENT_S
-from quorumlog.errors import QuorumlogError
+from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.logger import get_logger
 from quorumlog.metrics import Samples
 from quorumlog.node.metrics.conditions import OVER_TIME, NodeFacts, problems_of
 from quorumlog.node.metrics.history import INTERVAL_S, History
 from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.ports import Clock
-from quorumlog.tasks import Tasks, shielded
+from quorumlog.tasks import Tasks
 from quorumlog.types import NodeId
 
 WAIT_S: Final = 1.0
@@ -60,6 +60,7 @@ class ProblemWatch:
         self._loop = asyncio.get_running_loop()
         self._history = History(OVER_TIME, self._loop.time())
         self._tasks = Tasks()
+        self._is_closed = False
         self._recent: tuple[float, Sequence[NodeId], asyncio.Task[Reports]] | None = None
 
     async def run(self) -> NoReturn:
@@ -72,28 +73,48 @@ class ProblemWatch:
                 _log.error("watch_failed", error=repr(error), exc_info=error)
 
     async def close(self) -> None:
+        self._is_closed = True
         await self._tasks.close()
 
     async def here(self) -> list[pb.Problem]:
-        """The problems that this node finds. Returns within ``WAIT_S``."""
-        await self._read(ASKED_REST_FACTOR, RECENT_S)
-        wall_s = self._clock.wall_ms() / 1000
-        facts = NodeFacts(self._node_id, self._name, self._history, wall_s, self._refusal())
-        problems = problems_of(facts)
+        """The problems that this node finds, within ``WAIT_S``. Raises Unavailable if it stops."""
+        self._check_open()
+        try:
+            await self._read(ASKED_REST_FACTOR, RECENT_S)
+            wall_s = self._clock.wall_ms() / 1000
+            facts = NodeFacts(self._node_id, self._name, self._history, wall_s, self._refusal())
+            problems = problems_of(facts)
+        except Exception as error:  # the rest of the status is needed most when something fails
+            _log.error("watch_failed", error=repr(error), exc_info=error)
+            return [self._unknown("cannot find its problems", "See watch_failed in its log.")]
         if self._scraper.latest is None:
-            unknown = pb.Problem(name="ProblemsUnknown", severity="warning", node=self._node_id)
-            unknown.message = f"{self._name} has not measured its files, groups and checkpoints yet"
-            unknown.action = "Ask again in some seconds."
-            problems.append(unknown)
+            what = "has not measured its files, groups, checkpoints and tokens yet"
+            problems.append(self._unknown(what, "Ask again in some seconds."))
         return problems
 
     async def of_nodes(self, nodes: Sequence[NodeId]) -> Reports:
         """The problems of this node, and of those of ``nodes`` that report them. Callers share a
-        result for ``RECENT_S``."""
+        result for ``RECENT_S``. Raises as :meth:`here`."""
+        self._check_open()
         now_s, recent = self._loop.time(), self._recent
         if recent is None or now_s - recent[0] >= RECENT_S or recent[1] != nodes:
             recent = self._recent = now_s, nodes, self._tasks.start(self._ask(nodes), "problems")
-        return await shielded(recent[2])
+        await asyncio.wait([recent[2]])
+        self._check_open()
+        return recent[2].result()
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise Unavailable(f"{self._name} is stopping: ask another node")
+
+    def _unknown(self, what: str, action: str) -> pb.Problem:
+        return pb.Problem(
+            name="ProblemsUnknown",
+            severity="warning",
+            message=f"{self._name} {what}",
+            action=action,
+            node=self._node_id,
+        )
 
     async def _ask(self, nodes: Sequence[NodeId]) -> Reports:
         nodes = sorted({self._node_id, *nodes})
