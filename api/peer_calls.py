@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import grpc
+from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
 from quorumlog.api._pb import (
@@ -161,7 +162,10 @@ class GrpcPeerCalls:
         """Return the problems that ``peer`` finds in its metrics."""
         request = peer_pb2.ProblemsRequest()
         reply = await self.call(self._address_of(peer), "Problems", request, _SURVEY_TIMEOUT_S)
-        return list(reply.problems)
+        try:
+            return [quorumlog_pb2.Problem.FromString(each) for each in reply.problems]
+        except DecodeError as error:
+            raise ProtocolError(f"a problem of {peer} cannot be decoded: {error}") from error
 
     def _address_of(self, peer: NodeId) -> str:
         address = self._resolve(peer)

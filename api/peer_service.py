@@ -137,7 +137,8 @@ class PeerService(peer_pb2_grpc.PeerServicer):
     async def Problems(
         self, request: peer_pb2.ProblemsRequest, context: CallContext
     ) -> peer_pb2.ProblemsReply:
-        return peer_pb2.ProblemsReply(problems=await self._port.problems())
+        problems = await self._port.problems()
+        return peer_pb2.ProblemsReply(problems=[each.SerializeToString() for each in problems])
 
     @aborting
     async def Backlogs(

@@ -1,4 +1,3 @@
-from quorumlog.api._pb import quorumlog_pb2 as _quorumlog_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
@@ -302,5 +301,5 @@ class ProblemsRequest(_message.Message):
 class ProblemsReply(_message.Message):
     __slots__ = ("problems",)
     PROBLEMS_FIELD_NUMBER: _ClassVar[int]
-    problems: _containers.RepeatedCompositeFieldContainer[_quorumlog_pb2.Problem]
-    def __init__(self, problems: _Optional[_Iterable[_Union[_quorumlog_pb2.Problem, _Mapping]]] = ...) -> None: ...
+    problems: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, problems: _Optional[_Iterable[bytes]] = ...) -> None: ...
