@@ -6,10 +6,12 @@ Nodes before release 0.3 ignore what they do not know in a request (decision 003
 import ast
 from collections.abc import Iterator
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
 from google.protobuf.descriptor import Descriptor, MethodDescriptor
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 
 from quorumlog.api.unknown_fields import FIRST_HINT
@@ -74,13 +76,18 @@ def _methods(release=None) -> dict[str, MethodDescriptor]:
     """All methods of a release, or of this tree. It reads the generated code, because one process
     cannot import that of two releases."""
     root = (source_of(RELEASES[release]) if release else _SOURCE) / "quorumlog"
-    pool, methods = DescriptorPool(), {}
+    files = {}
     for path in [*root.glob("api/_pb/*_pb2.py"), *root.glob("tables/_pb/table_pb2.py")]:
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Call) and getattr(node.func, "attr", "") == "AddSerializedFile":
-                file = pool.AddSerializedFile(ast.literal_eval(node.args[0]))
-                for service in file.services_by_name.values():
-                    methods |= {f"/{service.full_name}/{m.name}": m for m in service.methods}
+                file = FileDescriptorProto.FromString(ast.literal_eval(node.args[0]))
+                files[file.name] = file
+    pool, methods = DescriptorPool(), {}
+    imports = {name: file.dependency for name, file in files.items()}
+    for name in TopologicalSorter(imports).static_order():
+        file = pool.AddSerializedFile(files[name].SerializeToString())
+        for service in file.services_by_name.values():
+            methods |= {f"/{service.full_name}/{each.name}": each for each in service.methods}
     assert methods
     return methods
 

@@ -33,6 +33,7 @@ CALLS: Final[Mapping[str, Level]] = {
     LOG_SERVICE + "TruncateKey": (0, 2),
     PERMISSIONS_SERVICE: (0, 2),
     TABLES_SERVICE: (0, 2),
+    ADMIN_SERVICE + "RaiseFeatureLevel": (0, 3),
     LOG_SERVICE + "ConsumeSelected": (0, 3),
     TABLES_SERVICE + "Seal": (0, 3),
 }
