@@ -44,7 +44,8 @@ USES = {
 }
 
 
-def test_the_command_in_the_error_repairs_the_topic(quorumlog_client, quorumlog_server):
+@pytest.mark.parametrize("choice", [0, -1], ids=["first", "last"])
+def test_each_command_in_the_error_repairs_the_topic(quorumlog_client, quorumlog_server, choice):
     client = quorumlog_client
     for topic in ("orders", *USES):
         client.create_topic(topic)
@@ -55,7 +56,7 @@ def test_the_command_in_the_error_repairs_the_topic(quorumlog_client, quorumlog_
     for topic, use in USES.items():
         with pytest.raises(InvalidArgument) as caught:
             use(client)
-        command = re.findall(r"`quorumlog ([^`]+)`", str(caught.value))[-1]
+        command = re.findall(r"`quorumlog ([^`]+)`", str(caught.value))[choice]
         assert topic in command
         assert run([*shlex.split(command), "--server", quorumlog_server]) == 0
         use(client)

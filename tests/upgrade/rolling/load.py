@@ -30,7 +30,7 @@ from quorumlog.eventstore import Event, NewEvent
 
 _WORKERS = 8
 _PAUSE_S = 0.1
-"""The mean time between two writes of one kind, so that the nodes of a small machine can still start."""
+"""The mean time between two writes of one kind. It leaves the nodes time to start."""
 
 
 def note(*values: object) -> None:
