@@ -12,8 +12,12 @@ segments identify the contents of the log:
 
 Each copied batch is read back and checked, and must continue the one before. Each file is synced.
 Bodies stay as they are stored, so no key is needed.
+
+A copy can catch up with its log later. That costs only what was appended or compacted since.
 """
 
+from bisect import bisect_right
+from contextlib import closing
 from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Final
@@ -24,11 +28,11 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.following.follower import segments_among
 from quorumlog.log.index_files import seal_of, write_index
 from quorumlog.log.mark import MARKS_START, Mark, MarkPages
-from quorumlog.log.paths import index_path_of, segment_name
+from quorumlog.log.paths import first_indexes_of, index_path_of, segment_name
 from quorumlog.log.scan import Scan
 from quorumlog.log.segment import DATA_START, header_at_mark, header_before
 from quorumlog.log.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
-from quorumlog.log.segment_list import entries_of, save_list
+from quorumlog.log.segment_list import entries_of, forget_list, save_list
 from quorumlog.log.sparse_index import SparseIndex
 from quorumlog.ports import Disk, File
 from quorumlog.types import Index, Offset, Term
@@ -78,10 +82,12 @@ class _Copy:
     last: BatchHeader
     size_bytes: int
     is_reused: bool
+    index: SparseIndex | None = None
+    """Only of an active segment with batches, whose copy can be continued."""
 
 
 class LogCopy:
-    """Copies one log into an empty directory. Use each object once. All calls block."""
+    """Copies one log into an empty directory. All calls block."""
 
     def __init__(self, disk: Disk, source: str, target: str, previous: str = "") -> None:
         """
@@ -96,9 +102,11 @@ class LogCopy:
         self._target = target
         self._previous = previous
         self._copies: dict[Index, _Copy] = {}
+        self._result: CopiedLog | None = None
+        """None while the target has changes that :meth:`_finish` has not seen."""
 
     def run(self) -> CopiedLog:
-        """Copy until all files belong to the same moment.
+        """Copy until all files belong to the same moment. Call it again to catch up.
 
         The files are durable on return, but the name of the directory is not.
 
@@ -116,7 +124,8 @@ class LogCopy:
                 for first_index in sorted(sources):
                     self._copy(sources[first_index])
                 if self._is_unchanged(sources):
-                    return self._finish()
+                    self._result = self._result or self._finish()
+                    return self._result
             except _Changed:
                 continue
         raise StorageError(
@@ -167,22 +176,42 @@ class LogCopy:
         )
 
     def _drop(self, first_index: Index) -> None:
-        path = f"{self._target}/{segment_name(first_index)}"
-        for each in (index_path_of(path), path):
-            if self._disk.exists(each):
-                self._disk.remove(each)
-        del self._copies[first_index]
+        _remove_segment(self._disk, f"{self._target}/{segment_name(first_index)}")
+        self._copies.pop(first_index, None)
+        self._result = None
 
     def _copy(self, source: _Source) -> None:
         """Make sure that the target has this segment."""
         first_index = source.header.first_index
         copied = self._copies.get(first_index)
-        if copied is not None:
-            if source.size_bytes and copied.source == source:
-                return
+        if copied is not None and source.size_bytes and copied.source == source:
+            return
+        try:
+            if copied is not None and copied.source.header == source.header:
+                if self._has_nothing_after(copied, source):
+                    return
+                if copied.index is not None:
+                    self._result = None
+                    self._copies[first_index] = self._copy_file(source, copied)
+                    return
             self._drop(first_index)
-        copied = self._reuse(source) or self._copy_file(source)
-        self._copies[first_index] = copied
+            self._copies[first_index] = self._reuse(source) or self._copy_file(source, None)
+        except _Changed:
+            self._drop(first_index)
+            raise
+
+    def _has_nothing_after(self, copied: _Copy, source: _Source) -> bool:
+        """Whether an active segment still ends as its copy does."""
+        if source.size_bytes or copied.source.size_bytes:
+            return False
+        with closing(self._open(source)) as read:
+            mark = MarkPages().load(read)
+            return (
+                mark is not None
+                and mark.start_offset == copied.mark.start_offset
+                and _still_has(read, copied)
+                and next(iter(Scan(read, copied.size_bytes, copied.last)), None) is None
+            )
 
     def _reuse(self, source: _Source) -> _Copy | None:
         """Link a sealed segment from the earlier copy, if that has the same one."""
@@ -216,33 +245,37 @@ class LogCopy:
             return None
         return _Copy(source, mark, header_at_mark(mark), source.size_bytes, is_reused=True)
 
-    def _copy_file(self, source: _Source) -> _Copy:
+    def _copy_file(self, source: _Source, begun: _Copy | None) -> _Copy:
+        """Copy a segment, or what follows ``begun``."""
         header, path = source.header, f"{self._target}/{segment_name(source.header.first_index)}"
-        read = self._open(source)
-        try:
+        position, last = DATA_START, header_before(header)
+        index = SparseIndex(LogConfig().index_interval_bytes)
+        if begun is not None and begun.index is not None:
+            position, last, index = begun.size_bytes, begun.last, begun.index
+        with closing(self._open(source)) as read:
             mark = MarkPages().load(read)
             if mark is None:
                 raise Corrupt(source.path, MARKS_START, "a mark", "two damaged ones")
-            written = self._disk.open(path, create=True)
-            try:
-                end = _copy_bytes(read, written)
-                index = SparseIndex(LogConfig().index_interval_bytes)
-                last, position, damage = _check(written, header, index)
+            with closing(self._disk.open(path, create=True)) as written:
+                end = _copy_bytes(read, written, position)
+                if begun is not None and not _still_has(read, begun):
+                    raise _Changed
+                scan = Scan(written, position, last)
+                for position, last in scan:
+                    index.add(last, position)
+                position = scan.position
                 if position < mark.position or (source.size_bytes and position != end):
                     self._check_unchanged(source, mark)
                     raise Corrupt(
-                        source.path, position, f"batch {last.next_index}", damage or "the end"
+                        source.path, position, f"batch {last.next_index}", scan.damage or "the end"
                     )
                 written.truncate(position)
                 mark = _mark_behind(mark, last, position, is_closed=not source.size_bytes)
                 _store_mark(written, mark)
-            finally:
-                written.close()
-        finally:
-            read.close()
         if len(index):
             write_index(self._disk, path, index, seal_of(header, last.next_index - 1, position))
-        return _Copy(source, mark, last, position, is_reused=False)
+        can_grow = len(index) and not source.size_bytes
+        return _Copy(source, mark, last, position, False, index if can_grow else None)
 
     def _open(self, source: _Source) -> File:
         """Open a segment. Raise _Changed if it was replaced since it was listed."""
@@ -285,6 +318,7 @@ class LogCopy:
             if copied.mark.cleaned_to > end_offset:
                 self._limit_cleaned(copied, end_offset)
         sealed = [copied.source.header.first_index for copied in copies[:-1]]
+        forget_list(disk, self._target)
         if sealed:
             paths = [f"{self._target}/{segment_name(first)}" for first in sealed]
             committed = min(last.mark.commit_floor, last.mark.index)
@@ -319,27 +353,60 @@ class _Changed(Exception):
     """A file has changed since it was listed."""
 
 
-def _copy_bytes(read: File, written: File) -> int:
-    """Copy everything except the mark pages, and return the size of the file."""
-    header = read.read_at(0, MARKS_START)
-    written.write_at(0, [header])
-    position = DATA_START
+def shorten(disk: Disk, directory: str, last_index: int) -> None:
+    """Remove the batches after ``last_index`` from a log, also if they are committed.
+
+    The log must be a closed copy that a crash discards. No batch that is removed may have made
+    compaction remove records, and none may be before the start. Durable on return.
+    """
+    firsts = first_indexes_of(disk.list_directory(directory))
+    paths = [f"{directory}/{segment_name(first)}" for first in firsts]
+    with closing(disk.open_readonly(paths[-1])) as file:
+        newest = MarkPages().load(file)
+    if newest is None:
+        raise Corrupt(paths[-1], MARKS_START, "a mark", "two damaged ones")
+    forget_list(disk, directory)
+    kept = max(bisect_right(firsts, last_index), 1)
+    for path in paths[kept:]:
+        _remove_segment(disk, path)
+    path = paths[kept - 1]
+    if disk.exists(index_path_of(path)):
+        disk.remove(index_path_of(path))
+    with closing(disk.open(path)) as file:
+        last = header_before(decode_segment_header(file.read_at(0, HEADER_BYTES), path))
+        end = DATA_START
+        for position, header in Scan(file, end, last):
+            if header.index > last_index:
+                break
+            last, end = header, position + header.size_bytes
+        file.truncate(end)
+        newest = replace(newest, commit_floor=min(newest.commit_floor, Index(last_index)))
+        _store_mark(file, _mark_behind(newest, last, end, is_closed=True))
+    disk.sync_directory(directory)
+
+
+def _remove_segment(disk: Disk, path: str) -> None:
+    for each in (index_path_of(path), path):
+        if disk.exists(each):
+            disk.remove(each)
+
+
+def _still_has(read: File, copied: _Copy) -> bool:
+    """Whether the replica has not truncated what was copied. If two logs have a batch with the
+    same index and term, all batches before it are equal too (Raft §5.3)."""
+    if copied.size_bytes == DATA_START:
+        return True
+    head = copied.last.encode()
+    return read.read_at(copied.size_bytes - copied.last.size_bytes, len(head)) == head
+
+
+def _copy_bytes(read: File, written: File, position: int) -> int:
+    """Copy the header, and all from ``position`` on. Return the size of the file."""
+    written.write_at(0, [read.read_at(0, MARKS_START)])
     while chunk := read.read_at(position, _CHUNK_BYTES):
         written.write_at(position, [chunk])
         position += len(chunk)
     return position
-
-
-def _check(
-    file: File, header: SegmentHeader, index: SparseIndex
-) -> tuple[BatchHeader, int, str | None]:
-    """The last valid batch of a segment, the position after it, and the damage there, or None."""
-    last = header_before(header)
-    scan = Scan(file, DATA_START, last)
-    for position, found in scan:
-        index.add(found, position)
-        last = found
-    return last, scan.position, scan.damage
 
 
 def _mark_behind(mark: Mark, last: BatchHeader, position: int, *, is_closed: bool) -> Mark:

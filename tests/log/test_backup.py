@@ -18,7 +18,7 @@ import quorumlog
 from quorumlog.errors import Corrupt, LogLocked, UnusableDirectory
 from quorumlog.log.backup.destination import LOCK_NAME, MANIFEST_NAME
 from quorumlog.log.backup.log_backup import back_up_log
-from quorumlog.log.backup.log_copy import LogCopy
+from quorumlog.log.backup.log_copy import LogCopy, shorten
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
 from quorumlog.system import SystemDisk
@@ -296,3 +296,48 @@ async def test_an_asynchronous_log_is_backed_up_while_it_is_written(tmp_path: Pa
         copied, offset = await asyncio.gather(log.backup(tmp_path / "copy"), log.append(b"second"))
         assert copied.end_offset >= offset
     assert values(tmp_path / "copy")[0] == b"first"
+
+
+def copied_content(disk: SimDisk, directory: str) -> list[tuple[bytes, bytes]]:
+    log = Log.open(disk.copy(), directory, SMALL, FixedClock(), is_complete=True)
+    try:
+        return content(log)
+    finally:
+        log.close()
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_copy_catches_up_with_appends_truncations_and_deletions(seed: int) -> None:
+    rng, term = Random(seed), 1
+    disk = SimDisk(rng)
+    disk.make_directory("copy")
+    log = Log.open(disk, "data", SMALL, FixedClock(), is_complete=True)
+    copy = LogCopy(disk, "data", "copy")
+    for _ in range(15):
+        if rng.random() < 0.3:
+            log.truncate(rng.randint(log.commit_floor + 1, log.next_index))
+            term += 1
+        append(log, rng.choice((0, 1, 3, 25)), term)
+        log.flush()
+        if rng.random() < 0.3:
+            log.advance_commit_floor(log.last_index)
+            log.advance_start(rng.randint(0, log.end_offset))
+            log.flush()
+            log.remove_deleted()
+        copied = copy.run()
+        assert (copied.start_offset, copied.end_offset) == (log.start_offset, log.end_offset)
+        assert copied_content(disk, "copy") == content(log)
+
+
+def test_a_copy_can_be_shortened_to_each_of_its_committed_batches() -> None:
+    original = SimDisk(Random(0))
+    log = Log.open(original, "data", SMALL, FixedClock(), is_complete=True)
+    append(log, 60)
+    log.advance_commit_floor(60)
+    expected = content(log)
+    log.close()
+    for last_index in range(60):
+        disk = original.copy()
+        shorten(disk, "data", last_index)
+        disk.crash()
+        assert copied_content(disk, "data") == expected[:last_index]

@@ -80,6 +80,11 @@ def _print_backup(context: CliContext, target: str, copied: "CopiedLog | NodeBac
     help="Create partitions that are missing in all backups as empty ones, and keep older "
     "segments whose key is missing.",
 )
+@click.option(
+    "--keep-all",
+    is_flag=True,
+    help="Restore all records of the backups, even if transactions are then incomplete.",
+)
 @json_option
 @pass_context
 def restore(
@@ -89,13 +94,14 @@ def restore(
     partition: str | None,
     keys: tuple[str, ...],
     allow_missing: bool,
+    keep_all: bool,
 ) -> None:
     """Create the directory DIR from BACKUP, which is not changed.
 
     BACKUP is a directory that `quorumlog backup` created. From the backup of a log, DIR becomes the
     same log. From backups of several nodes of a cluster, DIR becomes the data directory of the
-    first node of a new cluster, with the newest copy of each partition. Start it with `quorumlog
-    serve --data-dir DIR`.
+    first node of a new cluster, in the newest state that the cluster could have had. Start it with
+    `quorumlog serve --data-dir DIR`.
     """
     from quorumlog.log.backup.destination import read_manifest
     from quorumlog.system import SystemDisk, absolute_path
@@ -118,7 +124,9 @@ def restore(
         return
     from quorumlog.node.backup import restore_node
 
-    restored = restore_node(sources, target, keys=keys, allow_missing=allow_missing)
+    restored = restore_node(
+        sources, target, keys=keys, allow_missing=allow_missing, keep_all=keep_all
+    )
     if context.json:
         print_json({"directory": target, **asdict(restored)})
         return
@@ -134,6 +142,13 @@ def _print_restored_node(target: str, restored: "RestoredNode") -> None:
     )
     if restored.missing:
         print(f"empty, because no backup contains them: {', '.join(restored.missing)}")
+    for note in restored.notes:
+        print(note)
+    if not restored.is_consistent:
+        print(
+            "warning: the cluster never had this state, because the partitions could not be "
+            "brought to a common one: check the lines above before programs use it"
+        )
 
 
 def print_next_steps(data_dir: str, keys: tuple[str, ...]) -> None:

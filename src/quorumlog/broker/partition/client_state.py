@@ -32,6 +32,8 @@ MAX_CHECKPOINTS: Final = 1000
 
 MAX_CHECKPOINT_NAME_BYTES: Final = 200
 
+_DELIVERY: Final = "\0table "
+
 _HEAD: Final = struct.Struct("<QI")
 _NAME_LENGTH: Final = struct.Struct("<H")
 _OFFSET: Final = struct.Struct("<Q")
@@ -105,7 +107,12 @@ EMPTY: Final = ClientState()
 def delivery_checkpoint(source: int) -> str:
     """The checkpoint with the revision of the last transaction of a table that has appended records
     here. Clients cannot name it, because it is not printable."""
-    return f"\0table {source}"
+    return f"{_DELIVERY}{source}"
+
+
+def delivery_source(checkpoint: str) -> int | None:
+    """The inverse of :func:`delivery_checkpoint`. None for other names."""
+    return int(checkpoint[len(_DELIVERY) :]) if checkpoint.startswith(_DELIVERY) else None
 
 
 def seal_checkpoint(cluster_id: str) -> str:

@@ -1,6 +1,6 @@
 """Reads what the backup of a node contains: its manifest, its metadata and its snapshots."""
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any, Final
 
 from quorumlog.broker.metadata.state import MetadataState
@@ -75,18 +75,27 @@ def names_in(
 
 
 def copy_states(disk: Disk, source: str, target: str) -> None:
-    for name in disk.list_directory(source):
-        if snapshot_index_of(name) is None:
-            continue
+    """Give ``target`` the snapshots that ``source`` has, and no others. Durable on return."""
+    wanted, present = _states_in(disk, source), _states_in(disk, target)
+    for name in sorted(present - wanted):
+        disk.remove(f"{target}/{name}")
+    for name in sorted(wanted - present):
         with suppress(FileNotFoundError):
-            read = disk.open_readonly(f"{source}/{name}")
-            try:
+            with closing(disk.open_readonly(f"{source}/{name}")) as read:
                 content = read.read_at(0, read.size_bytes())
-            finally:
-                read.close()
-            written = disk.open(f"{target}/{name}", create=True)
-            try:
+            with closing(disk.open(f"{target}/{name}", create=True)) as written:
                 written.write_at(0, [content])
                 written.sync()
-            finally:
-                written.close()
+    if wanted != present:
+        disk.sync_directory(target)
+
+
+def remove_states_after(disk: Disk, directory: str, index: int) -> None:
+    """Remove the snapshots that have batches after ``index``."""
+    for name in sorted(_states_in(disk, directory)):
+        if (snapshot_index_of(name) or 0) > index:
+            disk.remove(f"{directory}/{name}")
+
+
+def _states_in(disk: Disk, directory: str) -> set[str]:
+    return {name for name in disk.list_directory(directory) if snapshot_index_of(name) is not None}

@@ -1,11 +1,15 @@
 """Backs up the data directory of a node.
 
-A backup contains the metadata and the partitions. The metadata is copied first, so every partition
-in it either exists when it is copied, or was deleted since. A backup has no ``node.json``, so a
-node cannot start on it.
+Logs are copied one after the other, which can take hours. So further passes copy what was appended
+meanwhile, until a pass is short. Every copy then has all batches from before the start of the last
+pass, and a restore can go back to that moment (:mod:`.cut`).
+
+Each pass copies the metadata after the partitions. So a partition that the metadata names and the
+backup lacks was not deleted: it is new. A backup has no ``node.json``, so a node cannot start on
+it.
 """
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -33,6 +37,10 @@ from quorumlog.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 _MAX_ATTEMPTS: Final = 20
+
+_MAX_PASSES: Final = 5
+_SHORT_PASS_S: Final = 5.0
+"""Well below the age at which compaction begins to remove records, by default."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,26 +86,16 @@ def copy_node(disk: Disk, source: str, target: str, clock: Clock) -> NodeBackup:
         before = destination.manifest
         if before:
             _check_replaceable(disk, target, before, identity)
-        logs: dict[str, CopiedLog] = {}
-        skipped: list[GroupId] = []
-        disk.make_directory(f"{destination.path}/{GROUPS}")
-        for group in groups_in(disk, f"{source}/{GROUPS}"):
-            directory = f"{source}/{GROUPS}/{group}"
-            if is_recovering(disk, directory):
-                skipped.append(group)
-                continue
-            previous = f"{target}/{GROUPS}/{group}" if str(group) in before.get("logs", {}) else ""
-            try:
-                copied = _copy_group(
-                    disk, directory, f"{destination.path}/{GROUPS}/{group}", previous, group
-                )
-            except UnusableDirectory:
-                # The partition is being created or deleted. The metadata always exists.
-                if group == METADATA_GROUP:
-                    raise
-                continue
-            logs[str(group)] = copied
-        if str(METADATA_GROUP) not in logs:
+        started_ms = clock.wall_ms()
+        copies = _Copies(disk, source, destination.path, target, before.get("logs", {}))
+        copies.catch_up()
+        for _ in range(_MAX_PASSES - 1):
+            point_ms, begin_s, earlier = clock.wall_ms(), clock.monotonic_s(), dict(copies.logs)
+            copies.catch_up()
+            if clock.monotonic_s() - begin_s < _SHORT_PASS_S:
+                break
+        logs, skipped = copies.logs, sorted(copies.skipped)
+        if METADATA_GROUP not in logs:
             raise UnusableDirectory(
                 f"{source} has no complete copy of the cluster's metadata: wait until the node "
                 "has joined its cluster and recovered"
@@ -107,12 +105,19 @@ def copy_node(disk: Disk, source: str, target: str, clock: Clock) -> NodeBackup:
             {
                 "kind": KIND,
                 "source": source,
+                "started_ms": started_ms,
+                "point_ms": point_ms,
                 "created_ms": clock.wall_ms(),
                 "node_id": identity.node_id,
                 "cluster_id": identity.cluster_id,
                 "release": quorumlog.__version__,
                 "partitions": _names_in(disk, destination.path, clock),
-                "logs": {name: describe(copied) for name, copied in logs.items()},
+                "skipped": skipped,
+                "logs": {
+                    str(group): describe(copied)
+                    | {"point_index": earlier[group].last_index if group in earlier else 0}
+                    for group, copied in sorted(logs.items())
+                },
             }
         )
         return NodeBackup(
@@ -159,25 +164,72 @@ def _check_replaceable(
         check_unchanged(disk, f"{target}/{GROUPS}/{name}", described)
 
 
-def _copy_group(disk: Disk, source: str, target: str, previous: str, group: GroupId) -> CopiedLog:
-    """Copy the log and the snapshots of one replica.
+class _Copies:
+    """The copies of the replicas of a node.
 
-    The metadata can be read only with a snapshot for the beginning of its log. A running node
-    changes both, so this is repeated until they match.
+    Attributes:
+        skipped: the groups without a copy, because the node is recovering them.
     """
-    for _ in range(_MAX_ATTEMPTS):
-        disk.make_directory(target)
-        copy_states(disk, source, target)
-        copied = LogCopy(disk, source, target, previous).run()
-        state = load_newest(disk, target, copied.last_index).snapshot
-        begin = copied.start_index
-        if (
-            group != METADATA_GROUP
-            or begin == 1
-            or (state is not None and state.index >= begin - 1)
-        ):
-            return copied
-        disk.remove_directory(target)
-    raise StorageError(
-        f"{source}: its snapshots are replaced faster than they can be copied: try again"
-    )
+
+    def __init__(
+        self, disk: Disk, source: str, target: str, previous: str, previous_logs: Container[str]
+    ) -> None:
+        self.logs: dict[GroupId, CopiedLog] = {}
+        self.skipped: set[GroupId] = set()
+        self._disk = disk
+        self._source = f"{source}/{GROUPS}"
+        self._target = f"{target}/{GROUPS}"
+        self._previous = f"{previous}/{GROUPS}"
+        self._previous_logs = previous_logs
+        self._copies: dict[GroupId, LogCopy] = {}
+        disk.make_directory(self._target)
+
+    def catch_up(self) -> None:
+        """Make one pass. A replica that is gone, or is being recovered, keeps its earlier copy."""
+        groups = groups_in(self._disk, self._source)
+        for group in sorted(groups, key=lambda each: each == METADATA_GROUP):
+            self._update(group)
+        for group in sorted({*groups_in(self._disk, self._source)} - {*groups}):
+            self._update(group)
+
+    def _update(self, group: GroupId) -> None:
+        disk, source, target = self._disk, f"{self._source}/{group}", f"{self._target}/{group}"
+        if not is_recovering(disk, source):
+            try:
+                self.logs[group] = self._copy(group, source, target)
+            except (UnusableDirectory, FileNotFoundError):
+                # The partition is being created or deleted. The metadata always exists.
+                if group == METADATA_GROUP:
+                    raise
+            else:
+                if not is_recovering(disk, source):
+                    self.skipped.discard(group)
+                    return
+            disk.remove_directory(target)
+            self.logs.pop(group, None)
+            del self._copies[group]
+        if group not in self.logs and is_recovering(disk, source):
+            self.skipped.add(group)
+
+    def _copy(self, group: GroupId, source: str, target: str) -> CopiedLog:
+        """Copy the log and the snapshots of one replica.
+
+        The metadata can be read only with a snapshot for the beginning of its log. A running node
+        changes both, so this is repeated until they match.
+        """
+        disk = self._disk
+        if group not in self._copies:
+            previous = f"{self._previous}/{group}" if str(group) in self._previous_logs else ""
+            disk.make_directory(target)
+            self._copies[group] = LogCopy(disk, source, target, previous)
+        for _ in range(_MAX_ATTEMPTS):
+            copy_states(disk, source, target)
+            copied = self._copies[group].run()
+            if group != METADATA_GROUP or copied.start_index == 1:
+                return copied
+            state = load_newest(disk, target, copied.last_index).snapshot
+            if state is not None and state.index >= copied.start_index - 1:
+                return copied
+        raise StorageError(
+            f"{source}: its snapshots are replaced faster than they can be copied: try again"
+        )

@@ -8,11 +8,14 @@ only the new node follows the copied batches, in a new term.
 
 import os
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from contextlib import closing
+from dataclasses import dataclass, field, replace
+from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
-from quorumlog.broker.metadata.model import RestoreInfo
+from quorumlog.broker.metadata.model import RestoreInfo, Topic
 from quorumlog.embedded.opening import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import (
@@ -33,6 +36,8 @@ from quorumlog.node.backup.contents import (
     names_in,
     read_metadata,
 )
+from quorumlog.node.backup.repair import Repair
+from quorumlog.node.backup.selection import Backups
 from quorumlog.node.new_cluster import GROUPS, NewCluster
 from quorumlog.ports import Clock, Disk
 from quorumlog.replication.core.members import Members
@@ -46,13 +51,22 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class RestoredNode:
-    """The result of a restore. The partitions in ``missing`` are empty."""
+    """The result of a restore.
+
+    Attributes:
+        missing: the partitions that are empty, because no backup contains them.
+        is_consistent: whether groups, queues and transactions are in a state that the cluster
+            could have had. Otherwise ``missing`` and ``notes`` tell why not.
+        notes: what the restore has left out, moved back or found incomplete, one line each.
+    """
 
     node_id: NodeId
     cluster_id: str
     topics: int
     partitions: int
     missing: tuple[str, ...]
+    is_consistent: bool = field(default=True, kw_only=True)
+    notes: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 def restore_node(
@@ -61,18 +75,21 @@ def restore_node(
     *,
     keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
     allow_missing: bool = False,
+    keep_all: bool = False,
 ) -> RestoredNode:
     """Create the new directory ``data_dir`` for the first node of a new cluster.
 
-    It has all topics, records, offsets and checkpoints in ``backups``, which must be of nodes of
-    the same cluster. Start the node with :class:`quorumlog.Node` or ``quorumlog serve``. As other
-    nodes join, the topics return to the number of replicas that they had.
+    ``backups`` must be of nodes of the same cluster. The result is the newest state in them that
+    the cluster could have had. It has every record that was acknowledged before the first of them
+    started. Start the node with :class:`quorumlog.Node` or ``quorumlog serve``. As other nodes
+    join, the topics return to the number of replicas that they had.
 
     Args:
         keys: encryption keys, or the path of their file. Required if the logs are encrypted. If
             the nodes had different ones, pass a list. The new node needs only the last of them.
         allow_missing: create partitions that are missing in all backups as empty ones, and keep
             older segments whose key is missing.
+        keep_all: leave out no record, even if the result is then not consistent.
 
     Raises:
         UnusableDirectory: a directory is not the backup of a node, the backups are of different
@@ -85,7 +102,13 @@ def restore_node(
     ring = key_files(keys)
     with typed_errors(target):
         return restore(
-            SystemDisk(), paths, target, SystemClock(), keys=ring, allow_missing=allow_missing
+            SystemDisk(),
+            paths,
+            target,
+            SystemClock(),
+            keys=ring,
+            allow_missing=allow_missing,
+            keep_all=keep_all,
         )
 
 
@@ -141,9 +164,12 @@ def restore(
     *,
     keys: KeyFiles | None = None,
     allow_missing: bool = False,
+    keep_all: bool = False,
 ) -> RestoredNode:
     """Implement :func:`restore_node` with the given disk and clock."""
-    return _Restore(disk, clock, backups, keys, allow_missing=allow_missing).run(data_dir)
+    return _Restore(disk, clock, backups, keys, allow_missing=allow_missing).run(
+        data_dir, keep_all=keep_all
+    )
 
 
 class _Restore:
@@ -161,12 +187,12 @@ class _Restore:
         self._config = LogConfig(keys=keys)
         self._keys = keys
         self._allow_missing = allow_missing
-        self._newest = self._find_newest(backups)
-        manifests = [manifest_of(disk, each) for each in backups]
-        self._lost = LostTime(min(each["created_ms"] for each in manifests), clock.wall_ms())
-        self._info = RestoreInfo(manifests[0]["cluster_id"], *self._lost)
+        self._backups = Backups(disk, backups)
+        self._newest = {group: copy.path for group, copy in self._backups.newest.items()}
+        self._lost = LostTime(self._backups.created_ms, clock.wall_ms())
+        self._info = RestoreInfo(self._backups.cluster_id, *self._lost)
 
-    def run(self, data_dir: str) -> RestoredNode:
+    def run(self, data_dir: str, *, keep_all: bool) -> RestoredNode:
         disk = self._disk
         for source in self._newest.values():
             check_keys(disk, source, self._keys, only_last=self._allow_missing)
@@ -178,57 +204,53 @@ class _Restore:
                 disk, source, f"{path}/{SCRATCH}", self._config, self._clock
             )
             topics = metadata.topics()
-            missing = tuple(
-                f"{topic.name}/{partition.partition}"
-                for topic in topics
-                for partition in topic.partitions
-                if partition.group not in self._newest
-            )
-            if missing and not self._allow_missing:
-                raise UnusableDirectory(
-                    "no backup contains partitions "
-                    f"{', '.join(missing[:10])}{' and others' if len(missing) > 10 else ''}: "
-                    "add the backups of more nodes, or create these partitions as empty ones "
-                    "with --allow-missing"
-                )
-            for topic in topics:
-                for partition in topic.partitions:
-                    if partition.group in self._newest:
-                        self._copy_partition(partition.group, cluster)
-            for topic in topics:
-                for partition in topic.partitions:
-                    if partition.group in self._newest or topic.config.table:
-                        self._take_over(partition.group, cluster, is_table=topic.config.table)
+            missing = self._find_missing(topics)
+            is_table = {
+                each.group: topic.config.table for topic in topics for each in topic.partitions
+            }
+            for group in is_table:
+                if group in self._newest:
+                    self._copy_partition(group, cluster)
+            open_log = partial(self._open, cluster)
+            repair = Repair(disk, self._backups, metadata, cluster.path_of, open_log)
+            repair.cut(keep_all=keep_all)
+            for group in is_table:
+                if group in self._newest or is_table[group]:
+                    self._take_over(group, cluster, repair, is_table=is_table[group])
             cluster.finish(self._continued(metadata_snapshot.decode(metadata.snapshot())), end)
             destination.finish()
-        partitions = sum(len(topic.partitions) for topic in topics)
-        return RestoredNode(cluster.node_id, cluster.cluster_id, len(topics), partitions, missing)
+        return RestoredNode(
+            cluster.node_id,
+            cluster.cluster_id,
+            len(topics),
+            len(is_table),
+            missing,
+            is_consistent=repair.is_consistent,
+            notes=tuple(sorted(repair.notes)),
+        )
 
-    def _find_newest(self, backups: Sequence[str]) -> dict[GroupId, str]:
-        """Return the path of the newest copy of each group: that with the latest term, then with
-        the highest index."""
-        clusters: dict[str, str] = {}
-        found: dict[GroupId, tuple[int, int, str]] = {}
-        for backup in backups:
-            manifest = manifest_of(self._disk, backup)
-            clusters[manifest["cluster_id"]] = backup
-            for name, described in manifest["logs"].items():
-                group = GroupId(int(name))
-                reached = described["last_term"], described["last_index"]
-                candidate = (*reached, f"{backup}/{GROUPS}/{name}")
-                found[group] = max(found.get(group, candidate), candidate)
-        if len(clusters) > 1:
+    def _find_missing(self, topics: Sequence[Topic]) -> tuple[str, ...]:
+        """Name the partitions that had a replica and have no copy. Raises UnusableDirectory."""
+        missing = tuple(
+            f"{topic.name}/{partition.partition}"
+            for topic in topics
+            for partition in topic.partitions
+            if partition.group not in self._newest and not self._backups.is_new(partition)
+        )
+        if missing and not self._allow_missing:
             raise UnusableDirectory(
-                f"{', '.join(clusters.values())} are backups of different clusters: restore the "
-                "backups of one cluster"
+                "no backup contains partitions "
+                f"{', '.join(missing[:10])}{' and others' if len(missing) > 10 else ''}: "
+                "add the backups of more nodes, or create these partitions as empty ones "
+                "with --allow-missing"
             )
-        return {group: path for group, (_, _, path) in found.items()}
+        return missing
 
     def _continued(self, metadata: metadata_snapshot.Contents) -> metadata_snapshot.Contents:
         """``metadata`` without the numbers that the old cluster may have given out since."""
         return replace(
             metadata,
-            next_group=metadata.next_group + SKIPPED_GROUPS,
+            next_group=max(metadata.next_group, max(self._newest) + 1) + SKIPPED_GROUPS,
             next_producer_id=self._lost.number_after(metadata.next_producer_id),
             restored=self._info,
         )
@@ -241,19 +263,22 @@ class _Restore:
         if self._keys is not None:
             self._keys.adopt(disk, directory)
 
-    def _take_over(self, group: GroupId, cluster: NewCluster, *, is_table: bool) -> None:
-        """Make the new node the only member of a group. A table that has no log gets one."""
+    def _open(self, cluster: NewCluster, group: GroupId) -> Log:
         directory = cluster.path_of(group)
-        self._disk.make_directory(directory)
-        log = Log.open(self._disk, directory, self._config, self._clock, is_complete=True)
-        try:
+        return Log.open(self._disk, directory, self._config, self._clock, is_complete=True)
+
+    def _take_over(
+        self, group: GroupId, cluster: NewCluster, repair: Repair, *, is_table: bool
+    ) -> None:
+        """Make the new node the only member of a group. A table that has no log gets one."""
+        self._disk.make_directory(cluster.path_of(group))
+        with closing(self._open(cluster, group)) as log:
             term = Term(log.last_term + 1)
-            draft = Draft.of(Members((cluster.node_id,)).encode(), kind=Kind.CONFIG)
             now_ms = max(self._clock.wall_ms(), log.last_timestamp_ms)
-            log.append([draft.stamp(log.next_index, term, log.end_offset, now_ms)])
+            members = Draft.of(Members((cluster.node_id,)).encode(), kind=Kind.CONFIG)
+            for draft in chain([members], repair.drafts(group, log)):
+                log.append([draft.stamp(log.next_index, term, log.end_offset, now_ms)])
             if is_table:
                 skip_lost_revisions(log, term, self._lost)
             log.advance_commit_floor(log.last_index)
-        finally:
-            log.close()
         cluster.save_term(group, term)

@@ -1,0 +1,29 @@
+"""Moves a group back to the end of a partition that has lost records."""
+
+from quorumlog.groups import keys
+from quorumlog.groups.control import rows_of, value_of
+from quorumlog.groups.keys import Source
+from quorumlog.groups.pending import CHUNK, PLACE, encode_states, states_in
+from quorumlog.tables.state import TableState
+
+
+def rewinding_writes(state: TableState, source: Source, end: int) -> dict[str, bytes | None]:
+    """The keys to write so that the group knows no offset of ``source`` from ``end`` on.
+
+    The positions come last. So if only the first keys are written, the need is still visible.
+    """
+    writes: dict[str, bytes | None] = {}
+    for key, row in rows_of(state, f"{keys.PENDING}{source}/"):
+        _, chunk = keys.parse_numbered(key, keys.PENDING) or (source, 0)
+        if (chunk + 1) * CHUNK > end:
+            states = states_in(row.value or b"")
+            kept = [each for each in states if chunk * CHUNK + each[PLACE] < end]
+            if len(kept) < len(states):
+                writes[key] = encode_states(kept) or None
+    for key, _ in rows_of(state, f"{keys.DEAD}{source}/"):
+        if (found := keys.parse_numbered(key, keys.DEAD)) and found[1] >= end:
+            writes[key] = None
+    for key in (f"{keys.REDRIVE}{source}", f"{keys.POSITION}{source}"):
+        if (keys.number_of(value_of(state, key)) or 0) > end:
+            writes[key] = b"%d" % end
+    return writes

@@ -1,0 +1,96 @@
+"""Tells from the manifests of backups which copy of each partition to use, and how far to trust it.
+
+docs/reference/format.md describes the manifest. Those of releases 0.1 and 0.2 lack some fields.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from quorumlog.broker.metadata.model import PartitionInfo
+from quorumlog.errors import UnusableDirectory
+from quorumlog.node.backup.contents import manifest_of
+from quorumlog.node.new_cluster import GROUPS
+from quorumlog.ports import Disk
+from quorumlog.types import GroupId
+
+_UNKNOWN_DURATION_MS: Final = 3_600_000
+"""How long a backup is assumed to have taken if its manifest has only its end."""
+
+_NO_LIMIT: Final = 1 << 64
+
+
+class Copy(NamedTuple):
+    """The copy of one log. The newest one is the greatest, as Raft compares logs.
+
+    Attributes:
+        point_ms: the backup has all batches that its node had at this time. 0: it is not known.
+        point_index: the node had at least the batches through this one at that time.
+        created_ms: the end of the backup.
+    """
+
+    last_term: int
+    last_index: int
+    point_ms: int
+    created_ms: int
+    point_index: int
+    path: str
+
+
+class Backups:
+    """Backups of nodes of one cluster.
+
+    Attributes:
+        newest: the newest copy of each group.
+        started_ms: the start of the first backup.
+        created_ms: the end of the first backup.
+    """
+
+    def __init__(self, disk: Disk, paths: Sequence[str]) -> None:
+        """Raises UnusableDirectory."""
+        manifests = {path: manifest_of(disk, path) for path in paths}
+        clusters = {manifest["cluster_id"]: path for path, manifest in manifests.items()}
+        if len(clusters) > 1:
+            raise UnusableDirectory(
+                f"{', '.join(clusters.values())} are backups of different clusters: restore the "
+                "backups of one cluster"
+            )
+        by_time = sorted(manifests.values(), key=lambda each: each["created_ms"])
+        self._by_node: dict[str, Mapping[str, Any]] = {each["node_id"]: each for each in by_time}
+        self.cluster_id: str = by_time[0]["cluster_id"]
+        self.created_ms: int = by_time[0]["created_ms"]
+        self.started_ms: int = min(
+            each.get("started_ms", each["created_ms"] - _UNKNOWN_DURATION_MS)
+            for each in self._by_node.values()
+        )
+        self.newest: dict[GroupId, Copy] = {}
+        for path, manifest in manifests.items():
+            for name, log in manifest["logs"].items():
+                copy = Copy(
+                    log["last_term"],
+                    log["last_index"],
+                    manifest.get("point_ms", 0),
+                    manifest["created_ms"],
+                    log.get("point_index", log["last_index"]),
+                    f"{path}/{GROUPS}/{name}",
+                )
+                group = GroupId(int(name))
+                self.newest[group] = max(self.newest.get(group, copy), copy)
+
+    def is_new(self, partition: PartitionInfo) -> bool:
+        """Whether a partition without a copy was created after the backups of its nodes."""
+        manifests = [self._by_node.get(node, {}) for node in partition.holders]
+        has_moved = partition.reassignment_index or partition.config_index
+        return not has_moved and all(
+            "skipped" in each and partition.group not in each["skipped"] for each in manifests
+        )
+
+    def majority_end(self, partition: PartitionInfo) -> int:
+        """No majority of the replicas had the records from this offset on when they were copied.
+        So a later leader may have replaced them."""
+        if partition.pending_replicas:
+            return _NO_LIMIT
+        logs = (self._by_node.get(node, {}).get("logs", {}) for node in partition.replicas)
+        ends: list[int] = sorted(
+            each.get(str(partition.group), {}).get("end_offset", _NO_LIMIT) for each in logs
+        )
+        return ends[(len(ends) - 1) // 2]

@@ -1,0 +1,310 @@
+"""A restore brings partitions that were copied at different times to a state of the cluster.
+
+One node is backed up twice. Each test takes some partitions from the early backup and the others
+from the late one, as if two nodes had them.
+"""
+
+import asyncio
+import json
+import shutil
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from quorumlog import AsyncClient
+from quorumlog.errors import UnusableDirectory
+from quorumlog.node.backup import RestoredNode, back_up_node, restore_node
+from quorumlog.node.backup.copying import copy_node
+from quorumlog.node.config import NodeConfig
+from quorumlog.node.node import Node
+from quorumlog.system import SystemClock, SystemDisk
+from support.command_line import succeed
+from support.waiting import until
+
+COPIERS, READERS, MAIL = (
+    "quorumlog-group.copiers",
+    "quorumlog-group.readers",
+    "quorumlog-queue.mail",
+)
+DEAD = "inputs.mail.dead-letters"
+
+
+@asynccontextmanager
+async def running(directory: Path) -> AsyncIterator[AsyncClient]:
+    config = NodeConfig(data_dir=str(directory), listen="127.0.0.1:0", gossip="127.0.0.1:0")
+    async with Node(config) as node, AsyncClient(node.address) as client:
+        yield client
+
+
+async def append(client: AsyncClient, topic: str, *values: bytes) -> None:
+    async with client.producer(topic) as producer:
+        await producer.send_many(values)
+
+
+async def values_of(client: AsyncClient, topic: str) -> list[bytes | None]:
+    async with client.consumer(topic, start="earliest", follow=False) as consumer:
+        return [record.value async for record in consumer]
+
+
+async def position_of(client: AsyncClient, group: str) -> int:
+    return (await client.group(group).describe()).partitions[0].position
+
+
+async def work(client: AsyncClient, *values: bytes) -> None:
+    """Append ``values``, and let every kind of program process them."""
+    await append(client, "inputs", *values)
+    async with client.group_consumer("inputs", "copiers", auto_commit_s=None) as consumer:
+        for _ in values:
+            async with consumer.transaction() as outputs:
+                outputs.append("copies", (await anext(consumer)).value)
+    async with client.group_consumer("inputs", "readers", auto_commit_s=None) as consumer:
+        for _ in values:
+            record = await anext(consumer)
+            await append(client, "plain", record.value or b"")
+        await consumer.commit()
+    await client.commit_checkpoint("inputs", "reader", {0: record.offset + 1})
+    async with client.queue("inputs", group="mail") as queue:
+        for _ in values:
+            job = await anext(queue)
+            await job.reject("no")
+
+    async def has_all_dead_letters() -> bool:
+        return (await values_of(client, DEAD))[-1:] == [values[-1]]
+
+    await until(has_all_dead_letters)
+    for value in values:
+        await client.append_once("once", {value.decode(): value}, window_s=3600)
+        transaction = client.table("accounts").transaction().put("last", value)
+        await transaction.put_in(client.table("audit"), "last", value).commit()
+
+
+async def make_backups(directory: Path) -> None:
+    async with running(directory / "node") as client:
+        for topic in ("inputs", "copies", "plain", "once"):
+            await client.create_topic(topic, partitions=1)
+        await client.create_topic("audit", config={"table": True})
+        await work(client, b"a", b"b")
+        await asyncio.to_thread(back_up_node, directory / "node", directory / "early")
+        await work(client, b"c", b"d")
+        await client.create_topic("later", partitions=1)
+        await client.table("accounts").transaction().append("later", b"x").commit()
+        await asyncio.to_thread(back_up_node, directory / "node", directory / "late")
+
+
+@pytest.fixture(scope="module")
+def backups(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    directory = tmp_path_factory.mktemp("backups")
+    asyncio.run(make_backups(directory))
+    return directory
+
+
+def edit_manifest(backup: Path, edit: Callable[[dict[str, Any]], object]) -> None:
+    manifest = json.loads((backup / "backup.json").read_text())
+    edit(manifest)
+    (backup / "backup.json").write_text(json.dumps(manifest))
+
+
+def mixed(
+    backups: Path, directory: Path, early: Collection[str], *, is_old: bool = False
+) -> list[Path]:
+    """Backups whose newest copies of the topics ``early`` are the early ones. ``is_old``: with
+    only the fields that release 0.2 writes."""
+    paths = [Path(shutil.copytree(backups / name, directory / name)) for name in ("early", "late")]
+
+    def remove_early(manifest: dict[str, Any]) -> None:
+        manifest["node_id"] = "other"
+        for name in early:
+            del manifest["logs"][str(manifest["partitions"].get(f"{name}/0", 0))]
+
+    def make_old(manifest: dict[str, Any]) -> None:
+        del manifest["started_ms"], manifest["point_ms"], manifest["skipped"]
+        for log in manifest["logs"].values():
+            del log["point_index"]
+
+    edit_manifest(paths[1], remove_early)
+    for path in paths if is_old else ():
+        edit_manifest(path, make_old)
+    return paths
+
+
+def notes_of(restored: RestoredNode) -> str:
+    return "\n".join(restored.notes)
+
+
+async def delivered(client: AsyncClient, topic: str, expected: list[bytes]) -> None:
+    async def is_complete() -> bool:
+        return len(await values_of(client, topic)) >= len(expected)
+
+    await until(is_complete)
+    assert await values_of(client, topic) == expected
+
+
+def test_the_backup_of_an_idle_node_is_restored_whole(backups: Path, tmp_path: Path) -> None:
+    restored = restore_node([backups / "early", backups / "late"], tmp_path / "new")
+    assert (restored.is_consistent, restored.notes) == (True, ())
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+async def test_groups_and_their_outputs_go_back_to_the_end_of_their_topic(
+    backups: Path, tmp_path: Path, is_old: bool
+) -> None:
+    restored = restore_node(mixed(backups, tmp_path, ["inputs"], is_old=is_old), tmp_path / "new")
+    assert restored.is_consistent
+    assert "copies/0: left out offsets [2, 4)" in notes_of(restored)
+    async with running(tmp_path / "new") as client:
+        for group in ("copiers", "readers", "mail"):
+            assert await position_of(client, group) == 2
+        assert await values_of(client, "copies") == await values_of(client, DEAD) == [b"a", b"b"]
+        assert await values_of(client, "plain") == [b"a", b"b", b"c", b"d"]
+
+
+@pytest.mark.slow
+async def test_a_cluster_that_was_cut_processes_each_new_record_once(
+    backups: Path, tmp_path: Path
+) -> None:
+    restore_node(mixed(backups, tmp_path, ["inputs"]), tmp_path / "new")
+    async with running(tmp_path / "new") as client:
+        await work(client, b"e", b"f", b"g")
+        for topic in ("copies", DEAD):
+            await delivered(client, topic, [b"a", b"b", b"e", b"f", b"g"])
+
+
+async def test_parts_that_a_target_lacks_are_delivered_again(backups: Path, tmp_path: Path) -> None:
+    targets = ["copies", DEAD, "once", "audit"]
+    restored = restore_node(mixed(backups, tmp_path, targets), tmp_path / "new")
+    assert restored.is_consistent
+    async with running(tmp_path / "new") as client:
+        for topic in targets[:3]:
+            await delivered(client, topic, [b"a", b"b", b"c", b"d"])
+
+        async def has_last() -> bool:
+            entry = await client.table("audit").get("last")
+            return entry is not None and entry.value == b"d"
+
+        await until(has_last)
+
+
+async def test_parts_without_their_transaction_are_left_out(backups: Path, tmp_path: Path) -> None:
+    sources = [COPIERS, MAIL, "quorumlog-ids.once", "accounts"]
+    restored = restore_node(mixed(backups, tmp_path, sources), tmp_path / "new")
+    assert restored.is_consistent
+    async with running(tmp_path / "new") as client:
+        for topic in ("copies", DEAD, "once"):
+            assert await values_of(client, topic) == [b"a", b"b"]
+        assert [each.value for each in await client.table("audit").list()] == [b"b"]
+        assert await values_of(client, "later") == []
+        again = await client.append_once("once", {"b": b"b", "c": b"c"}, window_s=3600)
+        assert (again.duplicates, again.appended) == (("b",), ("c",))
+        assert await values_of(client, "once") == [b"a", b"b", b"c"]
+
+
+async def test_a_plain_program_repeats_the_inputs_whose_outputs_were_not_copied(
+    backups: Path, tmp_path: Path
+) -> None:
+    restored = restore_node(mixed(backups, tmp_path, ["plain"]), tmp_path / "new")
+    assert "inputs/0: moved checkpoint 'reader' back from 4 to 2" in notes_of(restored)
+    async with running(tmp_path / "new") as client:
+        assert await values_of(client, "inputs") == [b"a", b"b", b"c", b"d"]
+        assert await position_of(client, "readers") == 2
+        assert await client.checkpoints("inputs") == {"reader": {0: 2}}
+
+
+def test_a_transaction_for_a_topic_that_the_metadata_lacks_is_left_out(
+    backups: Path, tmp_path: Path
+) -> None:
+    paths = mixed(backups, tmp_path, ["the metadata"])
+    restored = restore_node(paths, tmp_path / "new")
+    assert restored.is_consistent
+    assert [note.partition(" [")[0] for note in restored.notes] == ["accounts: left out offsets"]
+    kept = restore_node(paths, tmp_path / "all", keep_all=True)
+    assert not kept.is_consistent
+    assert "accounts: has transactions with parts for partitions that" in notes_of(kept)
+
+
+def test_a_partition_that_is_newer_than_the_backup_of_its_node_is_not_missing(
+    backups: Path, tmp_path: Path
+) -> None:
+    restored = restore_node(mixed(backups, tmp_path, ["later"]), tmp_path / "new")
+    assert (restored.missing, restored.is_consistent) == ((), True)
+    with pytest.raises(UnusableDirectory, match="later/0"):
+        restore_node([tmp_path / "late"], tmp_path / "other")
+
+
+async def test_with_keep_all_positions_move_back_and_records_stay(
+    backups: Path, tmp_path: Path
+) -> None:
+    paths = mixed(backups, tmp_path, ["inputs", "accounts"])
+    printed = succeed([], "restore", *map(str, paths), str(tmp_path / "new"), "--keep-all")
+    assert f"{MAIL}: moved the position in inputs/0 back from 4 to 2" in printed
+    assert "audit: has parts of transactions that accounts lacks" in printed
+    assert "warning: the cluster never had this state" in printed
+    async with running(tmp_path / "new") as client:
+        for group in ("copiers", "readers", "mail"):
+            assert await position_of(client, group) == 2
+        assert await values_of(client, "copies") == [b"a", b"b", b"c", b"d"]
+        # The target has seen a later revision of this table than the backup has.
+        transaction = client.table("accounts").transaction()
+        await transaction.put_in(client.table("audit"), "last", b"new").commit()
+        assert [each.value for each in await client.table("audit").list()] == [b"new"]
+
+
+def test_no_record_from_before_the_first_backup_is_left_out(backups: Path, tmp_path: Path) -> None:
+    early, late = mixed(backups, tmp_path, ["inputs"])
+    started_ms = json.loads((late / "backup.json").read_text())["started_ms"]
+    edit_manifest(early, lambda each: each.update(started_ms=started_ms, point_ms=started_ms))
+    restored = restore_node([early, late], tmp_path / "new")
+    assert not restored.is_consistent
+    assert "left out" not in notes_of(restored)
+    assert f"{COPIERS}: moved the position in inputs/0 back from 4 to 2" in notes_of(restored)
+
+
+def test_groups_begin_again_in_a_partition_that_is_missing(backups: Path, tmp_path: Path) -> None:
+    _, late = mixed(backups, tmp_path, ["inputs"])
+    restored = restore_node([late], tmp_path / "new", allow_missing=True)
+    assert (restored.missing, restored.is_consistent) == (("inputs/0",), False)
+    assert [note.partition(":")[0] for note in restored.notes] == [COPIERS, READERS, MAIL]
+    assert all("back from 4 to 0" in note for note in restored.notes)
+
+
+class BusyDisk(SystemDisk):
+    """Lets the cluster work each time the backup turns to a log."""
+
+    def __init__(self, act: Callable[[], None]) -> None:
+        super().__init__()
+        self._act = act
+        self._directory = ""
+
+    def list_directory(self, path: str) -> list[str]:
+        if "/node/groups/" in path and path != self._directory:
+            self._directory = path
+            self._act()
+        return super().list_directory(path)
+
+
+async def test_the_backup_of_one_node_is_restored_to_one_moment(tmp_path: Path) -> None:
+    """A program writes each number to the first topic, and then to the second. No log shows that
+    these records belong together."""
+    loop, count = asyncio.get_running_loop(), 0
+    async with running(tmp_path / "node") as client:
+
+        async def write() -> None:
+            nonlocal count
+            await asyncio.sleep(0.002)  # the times of batches are in milliseconds
+            count += 1
+            for topic in ("first", "second"):
+                await append(client, topic, b"%d" % count)
+
+        for topic in ("first", "second"):
+            await client.create_topic(topic, partitions=1)
+        await write()
+        disk = BusyDisk(lambda: asyncio.run_coroutine_threadsafe(write(), loop).result())
+        paths = str(tmp_path / "node"), str(tmp_path / "backup")
+        await asyncio.to_thread(copy_node, disk, *paths, SystemClock())
+    assert restore_node([tmp_path / "backup"], tmp_path / "new").is_consistent
+    async with running(tmp_path / "new") as client:
+        first = await values_of(client, "first")
+        assert first == await values_of(client, "second")
+        assert len(first) > 1
