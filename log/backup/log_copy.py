@@ -67,12 +67,13 @@ class CopiedLog:
 
 @dataclass(frozen=True, slots=True)
 class _Source:
-    """A segment of the log at one moment. ``size_bytes`` is 0 for the active segment, which
-    grows."""
+    """A segment of the log at one moment. ``size_bytes`` and ``last_term`` are 0 for the active
+    segment, which grows. A replica can truncate a sealed one, and fill it again in a later term."""
 
     path: str
     header: SegmentHeader
     size_bytes: int
+    last_term: int = 0
 
 
 @dataclass(slots=True)
@@ -144,10 +145,12 @@ class LogCopy:
                     "directory of `open_tables`, each table is a log"
                 )
             last = max(paths)
-            return {
-                first_index: self._read_source(path, is_last=first_index == last)
+            found = [
+                self._read_source(path, is_last=first_index == last)
                 for first_index, path in sorted(paths.items())
-            }
+            ]
+            sealed = (replace(one, last_term=two.header.prev_term) for one, two in pairwise(found))
+            return dict(zip(sorted(paths), (*sealed, found[-1]), strict=True))
         except FileNotFoundError as error:
             if not self._disk.exists(self._source):
                 raise UnusableDirectory(f"there is no directory {self._source}") from error
@@ -171,7 +174,7 @@ class LogCopy:
         return all(
             first_index in now
             and now[first_index].header == source.header
-            and (not source.size_bytes or now[first_index].size_bytes == source.size_bytes)
+            and (not source.size_bytes or replace(now[first_index], path=source.path) == source)
             for first_index, source in sources.items()
         )
 
@@ -233,6 +236,8 @@ class LogCopy:
         finally:
             file.close()
         if mark is None or mark.position != source.size_bytes or mark.is_closed:
+            return None
+        if mark.term != source.last_term:
             return None
         try:
             self._disk.link(path, f"{self._target}/{name}")

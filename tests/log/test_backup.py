@@ -341,3 +341,15 @@ def test_a_copy_can_be_shortened_to_each_of_its_committed_batches() -> None:
         shorten(disk, "data", last_index)
         disk.crash()
         assert copied_content(disk, "data") == expected[:last_index]
+
+
+def test_a_segment_that_was_truncated_and_filled_again_is_not_reused() -> None:
+    disk = SimDisk(Random(0))
+    log = Log.open(disk, "data", SMALL, FixedClock(), is_complete=True)
+    for term, previous, target in ((1, "", "old"), (2, "old", "new")):
+        log.truncate(3)
+        append(log, 30 - log.last_index, term)
+        log.flush()
+        disk.make_directory(target)
+        LogCopy(disk, "data", target, previous).run()
+    assert copied_content(disk, "new") == content(log)
