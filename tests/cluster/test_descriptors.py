@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from examples.local_cluster import LocalCluster, NodeProcess, Place, free_address
-from quorumlog import Client, RecordData
+from quorumlog import Client, RecordData, partition_of_key
 from support.command_line import run, succeed
 from support.waiting import wait_for
 
@@ -71,18 +71,19 @@ def test_clients_connect_to_a_node_with_more_key_indexes_than_it_can_open(
         node.wait_serving()
 
     servers, fitting = [node.listen], (DESCRIPTORS - 64) // 7
+    keys = {partition_of_key(b"%d" % number, 60): b"%d" % number for number in range(2000)}
     keyed = ("topic", "create", "keyed", "--partitions", "60", "--key-index", "on")
     assert "LimitNOFILE" in run(servers, *keyed).stderr
     restart(())
     succeed(servers, *keyed)
     with Client(node.listen) as client:
-        for partition in range(60):
-            client.append_keyed("keyed", [RecordData(b"value", key=b"key")], partition=partition)
+        for key in keys.values():
+            client.append_keyed("keyed", [RecordData(b"value", key=key)])
     restart(LAUNCHER)
     with contextlib.ExitStack() as clients:
         client = clients.enter_context(Client(node.listen))
         for partition in range(fitting):
-            assert client.newest("keyed", b"key", partition=partition) is not None
+            assert client.newest("keyed", keys[partition]) is not None
         wait_for("closed ones", lambda: client.cluster_status().replicas_closed == 60 - fitting)
         for _ in range(15):
             clients.enter_context(connection_to(node.listen))

@@ -5,7 +5,9 @@ from pathlib import Path
 
 import pytest
 
+import quorumlog
 from quorumlog import AsyncClient, back_up_node, restore_node
+from quorumlog.node import new_cluster
 from support.scrapes import node_in, scrape, three_nodes
 from support.waiting import until
 
@@ -51,3 +53,18 @@ async def test_topics_return_to_their_replicas(tmp_path: Path) -> None:
         await join("c")
         await until(lambda: has(0, *REPLICAS.values()), 60)
         assert {each.name: each.replicas for each in await client.list_topics()} == REPLICAS
+
+
+@pytest.mark.parametrize(("limit", "is_warned"), [(70, True), (71, False)])
+def test_a_new_cluster_warns_if_its_partitions_exceed_the_limit_of_open_files(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    limit: int,
+    is_warned: bool,
+) -> None:
+    with quorumlog.open(tmp_path / "log", key_index=True) as log:
+        log.append(b"value", key=b"key")
+    monkeypatch.setattr(new_cluster, "descriptor_limit", lambda: limit)
+    quorumlog.import_logs({"keyed": tmp_path / "log"}, tmp_path / "node")
+    assert ("open_files_needed" in caplog.text) == is_warned

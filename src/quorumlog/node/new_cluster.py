@@ -5,10 +5,12 @@ node then starts like any other: it registers its name and address, and more nod
 The feature level is that of this release.
 """
 
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
+from quorumlog.broker.metadata.capacity import PartitionCapacity, descriptors_of
 from quorumlog.broker.metadata.growth import with_target
 from quorumlog.broker.metadata.levels import NEWEST
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
@@ -16,13 +18,17 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.install import create_first_segment
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
+from quorumlog.logger import get_logger
 from quorumlog.node.identity import Identity, IdentityFile, Seat, random_id
 from quorumlog.ports import Clock, Disk
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.replication.core.members import Members
+from quorumlog.system import descriptor_limit
 from quorumlog.types import METADATA_GROUP, GroupId, Index, NodeId, Term
 
 GROUPS: Final = "groups"
+
+_log = get_logger(__name__)
 
 
 class NewCluster:
@@ -89,9 +95,22 @@ class NewCluster:
             self.node_id, self.cluster_id, (Seat(self.node_id, "", ""),), level=NEWEST
         )
         IdentityFile(disk, self._data_dir).save(identity)
+        _warn_of_open_files(contents.topics)
 
     def _owned(self, topic: Topic) -> Topic:
         partitions = tuple(
             PartitionInfo(each.partition, each.group, (self.node_id,)) for each in topic.partitions
         )
         return replace(topic, replicas=1, partitions=partitions)
+
+
+def _warn_of_open_files(topics: Iterable[Topic]) -> None:
+    """Not an error, because the node may run with a higher limit than this process."""
+    needed = sum(len(topic.partitions) * descriptors_of(topic.config) for topic in topics)
+    if needed > PartitionCapacity(descriptor_limit()).stored:
+        _log.warning(
+            "open_files_needed",
+            partitions_take=needed,
+            remedy=f"start the node with a limit of at least {2 * needed + 96} open files "
+            "(`ulimit -n`, LimitNOFILE in a systemd unit), or some partitions stay closed",
+        )

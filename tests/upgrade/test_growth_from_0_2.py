@@ -1,0 +1,62 @@
+"""A single node of release 0.2 is upgraded, and becomes a cluster."""
+
+import pytest
+
+from examples.local_cluster import NodeProcess, free_address
+from quorumlog import Client
+from quorumlog.names import LOCKS_TABLE
+from support.waiting import wait_for
+from upgrade.release import RELEASE_0_2, source_of
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+
+@pytest.fixture
+def start(tmp_path):
+    """Returns a function that starts a node, or restarts it. Later nodes join the first one."""
+
+    def start(name, release=None):
+        if name in nodes:
+            assert nodes[name].terminate(60) == 0
+        else:
+            joining = ("--join", nodes["a"].gossip, "--bootstrap-expect", "0") if nodes else ()
+            addresses = {"listen": free_address(), "gossip": free_address()}
+            nodes[name] = NodeProcess(name, tmp_path / name, arguments=joining, **addresses)
+        nodes[name].start({"PYTHONPATH": str(source_of(release))} if release else {})
+        nodes[name].wait_serving(90)
+        return nodes[name]
+
+    nodes = {}
+    yield start
+    for node in nodes.values():
+        if node.running:
+            node.kill()
+
+
+def create_with_0_2_and_upgrade(start):
+    with Client(start("a", RELEASE_0_2).listen) as client:
+        client.create_topic("orders")
+        with client.lock("nightly"):
+            pass
+    return start("a")
+
+
+def replicas(client, topic):
+    return len(client.describe_topic(topic).partitions[0].replicas)
+
+
+def test_internal_tables_grow_onto_nodes_of_release_0_2(start):
+    with Client(create_with_0_2_and_upgrade(start).listen) as client:
+        old = start("b", RELEASE_0_2)
+        start("c")
+        with Client(old.listen) as of_old:
+            wait_for("three replicas", lambda: replicas(of_old, LOCKS_TABLE) == 3, 90)
+        assert replicas(client, "orders") == 1
+
+
+def test_all_topics_grow_if_the_level_is_raised_before_nodes_join(start):
+    with Client(create_with_0_2_and_upgrade(start).listen) as client:
+        client.raise_feature_level()
+        start("b"), start("c")
+        for topic in (LOCKS_TABLE, "orders"):
+            wait_for("three replicas", lambda topic=topic: replicas(client, topic) == 3, 90)
