@@ -31,6 +31,9 @@ CONNECT_TIMEOUT_S: Final = 2.0
 """Time limit of one attempt to connect, which takes three round trips. The kernel repeats a lost
 SYN after one second, so a machine that becomes reachable again is found after about this time."""
 
+RELOAD_WAIT_S: Final = CONNECT_TIMEOUT_S / 2
+"""A new connection waits up to this time for the check of changed certificates."""
+
 routes: Final[dict[str, str]] = {}
 """Addresses that this process connects to instead of others. Only nodes of ``quorumlog.testing``
 have some: their connections pass through a process that can cut them."""
@@ -41,30 +44,39 @@ RESOLVE_AGAIN_S: Final = 1.0
 _DRAIN_S: Final = 5.0
 """Time limit for the calls of a replaced channel: a stopping node still responds to them."""
 
-_KEEPALIVE_MS: Final = 5_000
+_PING_AFTER_MS: Final = 5_000
+_PING_TIMEOUT_MS: Final = 9_000
+"""A silent connection ends after the sum of both, within 15 s. A pause of the other process or of
+the network that is shorter than this time limit never ends one."""
 
 _MESSAGES: Final[Options] = (
     ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
     ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
 )
-_PEER_KEEPALIVE: Final[Options] = (
-    ("grpc.keepalive_time_ms", _KEEPALIVE_MS),
-    ("grpc.keepalive_timeout_ms", _KEEPALIVE_MS),
+_KEEPALIVE: Final[Options] = (
+    ("grpc.keepalive_time_ms", _PING_AFTER_MS),
+    ("grpc.http2.ping_timeout_ms", _PING_TIMEOUT_MS),
+    # Despite its name, this does not limit the wait for the response to a ping.
+    ("grpc.keepalive_timeout_ms", _PING_TIMEOUT_MS),
     ("grpc.keepalive_permit_without_calls", 1),
+    # By default, the pings of a side that only receives stop after the second one.
     ("grpc.http2.max_pings_without_data", 0),
 )
 
 SERVER_OPTIONS: Final[Options] = (
     *_MESSAGES,
-    *_PEER_KEEPALIVE,
+    *_KEEPALIVE,
     # Without this a server answers the pings of an idle client with GOAWAY.
-    ("grpc.http2.min_ping_interval_without_data_ms", _KEEPALIVE_MS // 2),
+    ("grpc.http2.min_ping_interval_without_data_ms", _PING_AFTER_MS // 2),
+    # Pings begin only after the handshakes.
+    ("grpc.server_handshake_timeout_ms", _PING_AFTER_MS + _PING_TIMEOUT_MS),
     # Otherwise two processes could use the same port, and each would get some of the connections.
     ("grpc.so_reuseport", 0),
 )
 
-CHANNEL_OPTIONS: Final[Options] = (
+PEER_OPTIONS: Final[Options] = (
     *_MESSAGES,
+    *_KEEPALIVE,
     # By default, gRPC uses http_proxy even for 127.0.0.1, and a web proxy cannot reach nodes.
     ("grpc.enable_http_proxy", 0),
     # The first and the longest pause after a failed attempt. gRPC varies each by a fifth, so a node
@@ -76,8 +88,6 @@ CHANNEL_OPTIONS: Final[Options] = (
 )
 """The options of every channel to a node."""
 
-PEER_OPTIONS: Final[Options] = (*CHANNEL_OPTIONS, *_PEER_KEEPALIVE)
-
 PROBE_OPTIONS: Final[Options] = (
     *PEER_OPTIONS,
     # Always a new connection, to find out whether a node accepts one.
@@ -85,10 +95,7 @@ PROBE_OPTIONS: Final[Options] = (
 )
 
 CLIENT_OPTIONS: Final[Options] = (
-    *CHANNEL_OPTIONS,
-    # The loss of a node that does not close its connections is detected within 15 s.
-    ("grpc.keepalive_time_ms", 10_000),
-    ("grpc.keepalive_timeout_ms", 5_000),
+    *PEER_OPTIONS,
     # Two clients in one process must not share a connection, because closing one would affect the
     # other.
     ("grpc.use_local_subchannel_pool", 1),
@@ -223,20 +230,22 @@ def listen_at(address: str, setting: str, certificates: NodeCertificates | None 
 
 
 def _server_credentials(certificates: NodeCertificates) -> grpc.ServerCredentials:
-    in_use = None
+    in_use = certificates.current().pem
+
+    def configuration() -> Any:
+        return grpc.ssl_server_certificate_configuration([(in_use.key, in_use.cert)], in_use.ca)
 
     def changed() -> Any:
         """gRPC calls this in one of its threads before each handshake. None: no change."""
         nonlocal in_use
-        pem = certificates.current().pem
+        pem = certificates.current(RELOAD_WAIT_S).pem
         if pem == in_use:
             return None
         in_use = pem
-        return grpc.ssl_server_certificate_configuration([(pem.key, pem.cert)], pem.ca)
+        return configuration()
 
-    first = changed()
     return grpc.dynamic_ssl_server_credentials(
-        first, changed, require_client_authentication=certificates.asks_clients
+        configuration(), changed, require_client_authentication=certificates.asks_clients
     )
 
 

@@ -23,6 +23,8 @@ from support.certificates import (
     trusting,
 )
 
+WAIT_S = 60
+
 
 def test_files_that_cannot_be_used_are_named(ours, tmp_path):
     good, empty = ours.client, tmp_path / "empty"
@@ -40,8 +42,8 @@ def test_files_that_cannot_be_used_are_named(ours, tmp_path):
         ({"key": tmp_path}, "cannot be read: Is a directory"),
         ({"ca": empty}, "empty must contain certificates"),
         ({"ca": good.key}, "client.key must contain certificates"),
-        ({"cert": empty}, "empty must contain a certificate"),
-        ({"key": good.cert}, "client.pem a private key"),
+        ({"cert": empty}, "empty must contain certificates in the PEM format, but it is empty"),
+        ({"key": good.cert}, "client.pem must contain a private key .* has only: CERTIFICATE"),
         ({"key": ours.node.key}, "node.key does not belong to the certificate .*client.pem"),
         ({"key": locked}, "locked.key is encrypted"),
     ]:
@@ -85,11 +87,11 @@ def test_the_old_files_remain_in_use_until_all_new_ones_fit(ours):
     old, new = certificates.current(), ours.issue("new", "127.0.0.1")
     with capture_logs() as logs:
         shutil.copyfile(new.cert, ours.node.cert)
-        assert certificates.current() is certificates.current() is old
+        assert certificates.current(WAIT_S) is certificates.current(WAIT_S) is old
         Path(ours.node.key).unlink()
-        assert certificates.current() is old
+        assert certificates.current(WAIT_S) is old
         shutil.copyfile(new.key, ours.node.key)
-        assert certificates.current().pem.cert == Path(new.cert).read_bytes()
+        assert certificates.current(WAIT_S).pem.cert == Path(new.cert).read_bytes()
     assert [each["event"] for each in logs] == [
         *["certificates_not_reloaded"] * 2,
         "certificates_reloaded",
@@ -101,7 +103,7 @@ def test_a_node_does_not_replace_its_certificate_with_an_expired_one(ours):
     certificates = NodeCertificates(ours.node)
     old, expires_s = certificates.current(), certificates.expires_s
     replace_certificate(ours.node, ours.issue("old", "127.0.0.1", lifetime=EXPIRED))
-    assert (certificates.current(), certificates.expires_s) == (old, expires_s)
+    assert (certificates.current(WAIT_S), certificates.expires_s) == (old, expires_s)
 
 
 @pytest.mark.parametrize(
@@ -131,7 +133,8 @@ def names_after_handshake(server_context, client: TlsSession) -> list[str | None
 
 
 def test_one_server_context_follows_the_certificate_and_the_authorities(ours, foreign):
-    context = NodeCertificates(ours.node).server_context()
+    certificates = NodeCertificates(ours.node)
+    context = certificates.server_context()
     old_client = Certificates(trusting(ours.client, foreign.client))
     assert names_after_handshake(context, Certificates(ours.client).connect("127.0.0.1")) == [
         "node",
@@ -139,6 +142,7 @@ def test_one_server_context_follows_the_certificate_and_the_authorities(ours, fo
     ]
     replace_certificate(ours.node, foreign.issue("next", "127.0.0.1"))
     shutil.copyfile(foreign.node.ca, ours.node.ca)
+    certificates.reload()
     assert names_after_handshake(context, Certificates(foreign.client).connect("127.0.0.1")) == [
         "next",
         "client",

@@ -15,7 +15,7 @@ from quorumlog.api._pb import peer_pb2
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.callers import caller_of
 from quorumlog.api.peer_calls import GrpcPeerCalls
-from quorumlog.channels import SERVER_OPTIONS, listen_at, open_channel
+from quorumlog.channels import SERVER_OPTIONS, diagnosis_of, listen_at, open_channel
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.rpc_status import error_from_rpc
 from quorumlog.testing import MemoryNode
@@ -124,7 +124,8 @@ async def test_a_client_learns_what_is_wrong_with_the_certificate_of_a_node(ours
         (ours.issue("other", "other.example"), "is not valid for the host 127.0.0.1"),
     ]:
         async with serving_unchecked(tls) as address:
-            assert await refusal(address, ours.client) == f"the certificate of {address} {cause}"
+            message = await refusal(address, ours.client)
+            assert message.startswith(f"the certificate of {address} {cause}")
 
 
 @pytest.mark.both_loops
@@ -174,6 +175,12 @@ async def test_a_node_that_is_down_is_not_a_failure_of_tls(ours):
     assert not raised.value.is_tls_failure
 
 
+async def test_a_failure_that_has_passed_is_not_blamed_on_a_good_certificate(ours):
+    async with serving(ours.node) as address:
+        diagnosis = diagnosis_of(address, Certificates(ours.client))
+        assert await diagnosis.check("failed to connect to all addresses; Socket closed") is None
+
+
 async def test_a_node_does_not_take_a_server_without_the_name_of_nodes_for_a_node(
     ours, monkeypatch
 ):
@@ -215,11 +222,18 @@ async def test_the_certificate_of_a_client_is_refused_for_every_call_of_nodes(ou
 async def test_new_connections_use_new_files_and_old_ones_stay(ours, foreign, tmp_path):
     old_ca = shutil.copy(ours.node.ca, tmp_path)
     old_client = Tls(ca=old_ca, cert=ours.client.cert, key=ours.client.key)
+
+    async def is_replaced():
+        try:
+            return await who(address, foreign.client) == before
+        except Unavailable:
+            return False
+
     async with serving(ours.node) as address, connected(address, old_client) as old:
         before = await ask(old)
         replace_certificate(ours.node, foreign.node)
         shutil.copyfile(foreign.node.ca, ours.node.ca)
-        assert await who(address, foreign.client) == before
+        await until(is_replaced)
         assert "refused the certificate" in await refusal(
             address, trusting(old_client, foreign.client)
         )

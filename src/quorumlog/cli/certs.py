@@ -59,6 +59,7 @@ def certs(
         if sum(name == other for other, _ in requests) > 1:
             raise click.UsageError(f"each certificate needs a name of its own, not {name!r} twice")
     authority = Authority(Path(absolute_path("DIRECTORY", directory)))
+    authority.try_with_grpc()
     issued = []
     for name, hosts in requests:
         files = authority.issue(name, hosts, timedelta(days))

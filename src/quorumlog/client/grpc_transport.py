@@ -11,7 +11,14 @@ import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
 from quorumlog.api._pb import permissions_pb2
-from quorumlog.channels import CLIENT_OPTIONS, Metadata, NodeChannel, other_port, reader_of
+from quorumlog.channels import (
+    CLIENT_OPTIONS,
+    RELOAD_WAIT_S,
+    Metadata,
+    NodeChannel,
+    other_port,
+    reader_of,
+)
 from quorumlog.client.older_nodes import CHECKED_SERVICES, lacks_call, need_of
 from quorumlog.client.transport import PERMISSIONS_SERVICE, Connection, MessageT, Stream
 from quorumlog.errors import (
@@ -87,6 +94,8 @@ class GrpcConnection:
             deadline_s = loop.time() + timeout_s
             need.check(self._address, await self._release(timeout_s))
             timeout_s = max(deadline_s - loop.time(), 0.001)
+        if self._certificates is not None:
+            await self._await_new_certificates(self._certificates)
         call = self._current().unary_unary(
             method,
             request_serializer=_serialize,
@@ -139,6 +148,12 @@ class GrpcConnection:
             error.is_definite = True  # the request itself was not sent
             raise
         return identity.release or "0.2"
+
+    async def _await_new_certificates(self, certificates: Certificates) -> None:
+        """A connection keeps its certificate, so a new one should not begin with the old files."""
+        self._current()  # without a connection, this reads the files
+        if certificates.is_reloading:
+            await asyncio.to_thread(certificates.current, RELOAD_WAIT_S)
 
     def stream(
         self, method: str, response_type: type[MessageT], request: Message | None = None

@@ -171,7 +171,7 @@ class Node:
             self._keys = await worker.run(lambda: KeyRing.load(config.keys))
             check_library()
         gossip_keys = await worker.run(lambda: load_gossip_keys(config))
-        certificates = self._certificates = load_certificates(config)
+        certificates = self._certificates = await worker.run(lambda: load_certificates(config))
         access = self._access = Access(config, certificates, gossip_keys)
         audit = AuditLog((config.audit_log, worker) if config.audit_log else None)
         await audit.open()

@@ -34,7 +34,7 @@ from quorumlog.api.reflected_symbols import ReflectedSymbols
 from quorumlog.api.table_service import TABLES, TableService, add_table_service
 from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker.broker import Broker
-from quorumlog.channels import Endpoint, listen_at
+from quorumlog.channels import Endpoint, check_grpc, listen_at
 from quorumlog.metrics import RequestMetrics
 from quorumlog.node.config import NodeConfig
 from quorumlog.tcp_streams.listener import StreamListener
@@ -158,11 +158,15 @@ def _service_names() -> list[str]:
 
 
 def load_certificates(config: NodeConfig) -> NodeCertificates | None:
-    """Read the files for TLS, or return None without TLS. Raises ``ConfigError``."""
+    """Read the files for TLS, or return None without TLS. This blocks. Raises ``ConfigError``."""
     if config.tls is None:
         return None
     host, _ = parse_address("advertise", config.advertise or config.listen)
-    return NodeCertificates(config.tls, config.tls_mode, host, asks_clients=not config.uses_tokens)
+    check_grpc()
+    asks_clients = not config.uses_tokens
+    certificates = NodeCertificates(config.tls, config.tls_mode, host, asks_clients=asks_clients)
+    certificates.try_with_grpc()
+    return certificates
 
 
 def bind_server(

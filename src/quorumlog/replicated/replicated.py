@@ -14,7 +14,7 @@ from quorumlog.addresses import parse_address
 from quorumlog.api.peer_calls import GrpcPeerCalls
 from quorumlog.api.peers import GrpcPeers
 from quorumlog.broker.reconcilers.reachability import Peer, Reachability
-from quorumlog.channels import listen_at
+from quorumlog.channels import check_grpc, listen_at
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.errors import ConfigError, NodeRemoved, QuorumlogError, Unavailable
 from quorumlog.logger import get_logger
@@ -139,7 +139,7 @@ class Replicated:
 
         Raises:
             LogLocked, UnusableDirectory, Corrupt, DiskFull: the data directory cannot be used.
-            ConfigError: the data directory belongs to another node.
+            ConfigError: the data directory belongs to another node, or gRPC cannot use ``tls``.
             AddressInUse: the port cannot be used.
             Closed: the group was closed.
         """
@@ -150,6 +150,9 @@ class Replicated:
         worker, disk, clock = ThreadWorker(_DISK_THREADS), SystemDisk(), SystemClock()
         hard_state_worker = ThreadWorker(HARD_STATE_THREADS)
         stack.callback(worker.close)
+        if self._certificates is not None:
+            check_grpc()
+            await worker.run(self._certificates.try_with_grpc)
         data = await hold_directory(
             stack, disk, (worker, hard_state_worker), self._data_dir, id_prefix(self.node)
         )

@@ -14,10 +14,13 @@ from pathlib import Path
 from typing import Final
 
 from quorumlog.errors import ConfigError
+from quorumlog.tls.grpc_trial import try_as_node
+from quorumlog.tls.pem import Pem, certificates_in, joined, key_in
 from quorumlog.tls.settings import NODE_NAME, Tls
 
 try:
     from cryptography import x509
+    from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -56,6 +59,23 @@ class Authority:
             hosts: the names and addresses of a node. Empty: the certificate is that of a client.
         """
         check_request(name, hosts)
+        cert_path, key_path = self.directory / f"{name}.pem", self.directory / f"{name}.key"
+        _save(cert_path, key_path, *self._sign(name, hosts, lifetime))
+        return Tls(ca=self.path, cert=cert_path, key=key_path)
+
+    def try_with_grpc(self) -> None:
+        """Raise ConfigError unless gRPC accepts what this authority issues. Raises OSError."""
+        ca = joined(certificates_in(self.path.read_bytes(), str(self.path)))
+        pem = Pem(ca, *_encode(*self._sign("trial", [NODE_NAME], _CLOCK_SKEW)))
+        if failure := try_as_node(pem, [NODE_NAME]):
+            raise ConfigError(
+                f"gRPC refuses the certificates of the authority {self.path} ({failure}): choose "
+                "another directory for a new authority"
+            )
+
+    def _sign(
+        self, name: str, hosts: Sequence[str], lifetime: timedelta
+    ) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
         key = ec.generate_private_key(ec.SECP256R1())
         uses = [ExtendedKeyUsageOID.CLIENT_AUTH]
         builder = _builder(name, key, lifetime, self._certificate)
@@ -66,9 +86,7 @@ class Authority:
         issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
         builder = builder.add_extension(issuer, critical=False)
         builder = builder.add_extension(x509.ExtendedKeyUsage(uses), critical=False)
-        cert_path, key_path = self.directory / f"{name}.pem", self.directory / f"{name}.key"
-        _save(cert_path, key_path, builder.sign(self._key, hashes.SHA256()), key)
-        return Tls(ca=self.path, cert=cert_path, key=key_path)
+        return builder.sign(self._key, hashes.SHA256()), key
 
 
 def check_request(name: str, hosts: Sequence[str]) -> None:
@@ -131,13 +149,14 @@ def _builder(
 
 def _load(path: Path, key_path: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     try:
-        key = serialization.load_pem_private_key(key_path.read_bytes(), None)
-        for certificate in x509.load_pem_x509_certificates(path.read_bytes()):
+        key = serialization.load_pem_private_key(key_in(key_path.read_bytes(), str(key_path)), None)
+        for each in certificates_in(path.read_bytes(), str(path)):
+            certificate = x509.load_pem_x509_certificate(each.pem)
             if certificate.public_key() == key.public_key() and isinstance(
                 key, ec.EllipticCurvePrivateKey
             ):
                 return certificate, key
-    except (FileNotFoundError, ValueError, TypeError):
+    except (FileNotFoundError, ValueError, UnsupportedAlgorithm):
         pass
     raise ConfigError(
         f"{path} and {key_path} must be the certificate and the key of an authority that "
@@ -148,9 +167,15 @@ def _load(path: Path, key_path: Path) -> tuple[x509.Certificate, ec.EllipticCurv
 def _save(
     path: Path, key_path: Path, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
 ) -> None:
-    pem, pkcs8 = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
-    _replace(key_path, key.private_bytes(pem, pkcs8, serialization.NoEncryption()), 0o600)
-    _replace(path, certificate.public_bytes(pem), 0o644)
+    cert_pem, key_pem = _encode(certificate, key)
+    _replace(key_path, key_pem, 0o600)
+    _replace(path, cert_pem, 0o644)
+
+
+def _encode(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> tuple[bytes, bytes]:
+    pem = serialization.Encoding.PEM
+    plain = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    return certificate.public_bytes(pem), key.private_bytes(pem, *plain)
 
 
 def _replace(path: Path, contents: bytes, permissions: int) -> None:

@@ -1,20 +1,22 @@
 """Reads the files for TLS, checks them, and reads them again when they change."""
 
 import asyncio
-import contextlib
 import ssl
+import threading
 import time
-from collections.abc import Iterator
-from dataclasses import dataclass
+from contextlib import suppress
 from datetime import UTC, datetime
+from math import inf
 from pathlib import Path
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NoReturn
 
 from quorumlog.errors import ConfigError
-from quorumlog.lifetimes import Lifetime
+from quorumlog.lifetimes import Lifetime, in_use
 from quorumlog.logger import get_logger
 from quorumlog.rate_limit import RateLimit
-from quorumlog.tls.expiry import first_to_expire, lifetime_of
+from quorumlog.tls.contexts import Loaded, load, new_context, use_key_pair
+from quorumlog.tls.grpc_trial import try_as_client, try_as_node
+from quorumlog.tls.pem import Pem
 from quorumlog.tls.session import TlsSession
 from quorumlog.tls.settings import NODE_NAME, Tls
 
@@ -32,59 +34,79 @@ _PROBLEMS: Final = {
     26: "is not meant for this use (extended key usage)",
 }
 
+# What gRPC is known to use. This only explains failures: a trial decides.
+_OWN_KEYS: Final = ("RSA", "ECDSA P-256", "ECDSA P-384")
+_AUTHORITY_KEYS: Final = (*_OWN_KEYS, "ECDSA P-521", "Ed25519")
+_USE_OTHER_KEY: Final = f"use one of {', '.join(_OWN_KEYS)}"
+
 _log = get_logger(__name__)
-
-
-class Pem(NamedTuple):
-    """The contents of the three files."""
-
-    ca: bytes
-    cert: bytes
-    key: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class Loaded:
-    """One state of the files, which has passed the checks."""
-
-    pem: Pem
-    client_context: ssl.SSLContext
-    server_context: ssl.SSLContext
 
 
 class Certificates:
     """The certificates of a client. Any thread can call the methods.
 
-    There is no lock: at worst, two threads load the same files.
+    Attributes:
+        refusal: why the files, as they were last checked, are not in use. Empty: they are.
     """
 
     def __init__(self, files: Tls) -> None:
         """Raises ConfigError if the files cannot be used."""
         self.files = files
+        self.refusal = ""
         self._loaded = self._load(self._read())
-        self._refusal = ""
-        self._refused: Pem | None = None
-        self._retry_at_s = 0.0
+        self._checked: Pem | None = self._loaded.source
+        self._retry_at_s = inf
+        self._last_trial: tuple[Pem, str] | None = None
+        self._reloading = threading.Lock()
+        self._thread: threading.Thread | None = None
+        # With a usual key, the first connection is the trial, and its diagnosis names the cause.
+        if _key_problem(self._loaded, files):
+            self.try_with_grpc()
 
-    def current(self) -> Loaded:
-        """Read the files, and return them. If they cannot be used, for example because only one of
-        them has been replaced yet, log that and return their last good state."""
-        pem = None
-        try:
-            pem = self._read()
-            if pem == self._loaded.pem:
-                self._refusal = ""
-            elif pem != self._refused or time.monotonic() >= self._retry_at_s:
-                self._loaded, self._refusal = self._load(pem), ""
-                _log.info("certificates_reloaded", cert=self.files.cert, ca=self.files.ca)
-        except ConfigError as error:
-            self._refused, self._retry_at_s = pem, time.monotonic() + _RETRY_S
-            if str(error) != self._refusal:
-                self._refusal = str(error)
-                _log.warning(
-                    "certificates_not_reloaded", error=str(error), hint="the old ones remain in use"
-                )
+    def current(self, wait_s: float = 0.0) -> Loaded:
+        """Return the last state of the files that has passed the checks. If they have changed,
+        check them in a thread, and wait up to ``wait_s`` for that."""
+        source = None
+        with suppress(ConfigError):
+            source = self._read()
+        if source != self._checked or time.monotonic() >= self._retry_at_s:
+            with suppress(RuntimeError):  # no thread can be started now
+                thread = self._thread
+                if thread is None or not thread.is_alive():
+                    # Not a daemon: gRPC must not be in use while the interpreter ends.
+                    thread = threading.Thread(target=self.reload, name="tls-reload", daemon=False)
+                    thread.start()
+                    self._thread = thread
+                thread.join(wait_s)
         return self._loaded
+
+    @property
+    def is_reloading(self) -> bool:
+        return self._thread is not None and self._thread.is_alive()
+
+    def reload(self) -> None:
+        """Check the files, and use them from now on. If they cannot be used, for example because
+        only one of them has been replaced yet, log that once. This blocks."""
+        with self._reloading:
+            source, refusal = None, ""
+            try:
+                source = self._read()
+                if source != self._loaded.source:
+                    loaded = self._load(source)
+                    self._check_with_grpc(loaded)
+                    self._loaded = loaded
+                    _log.info("certificates_reloaded", cert=self.files.cert, ca=self.files.ca)
+            except ConfigError as error:
+                refusal = str(error)
+                if (source, refusal) != (self._checked, self.refusal):
+                    hint = "the old ones remain in use"
+                    _log.warning("certificates_not_reloaded", error=refusal, hint=hint)
+            self._checked, self.refusal = source, refusal
+            self._retry_at_s = time.monotonic() + _RETRY_S if refusal else inf
+
+    def try_with_grpc(self) -> None:
+        """Raise ConfigError unless a handshake of gRPC works with the files in use. This blocks."""
+        self._check_with_grpc(self._loaded)
 
     def server_name(self, host: str) -> str:
         """Return the name that the certificate of the node at ``host`` must have."""
@@ -96,43 +118,81 @@ class Certificates:
 
     def own_problem(self) -> str:
         """Return why a node that trusts the same authorities would refuse this certificate, or
-        ``""``."""
+        ``""``. This blocks."""
         if not self.files.cert:
             return (
                 "this client has none: pass one (--tls-cert and --tls-key), or start the nodes "
                 "with --auth-mode tokens"
             )
         loaded = self.current()
-        anyone = _new_context(ssl.PROTOCOL_TLS_CLIENT)
-        anyone.check_hostname, anyone.verify_mode = False, ssl.CERT_NONE
         try:
-            _load_key_pair(anyone, self.files)
-            _shake_hands(TlsSession(anyone, NODE_NAME), TlsSession(loaded.server_context))
-        except ssl.SSLCertVerificationError as error:
-            return f"{self.files.cert} {problem_of(error, NODE_NAME, self.files)}"
-        except (ConfigError, ssl.SSLError) as error:
+            if error := self._refusal_by_openssl(loaded):
+                return f"{self.files.cert} {problem_of(error, NODE_NAME, self.files)}"
+            self._check_with_grpc(loaded)
+        except ConfigError as error:
             return str(error)
         return ""
 
     def _read(self) -> Pem:
-        with _reading():
-            paths = self.files.ca, self.files.cert, self.files.key
+        paths = self.files.ca, self.files.cert, self.files.key
+        try:
             return Pem(*(Path(path).read_bytes() if path else b"" for path in paths))
+        except OSError as error:
+            name = error.filename or "a file for TLS"
+            raise ConfigError(f"{name} cannot be read: {error.strerror}") from error
 
-    def _load(self, pem: Pem) -> Loaded:
-        client, server = map(_new_context, (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
-        for context in (client, server):
-            _load_authorities(context, pem.ca, self.files.ca)
-            if self.files.cert:
-                _load_key_pair(context, self.files)
-        # The module ssl reads a key only from its file, so it may have seen other contents.
-        if self._read() != pem:
-            raise ConfigError(f"{self.files.cert} or its key changed while it was read: try again")
-        return Loaded(pem, client, server)
+    def _load(self, source: Pem) -> Loaded:
+        return load(source, self.files)
+
+    def _check_with_grpc(self, loaded: Loaded) -> None:
+        """Raises ConfigError. A trial is repeated only if it has had no result."""
+        if not self.files.cert:
+            return
+        tried = self._last_trial
+        if tried is None or tried[0] != loaded.pem:
+            try:
+                tried = self._last_trial = loaded.pem, self._try(loaded)
+            except (OSError, RuntimeError) as error:
+                raise ConfigError(f"{self.files.cert} cannot be tried now: {error}") from error
+        if failure := tried[1]:
+            raise ConfigError(
+                _key_problem(loaded, self.files)
+                or f"gRPC cannot use {self.files.cert} with the authorities in {self.files.ca} "
+                f"({failure}): issue another certificate, for example with `quorumlog certs`"
+            )
+
+    def _try(self, loaded: Loaded) -> str:
+        pem = loaded.pem
+        if error := self._refusal_by_openssl(loaded):
+            if error.verify_code not in _UNKNOWN_ISSUER:
+                raise ConfigError(f"{self.files.cert} {problem_of(error, NODE_NAME, self.files)}")
+            # Only the nodes need to know the authority of a client.
+            pem = pem._replace(ca=pem.cert)
+        return try_as_client(pem, self._trusting_anyone(loaded))
+
+    def _refusal_by_openssl(self, loaded: Loaded) -> ssl.SSLCertVerificationError | None:
+        """Show the certificate to a server with the same authorities. Raises ConfigError."""
+        client = TlsSession(self._trusting_anyone(loaded), NODE_NAME)
+        try:
+            _shake_hands(client, TlsSession(loaded.server_context))
+        except ssl.SSLCertVerificationError as error:
+            return error
+        except ssl.SSLError as error:
+            raise _unusable(loaded, self.files, error) from error
+        return None
+
+    def _trusting_anyone(self, loaded: Loaded) -> ssl.SSLContext:
+        context = new_context(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        use_key_pair(loaded.pem, self.files, context)
+        return context
 
 
 class NodeCertificates(Certificates):
-    """The certificates of a node, which serves with them and connects to other nodes."""
+    """The certificates of a node, which serves with them and connects to other nodes.
+
+    Call :meth:`try_with_grpc` before the node starts.
+    """
 
     def __init__(
         self, files: Tls, mode: str = "", host: str = "", *, asks_clients: bool = True
@@ -151,7 +211,6 @@ class NodeCertificates(Certificates):
         self.mode = mode or "require"
         self.asks_clients = asks_clients
         self._host = host
-        self._valid_s = Lifetime(0.0, 0.0)
         super().__init__(files)
 
     @property
@@ -161,23 +220,28 @@ class NodeCertificates(Certificates):
     @property
     def expires_s(self) -> float:
         """When the certificate in use expires, in seconds since 1970."""
-        return self._valid_s.end_s
-
-    @property
-    def refusal(self) -> str:
-        """Why the present files are not in use, or ``""`` if they are."""
-        return self._refusal
+        return self._loaded.chain[0].lifetime.end_s
 
     def lifetimes(self, now_s: float) -> dict[str, Lifetime]:
-        """Return :func:`first_to_expire` of the certificates in use. This reads no file."""
-        return first_to_expire(self._valid_s, self._loaded.pem.cert, self._loaded.pem.ca, now_s)
+        """Return the lifetimes of ``node`` and, unless it has none in use, of the ``authority``
+        that has to be replaced first. This reads no file.
+
+        The certificate of the node ends early if an intermediate one in its file does.
+        """
+        loaded = self._loaded
+        own, *issuers = loaded.chain
+        shown = [each.lifetime for each in issuers if each not in loaded.trusted]
+        found = {"node": min([own.lifetime, *shown], key=lambda each: each.end_s)}
+        if authorities := in_use([each.lifetime for each in loaded.trusted], now_s):
+            found["authority"] = min(authorities, key=lambda each: each.warning_s)
+        return found
 
     def server_name(self, host: str) -> str:
         # Not the host: the certificate of a client may be valid for its own host.
         return NODE_NAME
 
     def server_context(self, verify_mode: ssl.VerifyMode = ssl.CERT_REQUIRED) -> ssl.SSLContext:
-        """Return a context for a server. Each handshake uses the files as they are at that time.
+        """Return a context for a server. Each handshake takes the files that are in use then.
 
         Args:
             verify_mode: whether clients must show a certificate, may show one, or are not asked.
@@ -186,7 +250,7 @@ class NodeCertificates(Certificates):
         def use_current(connection: Any, name: str | None, first: Any) -> None:
             connection.context = self.current().server_context
 
-        context = _new_context(ssl.PROTOCOL_TLS_SERVER)
+        context = new_context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = verify_mode
         context.sni_callback = use_current  # also called for a client that sends no name
         return context
@@ -195,22 +259,34 @@ class NodeCertificates(Certificates):
         """Log changes of the files even without new connections, and warn before the expiry."""
         hourly = RateLimit(3600)
         while True:
-            self.current()
-            if time.time() > self._valid_s.warning_s and hourly.allows(time.monotonic()):
-                at = datetime.fromtimestamp(self.expires_s, UTC).isoformat()
+            lifetime = self.current().chain[0].lifetime
+            if time.time() > lifetime.warning_s and hourly.allows(time.monotonic()):
+                at = datetime.fromtimestamp(lifetime.end_s, UTC).isoformat()
                 _log.warning("certificate_expires", cert=self.files.cert, at=at, hint="replace it")
             await asyncio.sleep(WATCH_INTERVAL_S)
 
-    def _load(self, pem: Pem) -> Loaded:
-        loaded = super()._load(pem)
+    def _load(self, source: Pem) -> Loaded:
+        loaded = super()._load(source)
         own = self._connect_to_self(loaded, NODE_NAME)
         # The handshake also accepts a wildcard or a common name, but other nodes would not.
         if ("DNS", NODE_NAME) not in own.get("subjectAltName", ()):
             raise ConfigError(f"{self.files.cert} {_not_for(NODE_NAME)}")
         if self._host:
             self._connect_to_self(loaded, self._host)
-        self._valid_s = lifetime_of(own)
         return loaded
+
+    def _try(self, loaded: Loaded) -> str:
+        failure = try_as_node(loaded.pem, [NODE_NAME, self._host] if self._host else [NODE_NAME])
+        # Other authorities cannot be tried without a certificate that they have issued.
+        unusual = {each.key_kind for each in loaded.trusted}.difference(_AUTHORITY_KEYS)
+        if unusual and not failure:
+            _log.warning(
+                "authority_not_usable",
+                ca=self.files.ca,
+                error=f"gRPC refuses the certificates of an authority with the key {min(unusual)}",
+                hint=_USE_OTHER_KEY,
+            )
+        return failure
 
     def _connect_to_self(self, loaded: Loaded, name: str) -> dict[str, Any]:
         """Return the certificate, if it passes as that of the server ``name`` and of a client."""
@@ -223,7 +299,7 @@ class NodeCertificates(Certificates):
                 "valid certificate, for example from `quorumlog certs --node NAME=HOST`"
             ) from error
         except ssl.SSLError as error:
-            raise ConfigError(f"{self.files.cert} cannot be used: {error}") from error
+            raise _unusable(loaded, self.files, error) from error
         return client.peer_certificate()
 
 
@@ -237,7 +313,7 @@ def problem_of(error: ssl.SSLCertVerificationError, name: str, files: Tls) -> st
     if error.verify_code in _OTHER_NAME:
         return _not_for(name)
     if error.verify_code in _UNKNOWN_ISSUER:
-        return f"was not issued by an authority in {files.ca}"
+        return f"was not issued by an authority in {files.ca}, or lacks an intermediate certificate"
     return _PROBLEMS.get(error.verify_code, f"is invalid ({error.verify_message})")
 
 
@@ -247,49 +323,19 @@ def _not_for(name: str) -> str:
     return f"is not valid for the host {name}"
 
 
-def _new_context(protocol: Any) -> ssl.SSLContext:
-    context = ssl.SSLContext(protocol)
-    context.verify_mode = ssl.CERT_REQUIRED
-    if protocol == ssl.PROTOCOL_TLS_SERVER:
-        # Without resumption: it would accept a client whose authority has been removed.
-        context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.num_tickets = 0
-    return context
+def _key_problem(loaded: Loaded, files: Tls) -> str:
+    """Name a key in the chain that gRPC is not known to use, or return ``""``."""
+    for at, each in enumerate(loaded.chain):
+        if each.key_kind not in (_AUTHORITY_KEYS if at else _OWN_KEYS):
+            return (
+                f"{'an authority of ' if at else ''}{files.cert} has a kind of key that gRPC "
+                f"cannot use, {each.key_kind}: {_USE_OTHER_KEY}"
+            )
+    return ""
 
 
-def _load_authorities(context: ssl.SSLContext, pem: bytes, path: str) -> None:
-    try:
-        # Comments between the certificates may have other characters.
-        context.load_verify_locations(cadata=pem.decode("ascii", "ignore") or "\n")
-    except ssl.SSLError as error:
-        raise ConfigError(f"{path} must contain certificates in the PEM format") from error
-
-
-def _load_key_pair(context: ssl.SSLContext, files: Tls) -> None:
-    def refuse_password() -> NoReturn:
-        raise ConfigError(f"{files.key} is encrypted: store the key without a password")
-
-    with _reading():
-        try:
-            context.load_cert_chain(files.cert, files.key, refuse_password)
-        except ssl.SSLError as error:
-            if error.reason in ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
-                raise ConfigError(
-                    f"the key {files.key} does not belong to the certificate {files.cert}"
-                ) from error
-            raise ConfigError(
-                f"{files.cert} must contain a certificate and {files.key} a private key, both in "
-                f"the PEM format ({error.reason or 'one cannot be decoded'})"
-            ) from error
-
-
-@contextlib.contextmanager
-def _reading() -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        name = error.filename or "a file for TLS"
-        raise ConfigError(f"{name} cannot be read: {error.strerror}") from error
+def _unusable(loaded: Loaded, files: Tls, error: ssl.SSLError) -> ConfigError:
+    return ConfigError(_key_problem(loaded, files) or f"{files.cert} cannot be used: {error}")
 
 
 def _shake_hands(client: TlsSession, server: TlsSession) -> None:

@@ -16,6 +16,7 @@ from quorumlog.errors import Unavailable
 from quorumlog.tls.certificates import Certificates, problem_of
 
 _TIMEOUT_S: Final = 1.0
+_TRIAL_S: Final = 3.0
 _KEPT_S: Final = 1.0
 """A result is used for this time, because callers repeat their calls many times a second."""
 
@@ -55,8 +56,8 @@ class Diagnosis:
         if time.monotonic() > self._examined_s + _KEPT_S:
             self._examined_s = time.monotonic()
             try:
-                async with asyncio.timeout(_TIMEOUT_S):
-                    self._cause = await self._examine()
+                async with asyncio.timeout(_TIMEOUT_S) as limit:
+                    self._cause = await self._examine(limit)
             except TimeoutError:
                 self._cause = ""
         if self._cause:
@@ -69,9 +70,9 @@ class Diagnosis:
         is_name = not is_ip_address(self._address.rpartition(":")[0])
         return is_name or "Connection refused" not in details
 
-    async def _examine(self) -> str:
+    async def _examine(self, limit: asyncio.Timeout) -> str:
         if self._certificates is not None:
-            return await self._examine_tls(self._certificates)
+            return await self._examine_tls(self._certificates, limit)
         if await self._serves_clear_text():
             return ""
         try:
@@ -86,7 +87,7 @@ class Diagnosis:
             pass
         return ""
 
-    async def _examine_tls(self, certificates: Certificates) -> str:
+    async def _examine_tls(self, certificates: Certificates, limit: asyncio.Timeout) -> str:
         address, files = self._address, certificates.files
         name = certificates.server_name(parse_address("a node", address)[0])
         try:
@@ -99,7 +100,8 @@ class Diagnosis:
                 return ""
             return f"{address} does not use TLS: give that node a certificate, or connect without"
         # In TLS 1.3, the server verifies the client after the client has finished its handshake.
-        problem = certificates.own_problem()
+        limit.reschedule(asyncio.get_running_loop().time() + _TRIAL_S)
+        problem = await asyncio.to_thread(certificates.own_problem)
         return f"{address} has refused the certificate: " + (
             problem or f"check that tls_ca of that node has the authority of {files.cert}"
         )

@@ -19,12 +19,12 @@ VARIABLES: Final = ("QUORUMLOG_TLS_CA", "QUORUMLOG_TLS_CERT", "QUORUMLOG_TLS_KEY
 
 @dataclass(frozen=True, slots=True, init=False)
 class Tls:
-    """The PEM files for TLS. They are read again for each new connection, so you can replace them
-    while the program runs.
+    """The PEM files for TLS. You can replace them while the program runs: the next connection
+    notices that, and they are used when they have passed their checks.
 
     Args:
         ca: the certificates of all authorities to trust.
-        cert: the certificate of this program, followed by its intermediate certificates. A client
+        cert: the certificate of this program, with its intermediate certificates. A client
             of nodes with ``auth_mode`` ``tokens`` needs none.
         key: its private key, without a password.
     """
