@@ -27,8 +27,9 @@ STATUS_NOTE = """
 ## Statuses
 
 An error has the status of its nearest [class](errors.md) in this table. Limits of HTTP also give
-405, 408, 413 and 415, with the reason `INVALID_ARGUMENT`. A request that is not valid HTTP gets
-plain text.
+405, 408, 413 and 415, with the reason `INVALID_ARGUMENT`. A false
+[precondition](../guides/http.md#etags) gives 412, with the reason `PRECONDITION_FAILED`. A request
+that is not valid HTTP gets plain text.
 
 | status | errors |
 |---|---|
@@ -46,7 +47,9 @@ def row(route: Route) -> str:
         "header ": route.headers,
         "in the body: ": [each for each in route.members if "." not in name(each)],
     }
-    given = (label + ", ".join(map(name, some)) for label, some in parts.items() if some)
+    given = [label + ", ".join(map(name, some)) for label, some in parts.items() if some]
+    if route.has_etag:
+        given.append("headers `If-Match`, `If-None-Match`")
     text = " ".join((inspect.getdoc(route.handler) or "").split())
     return f"| `{route.method} {route.path}` | {text} | {'; '.join(given)} |\n"
 

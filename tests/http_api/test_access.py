@@ -93,6 +93,20 @@ NEEDS = {
 """By route: a request, its body, and the permissions that it needs. They run in this order."""
 
 
+@in_module
+async def test_a_precondition_needs_the_permission_to_write_and_no_other(node, operator):
+    for name, operation, statuses in (
+        ("may-only-read", "read", [403] * 2),
+        ("may-only-write", "write", [412, 200]),
+    ):
+        api = Api(node.http_address, token=await token_for(operator, name, (operation, "table:x")))
+        answers = [
+            await api.send("PUT /tables/x/keys/k", b"v", {header: '"other"'})
+            for header in ("If-Match", "If-None-Match")
+        ]
+        assert [each.status for each in answers] == statuses
+
+
 def test_each_route_names_calls_that_have_a_rule():
     assert sorted(NEEDS) == sorted(each.handler.__name__ for each in ROUTES)
     for route in ROUTES:

@@ -7,6 +7,7 @@ import os
 import socket
 import ssl
 from contextlib import AsyncExitStack, suppress
+from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 from itertools import pairwise
 
@@ -214,6 +215,29 @@ async def test_busy_tasks_with_shared_slices_work_one_at_a_time(monkeypatch):
     assert (steps.count("work"), ("work", "work") in pairwise(steps)) == (30, False)
 
 
+async def test_a_target_can_be_absolute_and_follow_an_empty_line(port):
+    port.start()
+    reader, writer = await port.call()
+    for target, body in [(b"HTTP://[::1]:80/query?a=/b", b"a=/b\n"), (b"http://h?a", b"GET /\n")]:
+        writer.write(b"\r\nGET %s HTTP/1.1\r\nHost: h\r\n\r\n" % target)
+        assert await response(reader) == (200, body)
+
+
+async def test_a_target_can_have_the_scheme_https_with_tls(port, contexts):
+    port.start(contexts[0])
+    reader, _ = await port.call(b"GET https://h/a HTTP/1.1\r\nHost: h\r\n\r\n", **contexts[1])
+    assert await response(reader) == (200, b"GET /a\n")
+
+
+@pytest.mark.parametrize("sent", [GET, GET.replace(b"/a", b"/stream?0"), b"garbage\r\n\r\n"])
+async def test_every_response_has_a_date(port, sent):
+    port.start()
+    before = datetime.datetime.now(datetime.UTC).replace(microsecond=0)
+    reader, _ = await port.call(sent)
+    date = (await reader.readuntil(b" GMT\r\n")).decode().partition("\r\nDate: ")[2]
+    assert before <= parsedate_to_datetime(date) <= datetime.datetime.now(datetime.UTC)
+
+
 def with_head_of(size_bytes):
     start = b"GET /a HTTP/1.1\r\nHost: h\r\nX: "
     return start + b"x" * (size_bytes - len(start) - 4) + b"\r\n\r\n"
@@ -225,9 +249,20 @@ REFUSED = {
     "two lengths": (POST + b"Content-Length: 1\r\nContent-Length: 2\r\n\r\n", 400),
     "an endless length": (POST + b"Content-Length: " + b"9" * 5000 + b"\r\n\r\n", 400),
     "length and chunks": (POST + b"Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n", 400),
-    "an unknown encoding": (POST + b"Transfer-Encoding: secret\r\n\r\n", 501),
+    "an unknown encoding": (POST + b"Transfer-Encoding: secret\r\n\r\n", 400),
+    "chunks in HTTP/1.0": (b"POST /a HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n", 400),
+    "two hosts": (b"GET /a HTTP/1.1\r\nHost: h\r\nHost: secret\r\n\r\n", 400),
+    "an invalid host": (b"GET /a HTTP/1.1\r\nHost: h/secret\r\n\r\n", 400),
+    "a user in the target": (b"GET http://secret@h/a HTTP/1.1\r\nHost: h\r\n\r\n", 400),
+    "no host in the target": (b"GET http:///a HTTP/1.1\r\nHost: h\r\n\r\n", 400),
+    "https in clear text": (b"GET https://h/a HTTP/1.1\r\nHost: h\r\n\r\n", 421),
+    "a blank before a colon": (GET[:-2] + b"X : secret\r\n\r\n", 400),
+    "a bare carriage return": (GET[:-2] + b"X: a\rsecret\r\n\r\n", 400),
+    "a zero byte": (GET[:-2] + b"X: \0secret\r\n\r\n", 400),
+    "another version": (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 505),
+    "endless empty lines": (b"\r\n" * 150_000, 414),
     "a long head": (with_head_of(HttpLimits().head_bytes + 1), 431),
-    "an endless line": (b"GET /" + b"x" * 300_000, 431),
+    "an endless line": (b"GET /" + b"x" * 300_000, 414),
     "a long body": (POST + b"Content-Length: 300000\r\n\r\n" + bytes(300_000), 413),
     "long chunks": (POST + b"Transfer-Encoding: chunked\r\n\r\nfffff\r\n" + bytes(99_000), 413),
 }

@@ -76,14 +76,14 @@ class Exchange:
         head = await self._next()
         self.status = head.status_code
         self.headers = {name.decode(): value.decode() for name, value in head.headers}
-        self.content_type = self.headers["content-type"]
+        self.content_type = self.headers.get("content-type")
         self.content = {"application/json": {"schema": ERROR}}
         if self.status == 200:
             path, method = target.partition("?")[0], method.replace("HEAD", "GET")
             (self.route,) = (r for r in ROUTES if r.method == method and r.match(path) is not None)
             operation = DESCRIPTION["paths"][self.route.path][method.lower()]
             self.content = operation["responses"]["200"]["content"]
-        assert self.content_type in self.content
+        assert self.content_type in ([None] if self.status == 304 else self.content)
 
     async def _next(self) -> Any:
         while (event := self._parser.next_event()) is h11.NEED_DATA:

@@ -58,6 +58,7 @@ def error_response(failure: errors.QuorumlogError | Refusal) -> Response:
         headers += (("Retry-After", "1"),)
     if status is HTTPStatus.UNAUTHORIZED:
         headers += (("WWW-Authenticate", "Bearer"),)
-    document = error_document(error.reason, clip(str(error)), metadata_of(error))
+    reason = status.name if status is HTTPStatus.PRECONDITION_FAILED else error.reason
+    document = error_document(reason, clip(str(error)), metadata_of(error))
     body = json.dumps(document | {"retryable": error.retryable}) + "\n"
     return Response(status, body.encode(), "application/json", headers)

@@ -18,6 +18,7 @@ from quorumlog.http_api.route import Call, Route
 from quorumlog.http_api.routes import ROUTES
 from quorumlog.http_api.sessions import Pool, Session
 from quorumlog.http_server.messages import Refusal, Request, Response
+from quorumlog.http_server.preconditions import IF_MATCH, IF_NONE_MATCH, Preconditions
 from quorumlog.tasks import Tasks
 from quorumlog.time_slices import SharedTimeSlices
 
@@ -71,6 +72,7 @@ class Gateway:
     async def _serve(self, request: Request, events: Events, stack: ExitStack) -> Response:
         route, in_path = _find(request)
         caller = self._admit(request, f"{route.method} {route.path}", route.is_for_anyone)
+        preconditions = _preconditions(route, request)
         arguments = _parse_head(route, request, in_path)
         body = await _read_body(route, request)
         # Only now: the server limits callers that are slow to send.
@@ -82,13 +84,15 @@ class Gateway:
         try:
             async with asyncio.timeout(limits.REQUEST_TIMEOUT_S) as deadline:
                 shared = self.quotas, self._slices, self._max_record_bytes
-                call = Call(request, arguments, body, session, events, stack, deadline, *shared)
+                given = request, arguments, preconditions, body
+                call = Call(*given, session, events, stack, deadline, *shared)
                 result = await route.handler(call)
         except TimeoutError:
             if not deadline.expired():
                 raise  # the caller is too slow
             raise OutcomeUnknown("the cluster has not completed the request in time") from None
-        return result if isinstance(result, Response) else json_response(encode(result))
+        response = result if isinstance(result, Response) else json_response(encode(result))
+        return preconditions.applied_to(response) if route.method == "GET" else response
 
 
 def _find(request: Request) -> tuple[Route, Given]:
@@ -121,12 +125,30 @@ def _parse_head(route: Route, request: Request, in_path: Given) -> dict[Paramete
     return parse_all(route.parameters, given) | parse_all(route.headers, headers)
 
 
+def _preconditions(route: Route, request: Request) -> Preconditions:
+    """Refuse those that the route cannot check, so that no caller relies on one."""
+    refused = []
+    if route.streams or (route.method != "GET" and not route.has_etag):
+        refused += [IF_MATCH, IF_NONE_MATCH]
+    if route.method != "GET" and IF_MATCH.lower() not in request.headers:
+        refused.append("If-Unmodified-Since")
+    for name in refused:
+        if name.lower() in request.headers:
+            raise InvalidArgument(
+                f"this route cannot check {name}: only the keys of tables have ETags, and nothing "
+                "has a date. Use the parameters of the route, such as expected_version"
+            )
+    return Preconditions.of(request.headers)
+
+
 async def _read_body(route: Route, request: Request) -> bytes:
     headers = request.headers
     if not (route.members or route.body):
         if "transfer-encoding" in headers or int(headers.get("content-length", 0)):
             raise InvalidArgument("this route takes no body: put parameters into the query")
         return b""
+    if "content-range" in headers:
+        raise InvalidArgument("a request must not have Content-Range: send the whole body")
     is_form = headers.get("content-type", "").lower().startswith("multipart/form-data")
     if is_form or headers.get("content-encoding", "identity").lower() != "identity":
         raise Refusal(

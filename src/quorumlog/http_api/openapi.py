@@ -12,12 +12,20 @@ from quorumlog.http_api.parameters import RAW, Parameter
 from quorumlog.http_api.responses import BINARY, JSON
 from quorumlog.http_api.route import KEY, Route
 from quorumlog.http_api.schemas import Schema
+from quorumlog.http_server.preconditions import ETAG, IF_MATCH, IF_NONE_MATCH
 
 _ABOUT: Final = (
     "The JSON API of a node. Any node accepts any request. Integers beyond 2^53 - 1 are strings. "
     "Later releases may add members to responses."
 )
 _KEY_IN_QUERY: Final = "Instead of the key in the path, which then ends with the slash."
+_PRECONDITIONS: Final = {
+    IF_MATCH: "Only if the key has one of these ETags. `*`: if it exists.",
+    IF_NONE_MATCH: "Only if the key has none of these ETags. `*`: if it does not exist.",
+}
+_ETAG: Final = {
+    ETAG: {"description": "The id of the table and the revision.", "schema": schemas.STRING}
+}
 
 
 def describe(routes: Sequence[Route]) -> Document:
@@ -54,13 +62,27 @@ def _operation(route: Route) -> Document:
     if route.path.endswith(KEY):
         key = {"name": "key", "in": "query", "description": _KEY_IN_QUERY, "schema": schemas.STRING}
         parameters.append(key)
+    responses = {"200": _success(route)}
+    if route.has_etag:
+        parameters += (
+            {"name": name, "in": "header", "description": text, "schema": schemas.STRING}
+            for name, text in _PRECONDITIONS.items()
+        )
+        if route.method != "DELETE":
+            responses["200"]["headers"] = _ETAG
+        if route.method == "GET":
+            responses["304"] = {"description": f"{IF_NONE_MATCH} is false.", "headers": _ETAG}
+        responses["412"] = {
+            "description": "A precondition is false. Nothing was changed.",
+            "content": {JSON: {"schema": schemas.ERROR}},
+        }
     operation = {
         "operationId": route.handler.__name__,
         "tags": [route.handler.__module__.rpartition(".")[2]],
         "summary": summary,
         **({"description": details} if details else {}),
         "parameters": parameters + [_parameter(each, "header") for each in route.headers],
-        "responses": {"200": _success(route), "default": {"$ref": "#/components/responses/Error"}},
+        "responses": responses | {"default": {"$ref": "#/components/responses/Error"}},
     }
     if body := {JSON: body_schema(route.members)} if route.members else route.body:
         operation["requestBody"] = {

@@ -18,6 +18,7 @@ from quorumlog.http_api.parameters import ENCODING, MAX_VALUE_BYTES, Given, Para
 from quorumlog.http_api.schemas import Schema
 from quorumlog.http_api.sessions import Session
 from quorumlog.http_server.messages import Request
+from quorumlog.http_server.preconditions import Preconditions
 from quorumlog.time_slices import SharedTimeSlices
 from quorumlog.types import MAX_BATCH_BYTES
 
@@ -38,6 +39,7 @@ class Call:
 
     request: Request
     arguments: Mapping[Parameter[Any], Any]
+    preconditions: Preconditions
     body: bytes
     session: Session
     events: Events
@@ -100,6 +102,7 @@ class Route:
         members: those of the body, if that is one JSON object.
         body: otherwise its schema, by content type. Empty: the route takes none.
         body_bytes: its limit, if that is lower than the server's.
+        has_etag: its resource has one. If it is a change, its handler checks the preconditions.
     """
 
     method: str
@@ -113,6 +116,7 @@ class Route:
     members: Sequence[Parameter[Any]]
     body: Mapping[str, Schema]
     body_bytes: int | None
+    has_etag: bool
 
     @property
     def is_for_anyone(self) -> bool:
@@ -149,9 +153,10 @@ def route(
     members: Sequence[Parameter[Any]] = (),
     body: Mapping[str, Schema] | None = None,
     body_bytes: int | None = None,
+    has_etag: bool = False,
 ) -> Callable[[Handler], Route]:
     """Decorate a handler."""
     content = members, body or {}, MAX_MEMBERS_BYTES if members else body_bytes
     return lambda handler: Route(
-        method, path, handler, parameters, needs, returns, streams, headers, *content
+        method, path, handler, parameters, needs, returns, streams, headers, *content, has_etag
     )

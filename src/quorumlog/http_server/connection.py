@@ -5,6 +5,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from email.utils import formatdate
 from http import HTTPStatus
 from typing import Final, NamedTuple
 from urllib.parse import quote_from_bytes
@@ -12,6 +13,7 @@ from urllib.parse import quote_from_bytes
 import h11
 
 from quorumlog.http_server.capacity import Memory
+from quorumlog.http_server.heads import parse_head
 from quorumlog.http_server.messages import (
     Handler,
     HttpLimits,
@@ -20,6 +22,7 @@ from quorumlog.http_server.messages import (
     Response,
     text_response,
 )
+from quorumlog.silence import SilenceWatch
 from quorumlog.time_slices import SharedTimeSlices
 
 _PART_BYTES: Final = 64 * 1024
@@ -101,6 +104,7 @@ class Connection:
             return
         self._writer = asyncio.StreamWriter(transport, protocol, self._reader, self._loop)
         closed = asyncio.create_task(self._closed())
+        silence = SilenceWatch(self._socket, transport.abort)
         try:
             # OSError includes TimeoutError and the errors of TLS.
             with suppress(OSError):
@@ -108,6 +112,7 @@ class Connection:
                 transport.close()
                 await asyncio.wait([closed], timeout=self._limits.transfer_s)
         finally:
+            silence.stop()
             self._memory.set(self, 0)
             if not closed.done():
                 transport.abort()
@@ -179,6 +184,7 @@ class Connection:
                 response = await self._handle(request)
             except Refusal as refusal:
                 response = text_response(refusal.status, str(refusal))
+                response = response._replace(headers=refusal.headers)
             self.waiting_since_s = self._loop.time()
             await self._send(response)
             if self._parser.their_state not in (h11.DONE, h11.MUST_CLOSE):
@@ -208,41 +214,42 @@ class Connection:
         if not isinstance(head, h11.Request):
             return None
         self._method = head.method
-        headers: dict[str, str] = {}
-        for raw_name, raw_value in head.headers:
-            name, value = raw_name.decode(), raw_value.decode("latin-1")
-            headers[name] = f"{headers[name]}, {value}" if name in headers else value
-        if "transfer-encoding" in headers:
-            self._body_bytes = None
-            if "content-length" in headers:  # a proxy may have used the other one
-                raise Refusal(HTTPStatus.BAD_REQUEST, "a body must have a length or chunks")
-        else:
+        self._body_bytes = None  # after a refusal of the head, the connection ends
+        is_secure = self._writer.get_extra_info("sslcontext") is not None
+        path, query, headers = parse_head(head, is_secure)
+        if "transfer-encoding" not in headers:
             self._body_bytes = int(headers.get("content-length", 0))
-        path, _, query = head.target.decode().partition("?")
         certificate = self._writer.get_extra_info("peercert") or None
         return Request(head.method.decode(), path, query, headers, certificate, *self._hosts, self)
 
     async def _next_head(self) -> object:
-        room_bytes, is_first_line = self._limits.head_bytes, True
+        room_bytes, is_first_line, has_begun = self._limits.head_bytes, True, False
         while True:
             # Pipelined requests are already in memory, and must not hold up other tasks.
             await self._slices.pause_if_due()
             data, self._unparsed = self._unparsed[:room_bytes], self._unparsed[room_bytes:]
             room_bytes -= len(data)
+            is_end = not data
+            if not has_begun:
+                data = data.lstrip(b"\r\n")  # some callers send a line end after a body
+                has_begun = bool(data)
             if is_first_line:
                 # curl sends a query as it was typed, but the parser accepts only ASCII.
                 line, newline, rest = data.partition(b"\n")
                 data = quote_from_bytes(line, _ASCII).encode() + newline + rest
                 is_first_line = not newline
-            self._parser.receive_data(data)
+            if data or is_end:
+                self._parser.receive_data(data)
             if (event := self._parser.next_event()) is not h11.NEED_DATA:
                 if self._unparsed:
                     self._parser.receive_data(self._unparsed)
                     self._unparsed = b""
                 return event
             if room_bytes == 0:
-                limit = f"the headers must have at most {self._limits.head_bytes} bytes"
-                raise Refusal(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, limit)
+                limit = f"must have at most {self._limits.head_bytes} bytes"
+                if is_first_line:
+                    raise Refusal(HTTPStatus.REQUEST_URI_TOO_LONG, f"the target {limit}")
+                raise Refusal(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, f"the headers {limit}")
             self._unparsed = await self._reader.read(room_bytes)
 
     @asynccontextmanager
@@ -266,6 +273,8 @@ class Connection:
         except h11.RemoteProtocolError as error:
             # Without the text of the error, because it quotes the request.
             status = HTTPStatus(error.error_status_hint)
+            if status is HTTPStatus.NOT_IMPLEMENTED:  # RFC 9112, 6.3: an encoding but no chunks
+                status = HTTPStatus.BAD_REQUEST
             raise Refusal(status, status.phrase) from None
 
     # -- responses -----------------------------------------------------------------------------
@@ -285,8 +294,10 @@ class Connection:
     def _head(self, response: Response, *more: tuple[str, str]) -> h11.Response:
         status = response.status
         self._on_response(status)
-        headers = {"Content-Type": response.content_type} | _HEADERS
-        headers.update((*response.headers, *more))
+        headers = {"Date": formatdate(usegmt=True), "Content-Type": response.content_type}
+        headers.update((*_HEADERS.items(), *response.headers, *more))
+        if status is HTTPStatus.NOT_MODIFIED:  # they would describe the caller's copy
+            del headers["Content-Type"], headers["Content-Length"]
         return h11.Response(
             status_code=status.value, headers=[*headers.items()], reason=status.phrase
         )

@@ -64,7 +64,8 @@ class Request(NamedTuple):
 
     Attributes:
         path, query: percent-encoded.
-        headers: by their names in lower case. Repeated ones are joined with commas.
+        headers: by their names in lower case. Repeated ones are joined with commas. If the
+            target has a host, that is the value of ``host``.
         certificate: the one that the caller has shown and the server trusts, as from
             ``SSLSocket.getpeercert``.
         local_host: the IP address at which the request has arrived.

@@ -12,6 +12,7 @@ from quorumlog.console import files as console
 from quorumlog.errors import AddressInUse, QuorumlogError
 from quorumlog.http_api.errors import error_response
 from quorumlog.http_server.messages import Handler, Request, Response, text_response
+from quorumlog.http_server.preconditions import Preconditions
 from quorumlog.logger import get_logger
 from quorumlog.metrics import CONTENT_TYPE
 from quorumlog.node.config import HTTP_AUTO, HTTP_OFF, NodeConfig
@@ -107,7 +108,7 @@ class HttpPaths:
         if request.method not in ("GET", "HEAD"):
             refusal = text_response(HTTPStatus.METHOD_NOT_ALLOWED, "the method must be GET or HEAD")
             return refusal._replace(headers=(("Allow", "GET, HEAD"),))
-        return await get(request)
+        return Preconditions.of(request.headers).applied_to(await get(request))
 
     async def _metrics(self, request: Request) -> Response:
         try:

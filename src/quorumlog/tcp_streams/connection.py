@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from quorumlog.errors import ProtocolError
+from quorumlog.silence import SilenceWatch
 from quorumlog.tasks import Wakeup
 from quorumlog.tcp_streams.framing import PREFIX_BYTES, MessageDecoder, length_prefix
 from quorumlog.tls.session import TlsSession
@@ -30,16 +31,6 @@ _ENCRYPTED_BYTES: Final = 64 * 1024
 """A message is encrypted and written in pieces of this size. They stay in the cache, and the other
 side decrypts the first while this side encrypts the next."""
 
-_LIVENESS: Final = (
-    ("TCP_KEEPIDLE", 5),
-    ("TCP_KEEPALIVE", 5),  # the name of TCP_KEEPIDLE on macOS
-    ("TCP_KEEPINTVL", 2),
-    ("TCP_KEEPCNT", 3),
-    ("TCP_USER_TIMEOUT", 10_000),
-)
-"""The kernel ends a connection that is silent for about 10 s. gRPC's pings would not notice a
-firewall that has forgotten only this connection."""
-
 
 class TcpConnection(asyncio.Protocol):
     """One task can send while another one receives."""
@@ -59,6 +50,7 @@ class TcpConnection(asyncio.Protocol):
         self._readable = Wakeup()
         self._writable = Wakeup()
         self._tls: TlsSession | None = None
+        self._silence: SilenceWatch | None = None
 
     @property
     def uses_tls(self) -> bool:
@@ -184,7 +176,10 @@ class TcpConnection(asyncio.Protocol):
         self._transport.set_write_buffer_limits(0)
         connected = transport.get_extra_info("socket")
         if connected is not None:
-            _set_options(connected)
+            with contextlib.suppress(OSError):  # the connection may have ended already
+                connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            # gRPC's pings would not notice a firewall that has forgotten only this connection.
+            self._silence = SilenceWatch(connected, self.close)
 
     def data_received(self, data: bytes) -> None:
         try:
@@ -221,15 +216,7 @@ class TcpConnection(asyncio.Protocol):
         self._writable.notify()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if self._silence is not None:
+            self._silence.stop()
         self._end()
         self.lost.set_result(None)
-
-
-def _set_options(connected: socket.socket) -> None:
-    # The connection may have ended already, and not every system has every option.
-    with contextlib.suppress(OSError):
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for name, value in _LIVENESS:
-            if hasattr(socket, name):
-                connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

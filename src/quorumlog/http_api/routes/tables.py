@@ -1,6 +1,6 @@
 """Reads, changes and watches the keys of tables, and lists and revokes their locks."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from typing import Final, NoReturn, cast
 
@@ -8,9 +8,11 @@ from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.documents import change_document, entry_document
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination import AsyncTable, Change, Holder
-from quorumlog.errors import NotFound, UnknownTopic
+from quorumlog.coordination.transactions import AsyncTransaction
+from quorumlog.errors import NotFound, TopicRecreated, UnknownTopic
 from quorumlog.http_api import events, schemas
 from quorumlog.http_api.cursors import WATCH_CURSOR, WatchCursor
+from quorumlog.http_api.etags import commit_if, etag_of
 from quorumlog.http_api.parameters import (
     FENCING_TOKEN,
     FORM,
@@ -25,7 +27,7 @@ from quorumlog.http_api.parameters import (
     seconds,
     with_default,
 )
-from quorumlog.http_api.responses import BINARY, Page, raw_response
+from quorumlog.http_api.responses import BINARY, Page, encode, json_response, raw_response
 from quorumlog.http_api.route import Call, route
 from quorumlog.http_api.schemas import (
     BOOLEAN,
@@ -37,6 +39,8 @@ from quorumlog.http_api.schemas import (
     object_of,
 )
 from quorumlog.http_api.topic_lists import table_names
+from quorumlog.http_server.messages import Response
+from quorumlog.http_server.preconditions import ETAG
 from quorumlog.names import is_internal_table
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.limits import MAX_TTL_MS
@@ -99,6 +103,28 @@ async def _existing_table(
     return table, layout.id
 
 
+async def _tagged(response: Response, table: AsyncTable[bytes], revision: int) -> Response:
+    """``table`` has had a response, so it knows its id."""
+    tag = etag_of(TopicId(await table.port.open()), revision)
+    return response._replace(headers=((ETAG, tag),))
+
+
+async def _commit_if(
+    call: Call, table: AsyncTable[bytes], write: Callable[[AsyncTransaction[bytes]], object]
+) -> tuple[bool, int]:
+    """Call :func:`commit_if` with the conditions of the request. ``table`` is bound to its id."""
+
+    def new_transaction() -> AsyncTransaction[bytes]:
+        transaction = table.transaction(fencing_token=call[FENCING_TOKEN])
+        if (revision := call[_IF_REVISION]) is not None:
+            transaction.if_revision(call[_KEY], revision)
+        write(transaction)
+        return transaction
+
+    topic_id = TopicId(await table.port.open())
+    return await commit_if(call.preconditions, topic_id, call[_KEY], new_transaction)
+
+
 @route(
     "GET",
     "/v1/tables",
@@ -137,14 +163,26 @@ async def list_entries(call: Call) -> object:
     return page.as_member("entries", revision=found.revision, has_more=has_more)
 
 
-@route("GET", _PATH, _TABLE, _KEY, RAW, _LOCAL, *FORM, needs=["Tables/Get"], returns=_ENTRY)
+@route(
+    "GET",
+    _PATH,
+    *(_TABLE, _KEY, RAW, _LOCAL, *FORM),
+    needs=["Tables/Get"],
+    returns=_ENTRY,
+    has_etag=True,
+)
 async def get_entry(call: Call) -> object:
     """Return a key with its value."""
     await call.reserve()
-    entry = await _table(call).get(call[_KEY], local=call[_LOCAL])
+    table = _table(call)
+    entry = await table.get(call[_KEY], local=call[_LOCAL])
     if entry is None:
         raise NotFound(f"table {call[_TABLE]!r} has no key {call[_KEY]!r}")
-    return raw_response(entry.value) if call[RAW] else entry_document(entry, call.value_member)
+    if call[RAW]:
+        response = raw_response(entry.value)
+    else:
+        response = json_response(encode(entry_document(entry, call.value_member)))
+    return await _tagged(response, table, entry.revision)
 
 
 @route(
@@ -154,17 +192,39 @@ async def get_entry(call: Call) -> object:
     body={BINARY: schemas.BINARY},
     needs=["Tables/Write"],
     returns=object_of("Revision", key=STRING, revision=INTEGER),
+    has_etag=True,
 )
 async def put_entry(call: Call) -> object:
     """Set a key to the body. Create the table if it does not exist."""
-    revision = await _table(call).put(
-        call[_KEY],
-        call.body,
-        if_revision=call[_IF_REVISION],
-        ttl_s=call[_TTL],
-        fencing_token=call[FENCING_TOKEN],
-    )
-    return {"key": call[_KEY], "revision": revision}
+    key = call[_KEY]
+    if any(call.preconditions):
+        table, revision = await _put_if(call)
+    else:
+        table = _table(call)
+        revision = await table.put(
+            key,
+            call.body,
+            if_revision=call[_IF_REVISION],
+            ttl_s=call[_TTL],
+            fencing_token=call[FENCING_TOKEN],
+        )
+    return await _tagged(json_response(encode({"key": key, "revision": revision})), table, revision)
+
+
+async def _put_if(call: Call) -> tuple[AsyncTable[bytes], int]:
+    async def attempt() -> tuple[AsyncTable[bytes], int]:
+        table, _ = await _existing_table(call)
+        _, revision = await _commit_if(
+            call, table, lambda each: each.put(call[_KEY], call.body, ttl_s=call[_TTL])
+        )
+        return table, revision
+
+    try:
+        return await attempt()
+    except (UnknownTopic, TopicRecreated):
+        call.preconditions.check(None)  # before a table is created
+    await _table(call).port.open(is_cached=False)
+    return await attempt()
 
 
 @route(
@@ -173,13 +233,17 @@ async def put_entry(call: Call) -> object:
     *(_TABLE, _KEY, _IF_REVISION, FENCING_TOKEN),
     needs=["Tables/Write"],
     returns=object_of("DeletedKey", key=STRING, existed=BOOLEAN),
+    has_etag=True,
 )
 async def delete_entry(call: Call) -> object:
     """Delete a key, if it exists. The table must exist."""
     table, _ = await _existing_table(call)
-    existed = await table.delete(
-        call[_KEY], if_revision=call[_IF_REVISION], fencing_token=call[FENCING_TOKEN]
-    )
+    if any(call.preconditions):
+        existed, _ = await _commit_if(call, table, lambda each: each.delete(call[_KEY]))
+    else:
+        existed = await table.delete(
+            call[_KEY], if_revision=call[_IF_REVISION], fencing_token=call[FENCING_TOKEN]
+        )
     return {"key": call[_KEY], "existed": existed}
 
 

@@ -1,0 +1,68 @@
+"""The ETags of the keys of tables, and writes with preconditions.
+
+A tag has the id of the table and the revision of the key: ``"5f3a9c1e-12-7"``. A table that is
+created again repeats revisions, but not its id.
+"""
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from quorumlog.broker.topic_id import TopicId, text_of
+from quorumlog.coordination.transactions import AsyncTransaction
+from quorumlog.errors import ComparisonFailed
+from quorumlog.http_server.preconditions import ANY, Preconditions
+
+_REVISION: Final = re.compile(r'"[0-9a-f]{8}-[0-9]+-([1-9][0-9]{0,17})"')
+
+
+def etag_of(table: TopicId, revision: int) -> str:
+    return f'"{text_of(table)}-{revision}"'
+
+
+async def commit_if(
+    preconditions: Preconditions,
+    table: TopicId,
+    key: str,
+    new_transaction: Callable[[], AsyncTransaction[bytes]],
+) -> tuple[bool, int]:
+    """Commit a transaction at a moment at which the preconditions are true for ``key``.
+
+    The leader compares only with one revision, so this guesses it, and learns the right one from a
+    failure. That needs no permission to read.
+
+    Returns:
+        Whether the key existed, and the revision of the transaction.
+
+    Raises:
+        Refusal: a precondition is false.
+    """
+    expected = _guess(preconditions, table)
+    while True:
+        transaction = new_transaction()
+        if expected is None:
+            transaction.if_present(key)
+        else:
+            transaction.if_revision(key, expected)
+            if preconditions.failing(etag_of(table, expected) if expected else None):
+                # No guess was possible. This fails, but only after the check of the permission.
+                transaction.if_present(key)
+        try:
+            return expected != 0, (await transaction.commit()).revision
+        except ComparisonFailed as error:
+            actual = error.failed[0].actual
+            preconditions.check(etag_of(table, actual) if actual else None)
+            if (actual or 0) == expected or (actual and expected is None):
+                raise  # a comparison of the caller's own
+            expected = actual or 0
+
+
+def _guess(preconditions: Preconditions, table: TopicId) -> int | None:
+    """Return a revision that fulfils them, or else 0. None: each one does."""
+    if preconditions == ((ANY,), ()):
+        return None
+    for tag in preconditions.match:
+        found = _REVISION.fullmatch(tag)
+        if found and not preconditions.failing(etag_of(table, int(found[1]))):
+            return int(found[1])
+    return 0

@@ -1,0 +1,74 @@
+"""``If-Match`` and ``If-None-Match``, as in RFC 9110, section 13."""
+
+import re
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Final, NamedTuple
+
+from quorumlog.http_server.messages import Refusal, Response
+
+IF_MATCH: Final = "If-Match"
+IF_NONE_MATCH: Final = "If-None-Match"
+ETAG: Final = "ETag"
+ANY: Final = "*"
+
+_TAG: Final = r'(?:W/)?"[!#-~\x80-\xff]*+"'
+_TAGS: Final = re.compile(rf"[ \t,]*+(?:{_TAG}[ \t]*+(?:,[ \t,]*+|\Z))++")
+
+
+class Preconditions(NamedTuple):
+    """The tags of both headers, with their quotes, or ``ANY``. Empty: the header is absent."""
+
+    match: tuple[str, ...]
+    none_match: tuple[str, ...]
+
+    @staticmethod
+    def of(headers: Mapping[str, str]) -> "Preconditions":
+        """Raises Refusal."""
+        return Preconditions(_tags(headers, IF_MATCH), _tags(headers, IF_NONE_MATCH))
+
+    def failing(self, tag: str | None) -> str:
+        """Return the name of the first header whose condition is false, or ``""``.
+
+        Args:
+            tag: the strong tag of the resource. Empty: it has none. None: it does not exist.
+        """
+        if self.match and (tag is None or {ANY, tag}.isdisjoint(self.match)):
+            return IF_MATCH
+        if tag is not None and not {ANY, tag, f"W/{tag}"}.isdisjoint(self.none_match):
+            return IF_NONE_MATCH
+        return ""
+
+    def check(self, tag: str | None) -> None:
+        """Raise Refusal if a condition is false. ``tag`` is as for :meth:`failing`."""
+        if header := self.failing(tag):
+            found = {None: "does not exist", "": "has no ETag"}.get(tag, f"has the ETag {tag}")
+            raise Refusal(
+                HTTPStatus.PRECONDITION_FAILED,
+                f"{header} is false, because the resource {found}: read it again",
+                *([(ETAG, tag)] if tag else []),
+            )
+
+    def applied_to(self, response: Response) -> Response:
+        """Return what a GET or HEAD gets instead of ``response``. Raises Refusal."""
+        if response.status is not HTTPStatus.OK or not any(self):
+            return response
+        tag = dict(response.headers).get(ETAG, "")
+        if self.failing(tag) == IF_NONE_MATCH:
+            return response._replace(status=HTTPStatus.NOT_MODIFIED, body=b"")
+        self.check(tag)
+        return response
+
+
+def _tags(headers: Mapping[str, str], name: str) -> tuple[str, ...]:
+    value = headers.get(name.lower())
+    if value is None:
+        return ()
+    if value == ANY:
+        return (ANY,)
+    if not _TAGS.fullmatch(value):
+        raise Refusal(
+            HTTPStatus.BAD_REQUEST,
+            f"{name} must be * or a list of ETags with their double quotes, not {value[:80]!r}",
+        )
+    return tuple(re.findall(_TAG, value))
