@@ -4,9 +4,8 @@ Protobuf drops such fields, so a node would carry out only a part of what a late
 """
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
-from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
 from quorumlog.api.wire_fields import fields_in
@@ -52,8 +51,9 @@ def decode_known(decode: Callable[[bytes], M], encoded: bytes, node: str) -> M:
     return request
 
 
-def _check(encoded: bytes, kind: Descriptor, most_fields: int, node: str) -> bool:
-    """Return False if there are more than ``most_fields`` fields. Raises NodeTooOld."""
+def _check(encoded: bytes, kind: Any, most_fields: int, node: str) -> bool:
+    """``kind`` is the descriptor of the request. Returns False if there are more than
+    ``most_fields`` fields. Raises NodeTooOld."""
     messages = [(kind, 0, len(encoded))]
     while messages:
         kind, begin, end = messages.pop()
