@@ -235,7 +235,7 @@ class TableService:
 
     async def run(self) -> None:
         """Run the tables of this node until this is cancelled."""
-        await self._tables.run(self._send, self._relay.fetch)
+        await self._tables.run(self._send, self._relay.fetch, self._relay.find_offset)
 
     async def _send(self, request: pb.DeliverRequest) -> None:
         """Deliver parts of this node's transactions to the leader of their target."""

@@ -10,13 +10,14 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import delivery_checkpoint
 from quorumlog.broker.partition.leader import Lead, LedPartition
 from quorumlog.broker.partition.table_log import PartitionTableLog
-from quorumlog.broker.port import Fetch, ProduceAck
+from quorumlog.broker.port import Fetch, Latest, ProduceAck, Since, Start
 from quorumlog.broker.reconcilers.loop import ReconcileLoop
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, first_group_of, topic_id_of
 from quorumlog.errors import InvalidArgument, NotLeader, Unavailable
 from quorumlog.groups.assignor import Assignor
 from quorumlog.groups.keys import Source
 from quorumlog.groups.ports import Layout
+from quorumlog.groups.position_check import PositionCheck
 from quorumlog.groups.queue_server import QueueServer
 from quorumlog.log.batch import Draft
 from quorumlog.names import GROUP_TABLE, QUEUE_TABLE, is_internal_table
@@ -36,6 +37,7 @@ _CHECK_S: Final = 1.0
 Send = Callable[[pb.DeliverRequest], Awaitable[None]]
 FetchFromLeader = Callable[[str, int, int, int, float, TopicId], Awaitable[Fetch]]
 """Takes topic, partition, offset, max_bytes, max_wait_s and topic_id."""
+FindAtLeader = Callable[[str, int, Start, TopicId], Awaitable[int]]
 
 
 class _Open(NamedTuple):
@@ -82,16 +84,17 @@ class NodeTables:
         self._deleting: set[GroupId] = set()
         self._send: Send | None = None
         self._fetch: FetchFromLeader | None = None
+        self._find: FindAtLeader | None = None
         self._loop = ReconcileLoop()
         self._tasks: asyncio.TaskGroup | None = None
         self._open: dict[GroupId, _Open] = {}
         self._queues: dict[TableServer, QueueServer] = {}
         known_metadata.on_change(lambda change: self._loop.trigger())
 
-    async def run(self, send: Send, fetch: FetchFromLeader) -> None:
+    async def run(self, send: Send, fetch: FetchFromLeader, find: FindAtLeader) -> None:
         """Run the tables until this is cancelled. ``send`` calls :meth:`receive` at the leader of
         the parts' target."""
-        self._send, self._fetch = send, fetch
+        self._send, self._fetch, self._find = send, fetch, find
         async with asyncio.TaskGroup() as self._tasks:
             try:
                 self._loop.trigger()
@@ -157,6 +160,7 @@ class NodeTables:
         duties = [server.run()]
         if name.startswith(GROUP_TABLE):
             duties.append(Assignor(name, server.replica, self).run())
+            duties.append(PositionCheck(name, server.replica, self).run())
         elif name.startswith(QUEUE_TABLE):
             queue = QueueServer(name, server.replica, server.first_token, self, self._clock)
             self._queues[server] = queue
@@ -209,6 +213,13 @@ class NodeTables:
             source.topic, source.partition, offset, max_bytes, wait_s, topic_id
         )
         return found.data
+
+    async def find_offset(self, source: Source, timestamp_ms: int | None) -> int:
+        if self._find is None:
+            raise Unavailable("this node has not started yet")
+        topic_id = topic_id_of(self._metadata().cluster_id, source.number)
+        start = Latest() if timestamp_ms is None else Since(timestamp_ms)
+        return await self._find(source.topic, source.partition, start, topic_id)
 
     # -- parts of transactions -----------------------------------------------------------------
 

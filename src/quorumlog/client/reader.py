@@ -30,11 +30,16 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.batch import Batch
+from quorumlog.logger import get_logger
+from quorumlog.rate_limit import RateLimit
 from quorumlog.types import MAX_PACKED_BYTES
+
+_log = get_logger(__name__)
 
 _Responses = Stream[pb.FetchResponse] | Subscription
 
 _METHOD: Final = LOG_SERVICE + "Consume"
+_WARNING_INTERVAL_S: Final = 10.0
 
 SILENCE_LIMIT_S: Final = 15.0
 """A stream without a message for this time is broken: a leader sends a heartbeat every 5 s."""
@@ -111,6 +116,7 @@ class PartitionReader:
         self._progress_s = 0.0
         self._damaged = 0
         self._has_read = False
+        self._warnings = RateLimit(_WARNING_INTERVAL_S)
 
     @property
     def has_batch(self) -> bool:
@@ -193,6 +199,12 @@ class PartitionReader:
         # The records that were read are committed, so the end cannot be before them: this leader is
         # behind.
         if isinstance(error, OffsetOutOfRange) and error.offset > error.end and self._has_read:
+            # If it has lost them instead, it may pass the position again with other records.
+            if self._warnings.allows(self._clock.time()):
+                where = f"{self._topic}/{self.partition}"
+                _log.warning(
+                    "position_beyond_end", partition=where, position=error.offset, end=error.end
+                )
             # Or it runs release 0.1 and has another topic of this name, so the next attempt asks
             # the cluster.
             self._services.routes.forget(self._topic)

@@ -39,8 +39,11 @@ from quorumlog.eventsourcing.ports import EventLog
 from quorumlog.eventsourcing.streams import Streams
 from quorumlog.eventsourcing.subscription import Follower
 from quorumlog.eventstore.translation import is_event
+from quorumlog.logger import get_logger
 from quorumlog.scalars import argument
 from quorumlog.types import RecordData, VersionedRecord
+
+_log = get_logger(__name__)
 
 _MAX_SEARCHED: Final = 1000
 """The most records that are searched for an event at a time."""
@@ -146,6 +149,8 @@ class QuorumlogApplicationRecorder(QuorumlogAggregateRecorder, ApplicationRecord
             reader = self._log.open_reader(after if after > 0 else "earliest")
         except OffsetOutOfRange as error:
             if after > error.end:
+                # The library expects no error here. But a follower would skip the next events.
+                _log.warning("position_beyond_end", position=after, end=error.end)
                 return
             raise
         while records := reader.read(wait=False):

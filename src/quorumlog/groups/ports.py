@@ -34,3 +34,12 @@ class Topics(Targets, Protocol):
             OffsetOutOfRange, NotFound, Unavailable
         """
         ...
+
+    async def find_offset(self, source: Source, timestamp_ms: int | None) -> int:
+        """The first offset with this time or a later one, or else the end of the partition. It is
+        at least as new as what was committed before the call.
+
+        Raises:
+            NotFound, Unavailable
+        """
+        ...

@@ -14,6 +14,7 @@ from quorumlog.groups.dead_letters import DeadLetters
 from quorumlog.groups.keys import MAX_REASON_BYTES, QueueSettings, Source
 from quorumlog.groups.pending import WAS_LOST, Pending
 from quorumlog.groups.ports import Topics
+from quorumlog.groups.position_check import PositionCheck
 from quorumlog.groups.queue_state import QueueState, unfinished_limit
 from quorumlog.groups.reading import LaneReader, Rereader, warn_of_deletion
 from quorumlog.logger import get_logger
@@ -82,6 +83,7 @@ class QueueServer:
         self._topics = topics
         self._clock = clock
         self._dead_letters = DeadLetters(table, replica, topics)
+        self._positions = PositionCheck(table, replica, topics)
         self._open: dict[str, _Open] = {}
         self._tasks: asyncio.TaskGroup | None = None
         self._warnings = RateLimit(_WARNING_INTERVAL_S)
@@ -89,12 +91,14 @@ class QueueServer:
     async def run(self) -> None:
         async with asyncio.TaskGroup() as self._tasks:
             moving = self._tasks.create_task(self._dead_letters.run())
+            checking = self._tasks.create_task(self._positions.run())
             try:
                 await control(self._table, self._replica, self._step, self._close_all)
             finally:
                 self._tasks = None
                 self._close_all()
                 moving.cancel()
+                checking.cancel()
 
     # -- calls ---------------------------------------------------------------------------------
 
@@ -306,7 +310,9 @@ class QueueServer:
             for _ in state.add_lane(replica.state, source):
                 await asyncio.sleep(0)  # other tasks run between two steps
         for source, end in ends.items():
-            reader = LaneReader(state.lanes[source], self._topics, end, queue.wake)
+            reader = LaneReader(
+                state.lanes[source], self._topics, end, queue.wake, self._positions.check
+            )
             queue.readers.append(reader)
             queue.tasks.append(tasks.create_task(reader.run()))
         with suppress(TimeoutError):

@@ -2,7 +2,7 @@
 
 import asyncio
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
@@ -39,15 +39,22 @@ class LaneReader:
     """Keeps the fresh records of a partition filled."""
 
     def __init__(
-        self, lane: Lane, topics: Topics, end: Callable[[], int] | None, on_read: Callable[[], None]
+        self,
+        lane: Lane,
+        topics: Topics,
+        end: Callable[[], int] | None,
+        on_read: Callable[[], None],
+        on_beyond_end: Callable[[Source, int], Awaitable[None]],
     ) -> None:
-        """``end`` is for dead letters: it returns the offset up to which they are redriven."""
+        """``end`` is for dead letters: it returns the offset up to which they are redriven.
+        ``on_beyond_end`` gets the next offset to read, if the partition ends before it."""
         self.has_begun = asyncio.Event()
         """Set when the first fetch, which does not wait for new records, has ended."""
         self._lane = lane
         self._topics = topics
         self._end = end
         self._on_read = on_read
+        self._on_beyond_end = on_beyond_end
         self._offset = lane.position
         self._ahead = _AHEAD_RECORDS
         self._may_read = asyncio.Event()
@@ -70,8 +77,7 @@ class LaneReader:
                 await self._may_read.wait()
             try:
                 wait_s = _WAIT_S if self.has_begun.is_set() else 0.0
-                data = await self._topics.fetch(source, self._offset, _FETCH_BYTES, wait_s)
-                await self._accept(data)
+                await self._accept(await self._fetch(wait_s))
                 self.has_begun.set()
             except QuorumlogError as error:
                 if isinstance(error, OffsetOutOfRange) and error.start > self._offset:
@@ -83,6 +89,16 @@ class LaneReader:
                 if not isinstance(error, Unavailable) and warnings.allows(now_s):
                     _log.warning("queue_not_read", partition=str(source), error=str(error))
                 await asyncio.sleep(_RETRY_S)
+
+    async def _fetch(self, wait_s: float) -> Buffer:
+        source = self._lane.source
+        try:
+            return await self._topics.fetch(source, self._offset, _FETCH_BYTES, wait_s)
+        except OffsetOutOfRange as error:
+            if self._offset <= error.end:
+                raise
+        await self._on_beyond_end(source, self._offset)
+        raise Unavailable(f"partition {source} does not have offset {self._offset}")
 
     async def _accept(self, data: Buffer) -> None:
         lane, end = self._lane, (1 << 63) if self._end is None else self._end()

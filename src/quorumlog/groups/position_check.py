@@ -1,0 +1,106 @@
+"""Finds the positions of a group that name records which their partition has lost.
+
+That happens if the only replica of a topic loses records that were not synced, or if its files are
+replaced by older ones. The offsets are then given out again, and the group would skip them.
+
+A record cannot be read before it is appended. So the records that were appended after a position
+was written are unread, whatever their offsets. The two times may be from different clocks. So only
+a position beyond the end moves by itself. If the partition has passed it again, the node warns.
+"""
+
+from typing import Final
+
+from quorumlog.errors import NotFound, Unavailable
+from quorumlog.groups import keys
+from quorumlog.groups.control import IDLE_S, POLL_S, control, rows_of
+from quorumlog.groups.keys import Source
+from quorumlog.groups.ports import Topics
+from quorumlog.groups.rewinding import rewinding_writes
+from quorumlog.logger import get_logger
+from quorumlog.names import QUEUE_TABLE
+from quorumlog.tables.replica import TableReplica
+
+_log = get_logger(__name__)
+
+_CLOCK_DIFFERENCE_MS: Final = 5000
+_KEYS_PER_BATCH: Final = 500
+
+
+class PositionCheck:
+    """Each new leader of the group's table checks all positions once."""
+
+    def __init__(self, table: str, replica: TableReplica, topics: Topics) -> None:
+        self._table = table
+        self._replica = replica
+        self._topics = topics
+        self._term = 0
+        self._unchecked: dict[Source, None] = {}
+
+    async def run(self) -> None:
+        await control(self._table, self._replica, self._step)
+
+    async def _step(self) -> float:
+        replica = self._replica
+        if self._term != replica.term:
+            found = (
+                key.removeprefix(keys.POSITION) for key, _ in rows_of(replica.state, keys.POSITION)
+            )
+            self._term = replica.term
+            self._unchecked = dict.fromkeys(filter(None, map(Source.parse, found)))
+        for source in list(self._unchecked):
+            if self._term != replica.term:
+                break
+            try:
+                await self.check(source)
+            except Unavailable:
+                continue  # it must not hold up the others
+            except NotFound:
+                pass
+            del self._unchecked[source]
+        return POLL_S if self._unchecked else IDLE_S
+
+    async def check(self, source: Source, read_to: int = 0) -> None:
+        """Move the position back if it is beyond the end. A queue also forgets the records that it
+        has read ahead, if ``read_to`` is beyond the end.
+
+        Raises:
+            Unavailable, NotFound, and the errors of the table's log.
+        """
+        replica, key = self._replica, f"{keys.POSITION}{source}".encode()
+        await replica.lead()
+        row = replica.state.rows.get(key)
+        position = (row and keys.number_of(row.value)) or 0
+        if not position and not read_to:
+            return
+        await replica.committed()
+        written_ms = 0
+        if row is not None and replica.state.rows.get(key) is row and row.offset < replica.log.end:
+            written_ms = replica.log.read(row.offset, 1)[0][0].header.timestamp_ms
+        elif row is not None:
+            raise Unavailable(f"the position in {source} is changing")
+        newer = await self._topics.find_offset(source, written_ms + _CLOCK_DIFFERENCE_MS)
+        if position <= newer and not read_to:
+            return
+        end = await self._topics.find_offset(source, None)
+        where = {"table": self._table, "partition": f"{source.topic}/{source.partition}"}
+        if max(position, read_to) > end:
+            unread = min(position, await self._topics.find_offset(source, written_ms + 1))
+            await replica.lead()
+            if replica.state.rows.get(key) is not row:
+                raise Unavailable(f"the position in {source} is changing")
+            self._rewind(source, unread)
+            _log.warning("group_rewound", **where, position=position, end=end, new_position=unread)
+        elif position > newer:
+            _log.warning("group_position_suspect", **where, position=position, first_unread=newer)
+
+    def _rewind(self, source: Source, offset: int) -> None:
+        replica = self._replica
+        writes = [*rewinding_writes(replica.state, source, offset).items()]
+        if self._table.startswith(QUEUE_TABLE):
+            writes.insert(0, (keys.RESET, b""))
+        for first in range(0, len(writes), _KEYS_PER_BATCH):
+            changes = replica.new_changes()
+            changes.begin()
+            for key, value in writes[first : first + _KEYS_PER_BATCH]:
+                changes.write(key.encode(), value)
+            replica.append(changes)
