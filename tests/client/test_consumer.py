@@ -4,6 +4,7 @@ import asyncio
 from datetime import UTC, datetime
 
 import pytest
+from structlog.testing import capture_logs
 
 from quorumlog.errors import (
     Closed,
@@ -318,7 +319,11 @@ async def test_a_consumer_waits_for_a_new_leader_that_is_behind() -> None:
             await anext(consumer)
         all_batches, partition.batches = partition.batches, partition.batches[:5]
         cluster.break_streams()
-        await asyncio.sleep(3)
+        with capture_logs() as logs:
+            await asyncio.sleep(3)
+        assert [each["position"] for each in logs if each["event"] == "position_beyond_end"] == [
+            100
+        ]
         partition.batches = all_batches
         fill(partition, [b"next"])
         assert (await anext(consumer)).offset == 100

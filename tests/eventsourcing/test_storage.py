@@ -17,6 +17,7 @@ from eventsourcing.persistence import (
     StoredEvent,
     Tracking,
 )
+from structlog.testing import capture_logs
 
 import quorumlog
 from quorumlog.eventsourcing import QuorumlogFactory
@@ -216,3 +217,11 @@ def test_one_of_several_decisions_on_the_same_events_is_recorded(factory):
     with ThreadPoolExecutor(8) as pool:
         assert [each for each in pool.map(take, "abcdefgh") if each] == [2]
     assert len(list(recorder.read(taken))) == 1
+
+
+def test_a_follower_beyond_the_end_is_reported(factory) -> None:
+    recorder = factory.application_recorder()
+    recorder.insert_events([event("order-1", 1)])
+    with capture_logs() as logs:
+        assert recorder.select_notifications(2, 10) == recorder.select_notifications(3, 10) == []
+    assert [(each["event"], each["position"]) for each in logs] == [("position_beyond_end", 2)]

@@ -34,7 +34,8 @@ DEAD = "inputs.mail.dead-letters"
 
 @asynccontextmanager
 async def running(directory: Path) -> AsyncIterator[AsyncClient]:
-    config = NodeConfig(data_dir=str(directory), listen="127.0.0.1:0", gossip="127.0.0.1:0")
+    addresses = {"listen": "127.0.0.1:0", "gossip": "127.0.0.1:0"}
+    config = NodeConfig(data_dir=str(directory), retention_interval_ms=100, **addresses)
     async with Node(config) as node, AsyncClient(node.address) as client:
         yield client
 
@@ -187,6 +188,7 @@ async def test_parts_that_a_target_lacks_are_delivered_again(backups: Path, tmp_
         await until(has_last)
 
 
+@pytest.mark.slow
 async def test_parts_without_their_transaction_are_left_out(backups: Path, tmp_path: Path) -> None:
     sources = [COPIERS, MAIL, "quorumlog-ids.once", "accounts"]
     restored = restore_node(mixed(backups, tmp_path, sources), tmp_path / "new")
@@ -201,6 +203,7 @@ async def test_parts_without_their_transaction_are_left_out(backups: Path, tmp_p
         assert await values_of(client, "once") == [b"a", b"b", b"c"]
 
 
+@pytest.mark.slow
 async def test_a_plain_program_repeats_the_inputs_whose_outputs_were_not_copied(
     backups: Path, tmp_path: Path
 ) -> None:
@@ -233,6 +236,7 @@ def test_a_partition_that_is_newer_than_the_backup_of_its_node_is_not_missing(
         restore_node([tmp_path / "late"], tmp_path / "other")
 
 
+@pytest.mark.slow
 async def test_with_keep_all_positions_move_back_and_records_stay(
     backups: Path, tmp_path: Path
 ) -> None:
@@ -267,6 +271,51 @@ def test_groups_begin_again_in_a_partition_that_is_missing(backups: Path, tmp_pa
     assert (restored.missing, restored.is_consistent) == (("inputs/0",), False)
     assert [note.partition(":")[0] for note in restored.notes] == [COPIERS, READERS, MAIL]
     assert all("back from 4 to 0" in note for note in restored.notes)
+
+
+async def transfer(client: AsyncClient, *values: bytes) -> None:
+    for value in values:
+        await (
+            client.table("accounts").transaction().put("last", value).append("log", value).commit()
+        )
+
+
+@pytest.mark.slow
+async def test_a_deletion_of_records_stays_if_the_log_is_cut_before_it(tmp_path: Path) -> None:
+    old = tmp_path / "old"
+    async with running(old / "node") as client:
+        await client.create_topic("log", partitions=1)
+        await transfer(client, b"a", b"b")
+        await asyncio.to_thread(back_up_node, old / "node", old / "early")
+        await transfer(client, b"c")
+        await client.delete_before("log", 0, 1)
+        await asyncio.to_thread(back_up_node, old / "node", old / "late")
+    assert restore_node(mixed(old, tmp_path, ["accounts"]), tmp_path / "new").is_consistent
+    for expected in ([b"b"], [b"b", b"d"]):
+        async with running(tmp_path / "new") as client:
+            assert await values_of(client, "log") == expected
+            await transfer(client, b"d")
+
+
+@pytest.mark.slow
+async def test_transactions_that_compaction_has_removed_are_reported(tmp_path: Path) -> None:
+    old = tmp_path / "old"
+    async with running(old / "node") as client:
+        await client.create_topic("log", partitions=1)
+        await transfer(client, b"a")
+        await asyncio.to_thread(back_up_node, old / "node", old / "early")
+        await transfer(client, b"b", b"c")
+        lags = {"min_compaction_lag_ms": 0, "max_compaction_lag_ms": 0}
+        await client.alter_topic("accounts", config=lags)
+
+        async def is_compacted() -> bool:
+            return b"b" not in await values_of(client, "accounts")
+
+        await until(is_compacted)
+        await asyncio.to_thread(back_up_node, old / "node", old / "late")
+    restored = restore_node(mixed(old, tmp_path, ["log"]), tmp_path / "new")
+    assert not restored.is_consistent
+    assert "log/0: may lack parts of transactions" in notes_of(restored)
 
 
 class BusyDisk(SystemDisk):
