@@ -16,6 +16,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 
 from quorumlog.api.unknown_fields import FIRST_HINT
 from quorumlog.client.older_nodes import CALLS, CHECKED_SERVICES, FIELDS
+from quorumlog.groups import keys
 from upgrade.release import RELEASES, source_of
 
 _NO_TOPIC_IDS = (
@@ -137,3 +138,10 @@ def test_the_client_knows_which_calls_a_release_lacks(release):
             assert (added <= release) == (method in _methods(release)), (
                 f"give {method} its release in CALLS in client/older_nodes.py"
             )
+
+
+def test_members_of_groups_ask_for_nothing_that_release_0_2_ignores():
+    """These requests are JSON in the table of a group, and its leader ignores unknown members. A
+    new one must be harmless, or be written by a request that older nodes refuse."""
+    assert keys.Member._fields == ("seat", "topics", "client", "rejoin_ms")
+    assert keys.QueueSettings._fields == ("max_attempts", "ordered")
