@@ -15,9 +15,11 @@ from typing import Any
 import pytest
 
 from quorumlog import AsyncClient
+from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.errors import UnusableDirectory
 from quorumlog.node.backup import RestoredNode, back_up_node, restore_node
 from quorumlog.node.backup.copying import copy_node
+from quorumlog.node.backup.selection import Backups
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
 from quorumlog.system import SystemClock, SystemDisk
@@ -232,8 +234,29 @@ def test_a_partition_that_is_newer_than_the_backup_of_its_node_is_not_missing(
 ) -> None:
     restored = restore_node(mixed(backups, tmp_path, ["later"]), tmp_path / "new")
     assert (restored.missing, restored.is_consistent) == ((), True)
+    assert "later/0: is empty" in notes_of(restored)
     with pytest.raises(UnusableDirectory, match="later/0"):
         restore_node([tmp_path / "late"], tmp_path / "other")
+
+
+def test_an_older_partition_that_its_node_lacks_is_missing(backups: Path, tmp_path: Path) -> None:
+    late = Path(shutil.copytree(backups / "late", tmp_path / "late"))
+    edit_manifest(late, lambda each: each["logs"].pop(str(each["partitions"]["plain/0"])))
+    with pytest.raises(UnusableDirectory, match="plain/0"):
+        restore_node([late], tmp_path / "new")
+
+
+def test_a_tail_that_no_majority_of_the_backups_has_is_not_trusted(tmp_path: Path) -> None:
+    for node, end in zip("abc", (5, 9, 7), strict=True):
+        (tmp_path / node).mkdir()
+        log = {"last_term": 1, "last_index": end, "end_offset": end}
+        manifest = {"format": 1, "kind": "node", "cluster_id": "c", "created_ms": 1}
+        text = json.dumps(manifest | {"node_id": node, "logs": {"1": log}})
+        (tmp_path / node / "backup.json").write_text(text)
+    partition = PartitionInfo(0, 1, ("a", "b", "c"))
+    for nodes, end in (("abc", 7), ("ab", 9)):
+        paths = [str(tmp_path / node) for node in nodes]
+        assert Backups(SystemDisk(), paths).majority_end(partition) == end
 
 
 @pytest.mark.slow

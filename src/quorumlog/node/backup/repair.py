@@ -99,6 +99,7 @@ class Repair:
                     outlines[group] = history.outline
             elif self._backups.is_new(partition):
                 outlines[group] = Outline(Place(1, 0), 0)
+                self._note(group, "is empty, because it is newer than the backups of its nodes")
             else:
                 self._unknown.add(group)
                 self.is_consistent = False

@@ -62,6 +62,13 @@ class Backups:
             each.get("started_ms", each["created_ms"] - _UNKNOWN_DURATION_MS)
             for each in self._by_node.values()
         )
+        self._next_groups = {
+            node: max(*map(int, each["logs"]), *each["skipped"], 0) + 1
+            for node, each in self._by_node.items()
+            if "skipped" in each
+        }
+        """A node creates groups in the order of their numbers. Earlier releases copy the metadata
+        first, so a partition that their backups lack may have been deleted."""
         self.newest: dict[GroupId, Copy] = {}
         for path, manifest in manifests.items():
             for name, log in manifest["logs"].items():
@@ -78,10 +85,10 @@ class Backups:
 
     def is_new(self, partition: PartitionInfo) -> bool:
         """Whether a partition without a copy was created after the backups of its nodes."""
-        manifests = [self._by_node.get(node, {}) for node in partition.holders]
-        has_moved = partition.reassignment_index or partition.config_index
-        return not has_moved and all(
-            "skipped" in each and partition.group not in each["skipped"] for each in manifests
+        if partition.reassignment_index or partition.config_index:
+            return False
+        return all(
+            self._next_groups.get(node, _NO_LIMIT) <= partition.group for node in partition.holders
         )
 
     def majority_end(self, partition: PartitionInfo) -> int:
