@@ -29,6 +29,7 @@ def checksums(directory: Path) -> dict[Path, bytes]:
     return {each: hashlib.sha256(each.read_bytes()).digest() for each in files}
 
 
+@pytest.mark.slow
 async def test_nodes_with_different_keys_of_one_name_are_restored_under_the_last_file(tmp_path):
     a, b = key_file(tmp_path / "a.toml"), key_file(tmp_path / "b.toml")
     backups = [tmp_path / "backups/a", tmp_path / "backups/b"]

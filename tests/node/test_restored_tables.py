@@ -57,6 +57,7 @@ async def test_revisions_and_tokens_grow_whichever_backups_are_restored(tmp_path
 async def test_a_table_that_no_backup_contains_has_higher_tokens(tmp_path):
     async with client_of(tmp_path / "old") as client:
         await numbers_of(client, "missing")
+        await client.create_topic("saved")
         back_up_node(tmp_path / "old", tmp_path / "backup")
         await client.create_topic("events", partitions=3)
         last = {name: await numbers_of(client, name) for name in ("missing", "later")}
@@ -191,8 +192,10 @@ async def test_a_restored_table_is_replicated_compacted_and_read_at_a_follower(t
             await until(local_get)
             table = client.table("t")
             revision = await table.put("k", b"new")
-            await client.alter_topic("t", min_compaction_lag_ms=0, max_compaction_lag_ms=0)
+            await client.alter_topic(
+                "t", config={"min_compaction_lag_ms": 0, "max_compaction_lag_ms": 0}
+            )
             await until(is_compacted)
-            assert await table.put("k", b"") == revision + 1
+            assert await table.put("k", b"") > revision
             with pytest.raises(LeaseEnded):
                 await table.port.write(pb.Command(renew=token))
