@@ -77,9 +77,9 @@ class DataDirectory:
             try:
                 disk.make_directory(path)
                 _lock(disk, lock_path, locks)
-                data = cls(disk, path, locks, prefix, new_id)
                 if not prefix and not disk.exists(f"{lock_path}/{_INNER_LOCK}"):
                     _shut_out_release_0_1(disk, lock_path, locks)
+                data = cls(disk, path, locks, prefix, new_id)
             except BlockingIOError as error:
                 raise LogLocked(
                     f"{path} is in use by another quorumlog process: stop that one, "

@@ -39,7 +39,7 @@ def test_the_nodes_form_one_cluster_and_all_join_it(first: int) -> None:
         (77, "cancelled write continues"),
         (26, "only the coordinator is asked"),
         (4, "node of another cluster ends a start"),
-        (68, "identity not synced when it is read"),
+        (292, "identity not synced when it is read"),
         (11, "does not wait for its seeds"),
         (5, "waits for others that expect one node"),
     ],
