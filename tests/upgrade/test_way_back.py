@@ -1,6 +1,7 @@
 """Going back to an earlier release is harmless, or refused before anything is changed."""
 
 import os
+import shutil
 import subprocess
 import sys
 
@@ -180,16 +181,50 @@ def test_tables_that_release_0_1_has_turned_into_topics_are_repaired(new_node):
     use(node, 1)
 
 
-def test_both_releases_use_embedded_tables_in_turn(tmp_path):
-    program = """
-import sys, quorumlog
-with quorumlog.open_tables(sys.argv[1]) as tables, tables.lock("l"):
+WITHOUT_A_CLUSTER = """
+import asyncio, sys, quorumlog
+
+class Text:
+    value = b""
+    def apply(self, command):
+        self.value += command.body
+        return self.value
+    def snapshot(self):
+        return self.value
+    def restore(self, state):
+        self.value = bytes(state)
+
+async def propose(directory, address, mark):
+    peers = {"a": address}
+    async with quorumlog.Replicated(Text(), node="a", peers=peers, data_dir=directory) as group:
+        return await group.propose(mark)
+
+root, address, mark = *sys.argv[1:], quorumlog.__version__[2].encode()
+with quorumlog.open_tables(f"{root}/tables") as tables:
     table = tables.table("t")
     found = table.get("k")
-    table.put("k", (found.value if found else b"") + quorumlog.__version__[2].encode(), ttl_s=3600)
+    table.put("k", (found.value if found else b"") + mark, ttl_s=3600)
+    assert not found or table.get("k").revision > found.revision
     print(table.get("k").value.decode())
+with quorumlog.open(f"{root}/log", key_index=True) as log:
+    log.append(mark, key=b"k")
+    print(b"".join(record.value for record in log.read_key(b"k")).decode())
+print(bytes(asyncio.run(propose(f"{root}/replicated", address, mark))).decode())
 """
-    for release in (None, RELEASE_0_2, None):
-        done = run_with(release, "-c", program, tmp_path / "tables")
+
+
+def test_both_releases_use_directories_without_a_level_in_turn(tmp_path):
+    address = free_address()
+
+    def use_with(release):
+        done = run_with(release, "-c", WITHOUT_A_CLUSTER, tmp_path, address)
         assert done.returncode == 0, done.stderr
-    assert done.stdout == "323\n"
+        return done.stdout.split()
+
+    use_with(None)
+    (table,) = (tmp_path / "tables").glob("*-t")
+    quorumlog.backup(table, tmp_path / "backup")
+    shutil.rmtree(table)
+    quorumlog.restore(tmp_path / "backup", table)
+    assert use_with(RELEASE_0_2) == ["32"] * 3
+    assert use_with(None) == ["323"] * 3
