@@ -1,5 +1,6 @@
 """The feature level of running nodes: where it begins, how it is raised, and what is stored."""
 
+import errno
 import json
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -147,3 +148,19 @@ def test_a_process_that_has_opened_the_lock_as_a_file_still_excludes_others(tmp_
         DataDirectory.open(disk, str(tmp_path))
     held.release()
     DataDirectory.open(disk, str(tmp_path)).release()
+
+
+def test_a_full_disk_postpones_the_change_of_the_lock(tmp_path):
+    class FullDisk(SystemDisk):
+        def make_directory(self, path):
+            if path.endswith(".new"):
+                raise OSError(errno.ENOSPC, "No space left on device")
+            super().make_directory(path)
+
+    data = DataDirectory.open(FullDisk(), str(tmp_path))
+    with pytest.raises(LogLocked):
+        DataDirectory.open(SystemDisk(), str(tmp_path))
+    data.release()
+    assert (tmp_path / "node.lock").is_file()
+    DataDirectory.open(SystemDisk(), str(tmp_path)).release()
+    assert (tmp_path / "node.lock").is_dir()

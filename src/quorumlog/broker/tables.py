@@ -283,8 +283,8 @@ def _no_table(name: str, advice: str) -> InvalidArgument:
         advice = "quorumlog needs a table of this name"
     return InvalidArgument(
         f"topic {name!r} is not a table: {advice}. If the topic has no records that you need, "
-        f"delete it with `quorumlog topic delete {name}`, and the next write creates the table. If it "
-        f"was a table before release 0.1 ran, use `quorumlog topic alter {name} --table on`"
+        f"delete it with `quorumlog topic delete {name}`, and the next write creates the table. "
+        f"If it was a table before release 0.1 ran, use `quorumlog topic alter {name} --table on`"
     )
 
 
