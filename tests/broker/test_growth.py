@@ -229,6 +229,13 @@ async def test_replicas_that_an_operator_has_removed_do_not_return(world: World)
     assert world.under_replicated() == 0
 
 
+async def test_an_internal_table_grows_if_its_creation_overlapped_the_raise(world: World) -> None:
+    world.create(LOCKS_TABLE, config={"table": True})
+    world.join("bc")
+    await world.settle()
+    assert world.nodes_of(LOCKS_TABLE) == ["abc"]
+
+
 async def test_below_level_0_3_implicit_topics_grow_once() -> None:
     world, letters = World(), dead_letter_topic("t", "q")
     world.create("t")

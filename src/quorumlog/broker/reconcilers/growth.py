@@ -15,7 +15,6 @@ from quorumlog.broker.metadata.growth import (
     replicas_due,
     target_of,
 )
-from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.placement import Reassignment
 from quorumlog.broker.metadata.state import MetadataState
@@ -87,7 +86,7 @@ class GrowthReconciler:
         self._moving_since_s: dict[GroupId, float] = {}
         self._unsafe: dict[GroupId, tuple[float, str]] = {}
         """When and why the last check of a partition has failed."""
-        self._waiting = Condition("replicas_not_added", "replicas_not_missing", clock, WAITING_S)
+        self._waiting = Condition("replicas_not_added", "replicas_can_be_added", clock, WAITING_S)
 
     async def reconcile(self) -> float | None:
         """Begin the next reassignments. Raises what proposing raises."""
@@ -201,21 +200,22 @@ class GrowthReconciler:
 
     async def _begin(self, reassignments: Sequence[Reassignment]) -> None:
         metadata = self._metadata
-        if reassignments and metadata.has_level(LEVEL_0_3):
-            grown = [
-                metadata_pb2.AssignReplicas(group=partition.group, wanted=target)
-                for _, partition, target in reassignments
-            ]
-            message = metadata_pb2.AddReplicas(partitions=grown)
+        with_target = [
+            metadata_pb2.AssignReplicas(group=partition.group, wanted=target)
+            for topic, partition, target in reassignments
+            if topic.target_replicas
+        ]
+        if with_target:
+            message = metadata_pb2.AddReplicas(partitions=with_target)
             await self._propose(metadata_pb2.Command(add_replicas=message))
         for topic, partition, target in reassignments:
-            if not metadata.has_level(LEVEL_0_3) and metadata.group(partition.group) == partition:
-                # The command of an operator. The topic has only this partition.
+            if not topic.target_replicas and metadata.group(partition.group) == partition:
+                # Every release can apply this command. The topic has only this partition.
                 alter = metadata_pb2.AlterTopic(
                     name=topic.name,
                     replicas=len(target),
                     candidates=target,
-                    first_group=partition.group,
+                    first_group=metadata.first_group(topic.name, metadata.topic_id(topic.name)),
                 )
                 await self._propose(metadata_pb2.Command(alter_topic=alter))
             if (now := metadata.group(partition.group)) is not None and now.target == target:
