@@ -22,6 +22,10 @@ class Violation(SimulationError):
     """The system has broken one of its guarantees."""
 
 
+def is_compacted(batch: Batch) -> bool:
+    return batch.header.kind is Kind.GAP or bool(batch.header.flags & SPARSE)
+
+
 @dataclass(slots=True)
 class GroupHistory:
     """The history of one group. It keeps everything, because runs are short."""
@@ -36,7 +40,8 @@ class GroupHistory:
     committed_in: list[int] = field(default_factory=list)
     """For each committed batch, the term of the node that first committed it."""
     records: list[bytes] = field(default_factory=list)
-    """The values of the committed records, by offset."""
+    """The values of the committed records, by offset. Only a restored table skips offsets."""
+    end_offset: int = 0
     starts: list[LogStart] = field(default_factory=lambda: [WHOLE_LOG])
     """The start of the log after each number of applied batches."""
     compaction: CompactionState = NOT_COMPACTED
@@ -47,6 +52,7 @@ class GroupHistory:
     """Called once for each committed batch."""
     _seen: dict[tuple[int, int], tuple[Batch, int]] = field(default_factory=dict)
     """Each appended batch and the term of the one before it, by its index and term."""
+    _restored_gaps: dict[int, bytes] = field(default_factory=dict)
     _offset_of: dict[bytes, int] = field(default_factory=dict)
     _after_deletion: dict[bytes, int] = field(default_factory=dict)
     _last_number: dict[bytes, int] = field(default_factory=dict)
@@ -56,6 +62,13 @@ class GroupHistory:
         for batch in batches:
             self.appended("restore", batch, self.committed[-1].header.term if self.committed else 0)
             self.commit("restore", batch.header.term, batch)
+            if batch.header.kind is Kind.GAP:
+                self._restored_gaps[batch.header.index] = bytes(batch.head)
+                self.end_offset = batch.header.next_offset
+
+    def forget_values(self) -> None:
+        """Allow the values so far to be appended once more."""
+        self._offset_of.clear()
 
     def elected(self, node: str, term: int) -> None:
         """Check that a term has only one leader (Raft §5.2, election safety)."""
@@ -86,6 +99,11 @@ class GroupHistory:
             )
         self.on_append(batch)
 
+    def has(self, batch: Batch) -> bool:
+        """Whether a node has appended this very batch."""
+        known = self._seen.get((batch.header.index, batch.header.term))
+        return known is not None and bytes(known[0].head) == bytes(batch.head)
+
     def log_through(self, index: int, term: int) -> list[Batch] | None:
         """Return the log that ends with this index and term, which log matching makes unique.
 
@@ -105,7 +123,8 @@ class GroupHistory:
         Checks that it has their terms, offsets and time.
         """
         header = batch.header
-        if header.kind is not Kind.GAP and not header.flags & SPARSE:
+        # The gaps of a restore replace nothing.
+        if not is_compacted(batch) or self._restored_gaps.get(header.index) == bytes(batch.head):
             return None
         found = self.committed[header.index - 1 : header.last_index]
         if (
@@ -209,8 +228,8 @@ class GroupHistory:
             )
 
     def _add_record(self, offset: int, value: bytes) -> None:
-        if offset != len(self.records):
-            raise Violation(f"group {self.group}: offset {offset} follows {len(self.records) - 1}")
+        if offset != self.end_offset:
+            raise Violation(f"group {self.group}: offset {offset} follows {self.end_offset - 1}")
         if value in self._offset_of:
             raise Violation(
                 f"group {self.group}: offsets {self._offset_of[value]} and {offset} have the same "
@@ -219,6 +238,7 @@ class GroupHistory:
             )
         self._offset_of[value] = offset
         self.records.append(value)
+        self.end_offset += 1
         self._check_order(value)
 
     def _check_order(self, value: bytes) -> None:

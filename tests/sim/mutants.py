@@ -43,6 +43,7 @@ from sim.mutants_of_groups import GROUP_MUTANTS
 from sim.mutants_of_keys import KEY_MUTANTS
 from sim.mutants_of_machines import MACHINE_MUTANTS
 from sim.mutants_of_members import MEMBER_MUTANTS
+from sim.mutants_of_restores import RESTORE_MUTANTS
 from sim.mutants_of_states import STATE_MUTANTS
 from sim.swarm import Swarm, with_slow_disks
 
@@ -475,4 +476,5 @@ MUTANTS: Final = (
     *STATE_MUTANTS,
     *MEMBER_MUTANTS,
     *MACHINE_MUTANTS,
+    *RESTORE_MUTANTS,
 )

@@ -4,15 +4,24 @@ from collections.abc import Callable
 from typing import Final
 
 from sim import simulation
+from sim.machine_faults import FIRST_SEED
 from sim.restore import simulation as restore
-from sim.swarm import Swarm
+from sim.swarm import Swarm, rng_for
 
 RESTORE_SEEDS: Final = range(8_000_000, 9_000_000)
 """All of these seeds have a restore."""
 
+_SHARE: Final = 0.05
+
 
 def has_restore(seed: int) -> bool:
-    return seed in RESTORE_SEEDS
+    """A restore never takes the place of groups, tables or the real transport."""
+    if seed in RESTORE_SEEDS:
+        return True
+    if seed < FIRST_SEED or rng_for(seed, "has restore").random() >= _SHARE:
+        return False
+    swarm = simulation.swarm_of(seed)
+    return not (swarm.groups or swarm.coordination or swarm.real_transport)
 
 
 def run(seed: int, echo: Callable[[str], None] | None = None) -> simulation.Result:

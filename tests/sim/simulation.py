@@ -10,7 +10,7 @@
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from quorumlog.api.limits import Limits
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
@@ -312,9 +312,7 @@ class Simulation:
             node.start()
         while not all(self._knows_all(node) for node in self.nodes.values()):
             await asyncio.sleep(0.05)
-        plain = (TOPIC, *self.survey.topics, *self.holders.topics, *self.recreation.topics)
-        topics = {topic: {} for topic in plain} | self.keyed.topics | self.compacted.topics
-        for topic, config in (topics | self.coordination.topics | self.groups.topics).items():
+        for topic, config in self._topics():
             await self.workload.create_topic(topic, **config)
             while not all(node.metadata.has_topic(topic) for node in self.nodes.values()):
                 await asyncio.sleep(0.05)
@@ -322,6 +320,12 @@ class Simulation:
             await self.workload.set_cluster(REPLACED_AFTER_S)
         self.coordination.open_ledgers()
         self.groups.open_ledgers()
+
+    def _topics(self) -> list[tuple[str, dict[str, Any]]]:
+        """The topics and their settings, in the order in which they are created."""
+        plain = (TOPIC, *self.survey.topics, *self.holders.topics, *self.recreation.topics)
+        topics = {topic: {} for topic in plain} | self.keyed.topics | self.compacted.topics
+        return list((topics | self.coordination.topics | self.groups.topics).items())
 
     def _start_clients(self) -> None:
         self.loop.end_s = self.loop.time() + 100 * self.swarm.fault_duration_s

@@ -5,6 +5,7 @@ import pytest
 from sim.isolation import garbage_collector_disabled
 from sim.mutant import Mutant, find_failing_seed
 from sim.mutants import MUTANTS
+from sim.restore import simulation as restore
 from sim.simulation import Simulation
 from sim.swarm import Swarm
 
@@ -13,8 +14,9 @@ QUICK_SEEDS = 5
 
 
 def _run(mutant: Mutant, seed: int) -> None:
+    swarm = mutant.shape(Swarm.drawn(seed))
     with garbage_collector_disabled():
-        Simulation(mutant.shape(Swarm.drawn(seed))).run()
+        restore.run(swarm) if swarm.era else Simulation(swarm).run()
 
 
 def _named(mutant: Mutant) -> str:

@@ -52,13 +52,16 @@ class Evidence:
     targets: dict[bytes, list[str]] = field(default_factory=dict)
     """The other tables and topics of each transfer."""
     refused: set[bytes] = field(default_factory=set)
+    unchecked: set[bytes] = field(default_factory=set)
+    """The transfers that may be incomplete."""
     counts: Counter[str] = field(default_factory=Counter)
 
     def transfers_in(self, source: str) -> list[bytes]:
         """The transfers that the table ``source`` has committed, in order."""
         changes = self.ledgers[source].changes
         values = (each.value for each in changes if each.key in ACCOUNTS)
-        return list(dict.fromkeys(value.partition(b" ")[2] for value in values))
+        transfers = dict.fromkeys(value.partition(b" ")[2] for value in values)
+        return [each for each in transfers if each not in self.unchecked]
 
     def parts_in(self, target: str, source: str) -> list[bytes]:
         """The transfers of ``source`` whose parts ``target`` has committed, in order."""
@@ -66,7 +69,8 @@ class Evidence:
             values = self.topics[target].records
         else:
             values = [each.value or b"" for each in self.ledgers[target].changes]
-        return [value for value in values if value.startswith(TRANSFER + source.encode())]
+        prefix = TRANSFER + source.encode()
+        return [each for each in values if each.startswith(prefix) and each not in self.unchecked]
 
     def check_parts(self, *, is_complete: bool) -> None:
         """Check that each target has the parts of committed transfers, once and in order."""

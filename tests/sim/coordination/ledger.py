@@ -6,6 +6,7 @@ The rules of leases and locks are written here a second time, without the code o
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Final
 
 from quorumlog.coordination.leases import AsyncLease
@@ -39,7 +40,7 @@ class Ledger:
         self.name = name
         self.history = history
         self.rows: list[StoredRow] = []
-        """By offset."""
+        """By offset, unless a restore has skipped offsets."""
         self.changes: list[Change[bytes]] = []
         """Those of the programs' keys."""
         self.expirations = 0
@@ -213,7 +214,7 @@ class Ledger:
     def check_state(self, node: str, state: TableState) -> None:
         """Check that ``state`` is the result of the rows before its end, without compaction."""
         replayed = TableState()
-        for each in self.rows[: state.end]:
+        for each in takewhile(lambda found: found.row.offset < state.end, self.rows):
             replayed.set(each.key, each.row)
         for name, part in _PARTS_OF_STATE.items():
             if part(state) != part(replayed):

@@ -246,7 +246,7 @@ class Coordination:
         """Wait until each replica has loaded its table, and compare its state with the log."""
         for ledger in self.evidence.ledgers.values():
             while not all(
-                table is not None and table.state.end == len(ledger.rows)
+                table is not None and table.state.end == ledger.history.end_offset
                 for table in self._replicas(ledger).values()
             ):
                 await asyncio.sleep(_POLL_S)

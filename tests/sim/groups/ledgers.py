@@ -6,12 +6,12 @@ from typing import Any
 from quorumlog.client.groups.consumer import GroupConsumer
 from quorumlog.client.groups.jobs import Job
 from quorumlog.groups import keys, queue_state
-from quorumlog.groups.pending import Pending, decode_chunk
+from quorumlog.groups.pending import Pending
 from quorumlog.tables.rows import StoredRow
 from sim.coordination.ledger import Ledger
 from sim.history import GroupHistory, Violation
-from support.faults.group_programs import assignment_of
-from support.history.groups import GroupCheck, Place, QueueCheck
+from support.faults.group_programs import INPUT_PARTITIONS, assignment_of
+from support.history.groups import GroupCheck, Place, QueueCheck, places_before, states_by_place
 
 
 class _MembersLedger(Ledger):
@@ -21,6 +21,11 @@ class _MembersLedger(Ledger):
         super().__init__(check.name, history, now_s)
         self.check = check
         self.positions: dict[int, int] = {}
+
+    @property
+    def all_positions(self) -> list[int]:
+        """By partition, with 0 where none is stored."""
+        return [self.positions.get(partition, 0) for partition in range(INPUT_PARTITIONS)]
 
     @property
     def has_undelivered(self) -> bool:
@@ -126,15 +131,14 @@ class QueueLedger(_MembersLedger):
     @property
     def finished(self) -> set[Place]:
         """The records that the queue never delivers again."""
-        positions = self.positions.items()
-        taken = {(partition, offset) for partition, end in positions for offset in range(end)}
-        return taken - self._pending.keys()
+        return places_before(self.all_positions) - self._pending.keys()
 
     def _restored(self, found: StoredRow) -> None:
         super()._restored(found)
         if found.key.startswith(keys.PENDING.encode()):
-            self._chunks[found.key.decode()] = states = _states_in(found)
-            self._pending |= states
+            key = found.key.decode()
+            self._chunks[key] = states_by_place(key, found.row.value)
+            self._pending |= self._chunks[key]
 
     def got(self, job: Job[bytes]) -> None:
         place = job.partition, job.offset
@@ -153,7 +157,7 @@ class QueueLedger(_MembersLedger):
             return
         source, _ = keys.parse_numbered(key, keys.PENDING)
         before = self._chunks.get(key, {})
-        after = self._chunks[key] = _states_in(found)
+        after = self._chunks[key] = states_by_place(key, found.row.value)
         for place in before | after:
             self._check_change(place, before.get(place), after.get(place), found.row.revision)
             self._pending.pop(place, None)
@@ -182,9 +186,3 @@ class QueueLedger(_MembersLedger):
             raise Violation(f"{self.name}: {self._jobs[place]} is held, but becomes {after}")
         if old != new and new[0] and self._deliveries.setdefault(new, revision) != revision:
             raise Violation(f"{self.name}: request {new} gets records for the second time")
-
-
-def _states_in(found: StoredRow) -> dict[Place, Pending]:
-    source, chunk = keys.parse_numbered(found.key.decode(), keys.PENDING)
-    records = decode_chunk(source, chunk, found.row.value or b"")
-    return {(source.partition, each.offset): each for each in records}

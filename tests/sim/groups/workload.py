@@ -150,6 +150,9 @@ class Groups:
         self._sizes = Counter(swarm.groups)
         self._limits = _queue_limits(swarm)
         self.ends = [0] * INPUT_PARTITIONS
+        self._unchecked: dict[tuple[str, int], int] = {}
+        """For partitions with outputs or dead letters: the first offset that is checked."""
+        self._first_copied: Sequence[int] = ()
         self._is_calm = False
         self._started = 0
         self._members: dict[str, _Member] = {}
@@ -171,6 +174,9 @@ class Groups:
         topics |= {dead_letter_topic(INPUTS, q): {} for q in QUEUES if q in self._sizes}
         if COPIERS in self._sizes:
             topics[COPIES] = {"partitions": COPY_PARTITIONS}
+            if self.swarm.era and rng.random() < 0.3:
+                # Then a restore may find only the later outputs.
+                topics[COPIES]["retention_records"] = 3
         return {**topics, INPUTS: {"partitions": INPUT_PARTITIONS}} if topics else {}
 
     @contextmanager
@@ -315,8 +321,19 @@ class Groups:
 
     def check_copies(self, ends: Sequence[int]) -> None:
         """Check that the records before ``ends`` have one copy each, and all others have none."""
-        copies = (self._history(COPIES, each).records for each in range(COPY_PARTITIONS))
-        check_copies([list(enumerate(each)) for each in copies], ends)
+        copies = (
+            self._history(COPIES, each).records[self._unchecked.get((COPIES, each), 0) :]
+            for each in range(COPY_PARTITIONS)
+        )
+        check_copies([list(enumerate(each)) for each in copies], ends, self._first_copied)
+
+    def check_only_later_outputs(self) -> None:
+        """Leave the outputs and dead letters so far out of all checks."""
+        targets = [(dead_letter_topic(INPUTS, each), 0) for each in QUEUES if each in self.ledgers]
+        if COPIERS in self.ledgers:
+            targets += [(COPIES, each) for each in range(COPY_PARTITIONS)]
+            self._first_copied = self.ledgers[COPIERS].all_positions
+        self._unchecked = {each: len(self._history(*each).records) for each in targets}
 
     async def _wait_until_settled(self, process: Process) -> None:
         rng = rng_for(self.swarm.seed, "observer")
@@ -335,7 +352,9 @@ class Groups:
                         break
 
     def dead_letters(self, group: str) -> Iterator[tuple[bytes, int]]:
-        for batch in self._history(dead_letter_topic(INPUTS, group), 0).committed:
-            if batch.header.kind is Kind.RECORDS:
+        target = dead_letter_topic(INPUTS, group), 0
+        start = self._unchecked.get(target, 0)
+        for batch in self._history(*target).committed:
+            if batch.header.kind is Kind.RECORDS and batch.header.base_offset >= start:
                 for record in decode_records(batch.header, batch.body):
                     yield record.value, int(record.headers[headers.ATTEMPTS])

@@ -21,7 +21,8 @@ BACKUPS: Final = "backups"
 
 _RETRY_S: Final = 0.5
 _WITHIN_LOG_CHANCE: Final = 0.02
-"""The probability that time passes before a read within one log."""
+_WITHIN_LOG_S: Final = 0.05
+"""The probability that time passes before a read within one log, and the longest such time."""
 
 
 class Backups:
@@ -125,7 +126,9 @@ class _BackupDisk(SimDisk):
         if not path.startswith(f"{DATA_DIRECTORY}/"):
             return
         before, self._group = self._group, path.split("/")[2]
-        if before != self._group or self.rng.random() < _WITHIN_LOG_CHANCE:
+        if before != self._group:
             self._sleep(self.rng.uniform(0, self._between_logs_s))
+        elif self.rng.random() < _WITHIN_LOG_CHANCE:
+            self._sleep(self.rng.uniform(0, _WITHIN_LOG_S))
         if self._node.destroyed or self._node.disk.power_cuts != self._boot:
             self._is_down = True

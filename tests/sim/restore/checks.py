@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from itertools import takewhile
 
 from quorumlog.log.batch import Batch
 from quorumlog.log.config import LogConfig
@@ -15,7 +16,7 @@ from sim.coordination.ledger import Ledger
 from sim.disk import SimDisk
 from sim.groups.ledgers import QueueLedger
 from sim.groups.workload import Groups
-from sim.history import GroupHistory, Violation
+from sim.history import GroupHistory, Violation, is_compacted
 from sim.node import DATA_DIRECTORY
 from sim.simulation import Simulation
 from support.faults.group_programs import COPIERS, INPUTS
@@ -28,7 +29,7 @@ class Promised:
 
     batches: Mapping[GroupId, int]
     """The number of batches of each partition."""
-    positions: Mapping[str, Mapping[int, int]]
+    positions: Mapping[str, list[int]]
     finished: Mapping[str, set[Place]]
     refused: set[bytes]
     """The transfers that the cluster had refused."""
@@ -39,7 +40,7 @@ class Promised:
         partitions = (each for topic in old.machines.metadata.topics() for each in topic.partitions)
         return Promised(
             {each.group: len(old.checker.history(each.group).committed) for each in partitions},
-            {name: dict(ledger.positions) for name, ledger in ledgers},
+            {name: ledger.all_positions for name, ledger in ledgers},
             {name: each.finished for name, each in ledgers if isinstance(each, QueueLedger)},
             set(old.coordination.evidence.refused),
         )
@@ -55,8 +56,10 @@ def read_restored(
         batches, stored = old.committed[: log.start_index - 1], list(log.batches(log.start_index))
     finally:
         log.close()
-    for batch in stored:
+    copied = list(takewhile(lambda batch: is_compacted(batch) or old.has(batch), stored))
+    for batch in copied:
         batches += old.originals("the restored node", batch) or [batch]
+    batches += stored[len(copied) :]
     for index, batch in enumerate(old.committed[:promised]):
         if index >= len(batches) or bytes(batches[index].head) != bytes(batch.head):
             raise Violation(
@@ -76,9 +79,8 @@ def _keys_in(batches: Iterable[Batch]) -> dict[bytes, Row]:
 def check_positions(groups: Groups, promised: Promised) -> None:
     """Check that no position is beyond the end of its partition, or has lost a commit."""
     for name, ledger in groups.ledgers.items():
-        for partition, end in enumerate(groups.ends):
-            position = ledger.positions.get(partition, 0)
-            least = promised.positions[name].get(partition, 0)
+        bounds = zip(promised.positions[name], ledger.all_positions, groups.ends, strict=True)
+        for partition, (least, position, end) in enumerate(bounds):
             if not least <= position <= end:
                 raise Violation(
                     f"{name}: the restored position of {INPUTS}/{partition} is {position}, but the "
@@ -86,23 +88,29 @@ def check_positions(groups: Groups, promised: Promised) -> None:
                 )
 
 
-async def resume_groups(groups: Groups, old: Groups, promised: Promised) -> None:
+async def resume_groups(
+    groups: Groups, old: Groups, promised: Promised, *, is_consistent: bool
+) -> None:
     """Check that outputs and dead letters agree with the restored positions, once the cluster has
     delivered them. Then the checks of the members continue from these positions."""
     await groups.wait_until_delivered()
+    if not is_consistent:
+        groups.check_only_later_outputs()
     for name, ledger in groups.ledgers.items():
         if isinstance(ledger, QueueLedger):
             if again := sorted(promised.finished[name] - ledger.finished):
                 raise Violation(
                     f"{name}: {again} were finished before the backups, but are not now"
                 )
-            dead = groups.dead_letters(name)
-            ledger.check.restore(old.ledgers[name].check, ledger.finished, dead)
+            if is_consistent:
+                dead = groups.dead_letters(name)
+                ledger.check.restore(old.ledgers[name].check, ledger.finished, dead)
+            else:
+                ledger.check.skip(ledger.finished)
             continue
-        positions = [ledger.positions.get(each, 0) for each in range(len(groups.ends))]
-        ledger.check.restore(old.ledgers[name].check, positions)
+        ledger.check.restore(old.ledgers[name].check, ledger.all_positions)
         if name == COPIERS:
-            groups.check_copies(positions)
+            groups.check_copies(ledger.all_positions)
 
 
 async def resume_transactions(evidence: Evidence) -> None:

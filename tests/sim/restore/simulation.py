@@ -20,9 +20,10 @@ from unittest.mock import patch
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import QuorumlogError, UnusableDirectory
 from quorumlog.log.state_snapshot import load_newest
-from quorumlog.node.backup.restore import restore
+from quorumlog.node.backup.restore import RestoredNode, restore
 from quorumlog.node.storage import DataDirectory
 from quorumlog.types import METADATA_GROUP
+from sim import clock as clocks
 from sim.clock import SimClock
 from sim.coordination.ledger import Ledger
 from sim.disk import SimDisk
@@ -46,7 +47,10 @@ _LATE_TABLE: Final = "late"
 """A table that no backup has. Both clusters create it."""
 
 _NODES: Final = 3
+_NEW_FAULTS_S: Final = 3.0
 _DOWNTIMES_S: Final = (0.0, 1.0, 86_400.0)
+_EPOCHS_MS: Final = (clocks.EPOCH_MS, 1_767_400_000_000)
+"""In 2023 and in 2026. The revisions after a restore depend on the date."""
 
 
 def with_restore(drawn: Swarm) -> Swarm:
@@ -67,7 +71,8 @@ def with_load(drawn: Swarm, groups: tuple[str, ...], kinds: tuple[str, ...]) -> 
 
 def run(swarm: Swarm, echo: Callable[[str], None] | None = None) -> Result:
     """Run both clusters of a seed. Raises SimulationFailed."""
-    with garbage_collector_disabled():
+    epoch_ms = rng_for(swarm.seed, "date").choice(_EPOCHS_MS)
+    with garbage_collector_disabled(), patch.object(clocks, "EPOCH_MS", epoch_ms):
         old = _OldCluster(swarm, echo)
         before = old.run()
         counts = Counter(before.coordination) + old.backups.counts
@@ -79,6 +84,8 @@ def run(swarm: Swarm, echo: Callable[[str], None] | None = None) -> Result:
                 return replace(before, coordination={**counts, "refused restores": 1})
             raise SimulationFailed(swarm, error, old.trace, "during the restore") from error
         after = new.run()
+        counts["restores"] = 1
+        counts["inconsistent restores"] = int(not new.restored.is_consistent)
     return replace(
         after,
         digest=before.digest + after.digest,
@@ -88,7 +95,7 @@ def run(swarm: Swarm, echo: Callable[[str], None] | None = None) -> Result:
         faults=before.faults + after.faults,
         records=before.records + after.records,
         elections=before.elections + after.elections,
-        coordination={**counts + Counter(after.coordination), "restores": 1},
+        coordination=dict(counts + Counter(after.coordination)),
     )
 
 
@@ -117,6 +124,8 @@ class _OldCluster(_Cluster):
     Attributes:
         has_moved: replicas were reassigned during the last round of backups. So the backups may
             lack a partition, and the restore may refuse them.
+        has_removed: a log was compacted or has deleted records during the last round. So no
+            consistent state may be left in the backups, and the restore may report that.
         late_token: of a lock that was acquired after the backups. 0: none was.
     """
 
@@ -125,7 +134,7 @@ class _OldCluster(_Cluster):
         self._rng = rng_for(swarm.seed, "backups")
         self.backups = Backups(self.machines, self._rng, self.trace)
         self.promised: checks.Promised
-        self.has_moved = False
+        self.has_moved = self.has_removed = False
         self.late_token = 0
 
     async def _phases(self) -> None:
@@ -139,19 +148,30 @@ class _OldCluster(_Cluster):
             self.late_token = await self._as_client(self._lock_late_table)
         await asyncio.sleep(self._rng.uniform(0, 1))
 
+    def _topics(self) -> list[tuple[str, dict[str, Any]]]:
+        """In any order, because a backup copies them in that order."""
+        topics = super()._topics()
+        return self._rng.sample(topics, len(topics))
+
     async def _back_up(self) -> None:
         rng, duration_s = self._rng, self.swarm.fault_duration_s
-        await asyncio.sleep(rng.uniform(0, duration_s / 2))
+        await asyncio.sleep(rng.uniform(0.5, duration_s / 2))
         if rng.random() < 0.4:
             await self.backups.take(between_nodes_s=0.0, between_logs_s=0.01)
             await asyncio.sleep(rng.uniform(0, duration_s / 4))
         self.trace.add("the last round of backups begins")
-        self.promised, replicas = checks.Promised.of(self), self._replicas()
+        self.promised = checks.Promised.of(self)
+        replicas, removed = self._replicas(), self._removed()
         await self.backups.take(
             between_nodes_s=rng.choice((0.0, 0.3, duration_s / 2)),
             between_logs_s=rng.choice((0.02, 0.2, 0.5)),
         )
         self.has_moved = replicas != self._replicas()
+        self.has_removed = removed != self._removed()
+
+    def _removed(self) -> list[object]:
+        histories = map(self.checker.history, self.promised.batches)
+        return [(each.starts[-1], each.compaction) for each in histories]
 
     def _replicas(self) -> list[object]:
         return [topic.partitions for topic in self.machines.metadata.topics()]
@@ -164,13 +184,23 @@ class _NewCluster(_Cluster):
         self._rng = rng_for(old.swarm.seed, "new cluster")
         self.downtime_s = self._rng.choice(_DOWNTIMES_S)
         clock = SimClock(old.loop, skew_ms=int(self.downtime_s * 1000))
-        disk = _restored_disk(old.backups, clock, self._rng)
+        disk, self.restored = _restore(old.backups, clock, self._rng)
+        old.trace.add(f"the restore ends: {self.restored}")
+        if not (self.restored.is_consistent or old.has_removed):
+            raise Violation(f"the backups have all batches, but {self.restored.notes}")
         data = DataDirectory.open(disk, DATA)
         data.release()
         # Partitions have one replica at first, so no fault may destroy it.
         faults = tuple(each for each in old.swarm.faults if each not in ("corruption", "outage"))
         swarm = replace(
-            old.swarm, era="new", faults=faults, moves=False, churns=False, replaces=False
+            old.swarm,
+            era="new",
+            faults=faults,
+            moves=False,
+            churns=False,
+            replaces=False,
+            fault_duration_s=_NEW_FAULTS_S,
+            fault_interval_s=0.3,
         )
         super().__init__(swarm, echo, data.identity)
         self.loop.end_s = old.loop.time() + self.downtime_s + START_S
@@ -184,7 +214,12 @@ class _NewCluster(_Cluster):
         self._resume_ledgers()
         checks.check_positions(self.groups, self._old.promised)
         self._first.start()
-        await checks.resume_groups(self.groups, self._old.groups, self._old.promised)
+        await checks.resume_groups(
+            self.groups,
+            self._old.groups,
+            self._old.promised,
+            is_consistent=self.restored.is_consistent,
+        )
         await checks.resume_transactions(self.coordination.evidence)
         while not self._knows_all(self._first):
             await asyncio.sleep(0.05)
@@ -226,6 +261,10 @@ class _NewCluster(_Cluster):
             self._restored_rows[name] = len(ledger.rows)
         evidence, before = self.coordination.evidence, self._old.coordination.evidence
         evidence.targets |= before.targets
+        if not self.restored.is_consistent:
+            evidence.unchecked.update(before.targets)
+            for history in self.checker.histories.values():
+                history.forget_values()
         evidence.refused |= self._old.promised.refused
         evidence.locks |= {name: lock.after_restore() for name, lock in before.locks.items()}
         for partition in range(len(self.groups.ends)) if self.groups.names else ():
@@ -256,11 +295,11 @@ def _ledgers_of(cluster: Simulation) -> dict[str, Ledger]:
     return {**cluster.coordination.evidence.ledgers, **cluster.groups.ledgers}
 
 
-def _restored_disk(backups: Backups, clock: SimClock, rng: random.Random) -> SimDisk:
+def _restore(backups: Backups, clock: SimClock, rng: random.Random) -> tuple[SimDisk, RestoredNode]:
     """Run the restore, and cut the power: its result must be durable."""
     disk = backups.storage.copy()
     with patch.object(uuid, "uuid4", lambda: uuid.UUID(int=rng.getrandbits(128))):
-        restore(disk, list(backups.paths.values()), DATA, clock)
+        restored = restore(disk, list(backups.paths.values()), DATA, clock)
     disk.crash()
     disk.remove_directory(BACKUPS)
-    return disk
+    return disk, restored

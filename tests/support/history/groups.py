@@ -13,6 +13,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from quorumlog.client.groups.models import GroupInfo
+from quorumlog.groups import keys
+from quorumlog.groups.pending import Pending, decode_chunk
 from support.history.tables import Contradiction
 
 Place = tuple[int, int]
@@ -26,6 +28,18 @@ def value_at(partition: int, offset: int) -> bytes:
 def place_of(value: bytes) -> Place:
     partition, offset = value.split()
     return int(partition), int(offset)
+
+
+def places_before(positions: Iterable[int]) -> set[Place]:
+    """All records before these positions, which are those of the partitions from 0 on."""
+    return {(number, offset) for number, end in enumerate(positions) for offset in range(end)}
+
+
+def states_by_place(key: str, value: bytes | None) -> dict[Place, Pending]:
+    """The unfinished records in a key ``keys.PENDING`` of a queue."""
+    source, chunk = keys.parse_numbered(key, keys.PENDING)
+    records = decode_chunk(source, chunk, value or b"")
+    return {(source.partition, each.offset): each for each in records}
 
 
 @dataclass(slots=True)
@@ -207,6 +221,10 @@ class QueueCheck:
                 raise Contradiction(f"{self.name}: the restored {place} {fault}: {record}")
             self.records[place] = record
 
+    def skip(self, finished: Iterable[Place]) -> None:
+        """Take these records as accepted, whatever has happened to them."""
+        self.records.update({place: _Record(sent={"accept"}, final="accept") for place in finished})
+
     def _attempts_of(self, dead: Iterable[tuple[bytes, int]]) -> dict[Place, int]:
         attempts: dict[Place, int] = {}
         for value, count in dead:
@@ -240,11 +258,13 @@ class QueueCheck:
         return ""
 
 
-def check_copies(outputs: Sequence[Sequence[tuple[int, bytes]]], ends: Sequence[int]) -> None:
+def check_copies(
+    outputs: Sequence[Sequence[tuple[int, bytes]]], ends: Sequence[int], starts: Sequence[int] = ()
+) -> None:
     """Check that each record is copied once and in order, and that offsets have no gaps.
 
     ``outputs`` has the offsets and values in each partition of the target. The offset of an input
-    decides its partition there.
+    decides its partition there. The inputs begin at ``starts``, or at 0.
     """
     for target, records in enumerate(outputs):
         if [offset for offset, _ in records] != list(range(len(records))):
@@ -252,7 +272,8 @@ def check_copies(outputs: Sequence[Sequence[tuple[int, bytes]]], ends: Sequence[
         places = [place_of(value) for _, value in records]
         for source, end in enumerate(ends):
             found = [offset for partition, offset in places if partition == source]
-            if found != list(range(target, end, len(outputs))):
+            inputs = range(starts[source] if starts else 0, end)
+            if found != [offset for offset in inputs if offset % len(outputs) == target]:
                 raise Contradiction(
                     f"partition {target} has the copies {found} of the {end} records of {source}"
                 )

@@ -1,0 +1,111 @@
+"""Known bugs of backups and restores, which the simulator must find."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any, Final
+
+from quorumlog.node.backup import repair, restore
+from quorumlog.node.backup.history import History
+from quorumlog.node.backup.repair import Repair
+from sim.mutant import Mutant
+from sim.network import LinkQuality
+from sim.restore.simulation import LOCKERS, TELLERS, with_load
+from sim.swarm import Swarm
+from sim.worker import WorkerSpeed
+from support.faults.group_programs import COPIERS, READERS, WORKERS
+
+_WITHIN: Final = 30
+
+
+def _with(*groups: str, kinds: tuple[str, ...] = ()) -> Callable[[Swarm], Swarm]:
+    """Use three nodes with these groups and clients of tables, and few faults."""
+
+    def shape(drawn: Swarm) -> Swarm:
+        return replace(
+            with_load(drawn, groups, kinds),
+            nodes=3,
+            moves=False,
+            churns=False,
+            replaces=False,
+            faults=("transfer",),
+            fault_interval_s=0.5,
+            fault_duration_s=5.0,
+            max_skew_ms=0,
+            link=LinkQuality(),
+            worker=WorkerSpeed(),
+        )
+
+    return shape
+
+
+def _nothing(right: Any) -> Any:
+    return lambda *arguments: None
+
+
+def _no_writes(right: Any) -> Any:
+    return lambda *arguments: {}
+
+
+def _without_cut(name: str, shape: Callable[[Swarm], Swarm]) -> Mutant:
+    """Each partition is restored as it was copied, and nothing is repaired or reported."""
+    silent = Mutant("", Repair, "_warn", _nothing, 0)
+    not_rewound = Mutant("", repair, "rewinding_writes", _no_writes, 0, also=silent)
+    return Mutant(name, repair, "cut", _nothing, _WITHIN, shape, not_rewound)
+
+
+def _unchanged(field: str) -> Callable[[Any], Any]:
+    """The restored metadata has this field of the backup."""
+    return lambda continued: (
+        lambda self, metadata: replace(
+            continued(self, metadata), **{field: getattr(metadata, field)}
+        )
+    )
+
+
+RESTORE_MUTANTS: Final = (
+    _without_cut("restored position beyond its topic", _with(READERS)),
+    _without_cut("restored queue and its topics disagree", _with(WORKERS)),
+    _without_cut("restored outputs and positions disagree", _with(COPIERS)),
+    _without_cut("restored part without its transaction", _with(kinds=TELLERS)),
+    Mutant(
+        "restore does not deliver lacking parts again",
+        Repair,
+        "_undelivered",
+        _no_writes,
+        _WITHIN,
+        _with(kinds=TELLERS),
+        also=Mutant("", History, "_note_late", _nothing, 0),
+    ),
+    Mutant(
+        "revisions go back after a restore",
+        restore,
+        "skip_lost_revisions",
+        _nothing,
+        _WITHIN,
+        _with(READERS),
+    ),
+    Mutant(
+        "tokens go back after a restore",
+        restore,
+        "skip_lost_revisions",
+        _nothing,
+        _WITHIN,
+        _with(kinds=LOCKERS),
+    ),
+    Mutant(
+        "table created after a restore repeats tokens",
+        restore._Restore,
+        "_continued",
+        _unchanged("next_group"),
+        _WITHIN,
+        _with(),
+    ),
+    Mutant(
+        "producer ids repeat after a restore",
+        restore._Restore,
+        "_continued",
+        _unchanged("next_producer_id"),
+        _WITHIN,
+        _with(READERS),
+    ),
+)

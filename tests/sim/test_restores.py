@@ -1,0 +1,64 @@
+"""Simulated clusters that are backed up under load, restored, and used again."""
+
+from dataclasses import replace
+
+import pytest
+
+from sim.determinism import outputs_of
+from sim.machine_faults import FIRST_SEED
+from sim.restore import simulation as restore
+from sim.seeds import RESTORE_SEEDS, has_restore, run
+from sim.simulation import SimulationFailed, swarm_of
+from sim.swarm import Swarm
+from support.faults.group_programs import COPIERS, WORKERS
+
+
+def small(seed: int, groups: tuple[str, ...], kinds: tuple[str, ...] = ()) -> Swarm:
+    swarm = restore.with_load(Swarm.drawn(seed), groups, kinds)
+    return replace(swarm, fault_duration_s=2.0)
+
+
+@pytest.mark.parametrize(
+    ("swarm", "counted"),
+    [
+        pytest.param(small(10, (COPIERS, WORKERS)), ("assignments", "dead letters"), id="groups"),
+        pytest.param(
+            small(10, (), restore.TELLERS + restore.LOCKERS),
+            ("transfers", "locks acquired"),
+            id="transactions",
+        ),
+    ],
+)
+def test_clients_keep_their_guarantees_across_a_restore(
+    swarm: Swarm, counted: tuple[str, ...]
+) -> None:
+    counts = restore.run(swarm).coordination
+    for name in ("backups", "restores", *counted):
+        assert counts[name] > 0
+    assert "inconsistent restores" not in counts
+
+
+def test_some_seeds_have_a_restore_but_none_that_has_other_clients_or_that_tests_name() -> None:
+    seeds = list(filter(has_restore, range(1000)))
+    assert 20 < len(seeds) < 60
+    assert min(seeds) >= FIRST_SEED
+    assert not any(swarm_of(seed).groups or swarm_of(seed).coordination for seed in seeds)
+    assert not any(map(has_restore, range(7_000_000, 7_000_100)))
+
+
+def test_a_failed_restore_prints_the_command_of_its_seed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(restore, "restore", lambda *arguments: 1 / 0)
+    with pytest.raises(SimulationFailed, match=r"make sim SEEDS=1 START=10$"):
+        restore.run(small(10, ()))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", RESTORE_SEEDS[1:6])
+def test_a_cluster_is_restored_from_backups_that_were_taken_under_faults(seed: int) -> None:
+    run(seed)
+
+
+@pytest.mark.slow
+def test_a_run_does_not_depend_on_hashes_addresses_or_threads() -> None:
+    code = f"from sim.seeds import run; print(run({RESTORE_SEEDS[2]}).digest)"
+    assert len(outputs_of(code)) == 1
