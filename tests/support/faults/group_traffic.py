@@ -6,6 +6,7 @@ line. SIGUSR1 tells it that the faults have ended, and SIGTERM stops it.
 
 import asyncio
 import json
+import operator
 import os
 import random
 import signal
@@ -26,6 +27,7 @@ from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.limits import ALL_TRANSACTIONS
 from support.faults.group_programs import (
     CONSUMER_GROUPS,
+    COPIERS,
     COPIES,
     COPY_PARTITIONS,
     INPUT_PARTITIONS,
@@ -36,11 +38,22 @@ from support.faults.group_programs import (
     Program,
     table_of,
 )
-from support.history.groups import GroupCheck, QueueCheck, check_copies, is_settled, value_at
+from support.history.groups import (
+    GroupCheck,
+    Place,
+    QueueCheck,
+    check_copies,
+    is_settled,
+    places_before,
+    states_by_place,
+    value_at,
+)
+from support.history.tables import Contradiction
 
 TTL_S: Final = 1.0
 GROUPS: Final = (*CONSUMER_GROUPS, *QUEUES)
 
+_PARTITIONS: Final = range(INPUT_PARTITIONS)
 _STAY_S: Final = 20.0
 _SETTLE_S: Final = 90.0
 _TESTS: Final = Path(__file__).parents[2]
@@ -106,6 +119,12 @@ class GroupTraffic:
     ) -> None:
         """``groups`` must include that of the copiers."""
         self.ends = [0] * INPUT_PARTITIONS
+        self.checks: dict[str, GroupCheck | QueueCheck] = {
+            name: QueueCheck(name, MAX_ATTEMPTS, name == ORDERED)
+            if name in QUEUES
+            else GroupCheck(name)
+            for name in groups
+        }
         self._servers = servers
         self._directory = directory
         self._rng = rng
@@ -114,13 +133,32 @@ class GroupTraffic:
         self._all: list[_Process] = []
         self._running: list[_Process] = []
 
+    async def resume(self, old: "GroupTraffic") -> None:
+        """Check the groups of a cluster that was restored from the cluster of ``old``, and let
+        :meth:`run` continue with them. Raises Contradiction."""
+        async with AsyncClient(*self._servers) as client:
+            self.ends = [await client.offset(INPUTS, each, "latest") for each in _PARTITIONS]
+            for name, check in self.checks.items():
+                await _wait_until_delivered(client, name)
+                positions, pending = await _progress(client, name)
+                if any(map(operator.gt, positions, self.ends)):
+                    raise Contradiction(f"{name} has the positions {positions} of {self.ends}")
+                if isinstance(check, QueueCheck):
+                    finished = places_before(positions) - pending
+                    check.restore(old.checks[name], finished, await _dead_letters(client, name))
+                    continue
+                check.restore(old.checks[name], positions)
+                if name == COPIERS:
+                    await _check_copies(client, positions)
+
     async def run(self, faults: Callable[[], Awaitable[object]]) -> Counter[str]:
         """Append until ``faults`` returns, and wait until all groups have finished. Returns the
         counts of the checks. Raises Contradiction."""
         try:
             async with AsyncClient(*self._servers) as client:
-                await client.create_topic(INPUTS, partitions=INPUT_PARTITIONS, replicas=3)
-                await client.create_topic(COPIES, partitions=COPY_PARTITIONS, replicas=3)
+                if not any(self.ends):
+                    await client.create_topic(INPUTS, partitions=INPUT_PARTITIONS, replicas=3)
+                    await client.create_topic(COPIES, partitions=COPY_PARTITIONS, replicas=3)
                 await asyncio.gather(*(self._start() for _ in range(self._size)))
                 await self._wait_until(client, lambda group: bool(group.members))
                 async with asyncio.TaskGroup() as tasks:
@@ -199,24 +237,17 @@ class GroupTraffic:
                 await asyncio.sleep(0.2)
 
     async def _check(self, client: AsyncClient) -> Counter[str]:
-        groups = {name: GroupCheck(name) for name in self._groups if name not in QUEUES}
-        queues = {
-            name: QueueCheck(name, MAX_ATTEMPTS, name == ORDERED)
-            for name in self._groups
-            if name in QUEUES
-        }
-        checks = groups | queues
+        checks = self.checks
         lines = (line for each in self._all for line in each.events.read_text().split("\n")[1:-1])
         for at_s, group, event, *fields in sorted(map(json.loads, lines), key=lambda each: each[0]):
             getattr(checks[group], event)(at_s, *fields)
-        for check in groups.values():
-            check.check_end(self.ends)
-        for name in self._groups:
+        for name, check in checks.items():
             await _wait_until_delivered(client, name)
-        for name, check in queues.items():
-            letters = client.group(name).dead_letters(INPUTS)
-            check.check_end(self.ends, [(it.record.value, it.attempts) async for it in letters])
-        check_copies([await _copies(client, each) for each in range(COPY_PARTITIONS)], self.ends)
+            if isinstance(check, QueueCheck):
+                check.check_end(self.ends, await _dead_letters(client, name))
+            else:
+                check.check_end(self.ends)
+        await _check_copies(client, self.ends)
         return sum((check.counts for check in checks.values()), Counter())
 
 
@@ -231,10 +262,30 @@ async def _wait_until_delivered(client: AsyncClient, group: str) -> None:
             await asyncio.sleep(0.1)
 
 
-async def _copies(client: AsyncClient, partition: int) -> list[tuple[int, bytes]]:
-    end, found = await client.offset(COPIES, partition, "latest"), []
-    async with client.consumer(COPIES, start={partition: 0}, partitions=[partition]) as consumer:
-        while not found or found[-1][0] + 1 < end:
+async def _progress(client: AsyncClient, group: str) -> tuple[list[int], set[Place]]:
+    """The positions of a group, and the unfinished records before them."""
+    positions, pending = [0] * INPUT_PARTITIONS, set()
+    for entry in await client.table(table_of(group)).list():
+        if entry.key.startswith(keys.POSITION):
+            positions[int(entry.key.rpartition("/")[2])] = int(entry.value)
+        elif entry.key.startswith(keys.PENDING):
+            pending.update(states_by_place(entry.key, entry.value))
+    return positions, pending
+
+
+async def _dead_letters(client: AsyncClient, group: str) -> list[tuple[bytes, int]]:
+    return [(it.record.value, it.attempts) async for it in client.group(group).dead_letters(INPUTS)]
+
+
+async def _check_copies(client: AsyncClient, ends: Sequence[int]) -> None:
+    check_copies([await records_of(client, COPIES, each) for each in range(COPY_PARTITIONS)], ends)
+
+
+async def records_of(client: AsyncClient, topic: str, partition: int) -> list[tuple[int, bytes]]:
+    """The offsets and values in a partition."""
+    end, found = await client.offset(topic, partition, "latest"), []
+    async with client.consumer(topic, start={partition: 0}, partitions=[partition]) as consumer:
+        while (found[-1][0] + 1 if found else 0) < end:
             record = await anext(consumer)
             found.append((record.offset, record.value))
     return found
