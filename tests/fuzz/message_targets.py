@@ -136,8 +136,11 @@ def _snapshots() -> list[bytes]:
     a, b, c = NodeId("a"), NodeId("b"), NodeId("c")
     partition = PartitionInfo(0, GroupId(1), (a,), (b,), (c,), 7, 3)
     topic = Topic("orders", 1, TopicConfig("always"), (partition,))
+    # Long values, because a mutation of a key is refused.
+    ids = tuple(NodeId(letter * 32) for letter in "defgh")
     return [
         metadata_snapshot.encode(Contents(9, 2, 5, (node,), (b,), (a, c), 4, (topic,))),
+        metadata_snapshot.encode(Contents(9, 2, 5, (), ids, ids, 4, (), level=(0, 3))),
         metadata_snapshot.encode(Contents(0, 1, 1, (), (), (), 0, ())),
     ]
 

@@ -18,6 +18,7 @@ from quorumlog.errors import (
     InvalidBatch,
     ProtocolError,
     RecordTooLarge,
+    UnusableDirectory,
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_body
@@ -39,6 +40,7 @@ def _identities() -> list[bytes]:
     for identity in (
         Identity(NodeId("a")),
         Identity(NodeId("a"), "cluster", seats),
+        Identity(NodeId("a"), "cluster", seats, level=(0, 3), first_level=(0, 3)),
         Identity(NodeId("b"), accepted=Proposal("cluster", NodeId("a"), seats)),
     ):
         disk = SimDisk(Random(0))
@@ -157,7 +159,7 @@ def _check_start_or_topic(data: bytes) -> None:
 
 
 NODE_TARGETS: Final = (
-    Target("identity", _check_identity, (Corrupt,), _identities),
+    Target("identity", _check_identity, (Corrupt, UnusableDirectory), _identities),
     Target("config-file", _check_config, (ConfigError,), _configs),
     Target("address", _check_address, (ConfigError,), lambda: [b"127.0.0.1:7400", b"[::1]:1"]),
     Target(
