@@ -17,6 +17,7 @@ from quorumlog.http_api.parameters import given_in_query, parse_all, parse_body
 from quorumlog.http_api.responses import encode
 from quorumlog.http_api.routes import ROUTES
 from quorumlog.http_server.messages import Refusal
+from quorumlog.http_server.preconditions import Preconditions
 from quorumlog.log.records import encode_record
 
 _RECORDS: Final = [
@@ -91,7 +92,15 @@ def _check_host(data: bytes) -> None:
         expect(host.lower().endswith("://localhost"), "another origin is refused")
 
 
+def _check_tags(data: bytes) -> None:
+    with suppress(Refusal):
+        found = Preconditions.of({"if-match": data.decode("latin-1")})
+        expect(bool(found.match), "a header is never taken for an absent one")
+        expect(Preconditions.of({"if-match": ",".join(found.match)}) == found, "the tags are kept")
+
+
 HTTP_TARGETS: Final = (
+    Target("http-tags", _check_tags, (), lambda: [b"*", b'"5f3a9c1e-12-7", , W/"a,b"']),
     Target(
         "http-json",
         _check_json,

@@ -17,6 +17,7 @@ from fuzz.storage_targets import STORAGE_TARGETS
 from fuzz.stream_targets import STREAM_TARGETS
 from fuzz.table_targets import TABLE_TARGETS
 from fuzz.text_targets import TEXT_TARGETS
+from fuzz.tls_targets import TLS_TARGETS
 
 TARGETS: Final = (
     *STORAGE_TARGETS,
@@ -33,4 +34,5 @@ TARGETS: Final = (
     *QUEUE_TARGETS,
     *STREAM_TARGETS,
     *HTTP_TARGETS,
+    *TLS_TARGETS,
 )

@@ -34,7 +34,10 @@ def openssl(tmp_path) -> OpenSsl:
 
 
 @pytest.mark.parametrize(("kind", "role"), KINDS)
-@pytest.mark.parametrize("key", ["P-521", "Ed25519", "Ed448", "secp256k1", "RSA-PSS"])
+@pytest.mark.parametrize(
+    "key",
+    ["P-521", "Ed25519", "Ed448", "secp256k1", pytest.param("RSA-PSS", marks=pytest.mark.slow)],
+)
 def test_a_key_that_grpc_cannot_use_is_named_and_replaces_no_other(openssl, kind, role, key):
     certificates = kind(openssl.issue(role, "own", "ca"))
     old, new = certificates.current(), openssl.issue(role, "own", "ca", key)
@@ -44,6 +47,7 @@ def test_a_key_that_grpc_cannot_use_is_named_and_replaces_no_other(openssl, kind
     assert certificates.refusal == str(raised.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "role"), KINDS)
 def test_the_keys_that_messages_recommend_work(openssl, kind, role):
     for authority, own in [("P-521", "RSA"), ("Ed25519", "P-384")]:
@@ -72,6 +76,7 @@ def test_a_node_warns_of_a_further_authority_that_grpc_cannot_use(openssl, tmp_p
     assert [each["event"] for each in logs] == ["authority_not_usable", "certificates_reloaded"]
 
 
+@pytest.mark.slow
 def test_the_command_certs_does_not_use_an_authority_that_grpc_refuses(openssl, tmp_path):
     Authority(tmp_path).try_with_grpc()
     openssl.issue("authority", "ca", key="secp256k1")
@@ -82,6 +87,7 @@ def test_the_command_certs_does_not_use_an_authority_that_grpc_refuses(openssl, 
     assert not (tmp_path / "node.pem").exists()
 
 
+@pytest.mark.slow
 async def test_only_the_handshake_finds_an_unknown_digest(openssl, tmp_path):
     openssl.issue("authority", "ca", key="RSA")
     node = openssl.issue("node", "node", "ca", more=OTHER_DIGEST)

@@ -5,9 +5,10 @@ import ssl
 
 import pytest
 
-from quorumlog import Tls
+from quorumlog import AsyncClient, Tls, Unavailable
 from quorumlog.addresses import parse_address
-from support.certificates import settings_of
+from support.certificates import settings_of, trusting
+from support.openssl import OpenSsl
 from support.scrapes import node_in
 
 
@@ -50,6 +51,26 @@ async def test_metrics_need_a_certificate_and_probes_do_not(tmp_path, ours, fore
         "foreign": [None, None],
         "clear text": [None, None],
     }
+
+
+async def test_a_node_with_an_intermediate_authority_refuses_the_clients_of_its_sibling(tmp_path):
+    openssl, clients = OpenSsl(tmp_path), []
+    root = openssl.issue("authority", "root")
+    for name in ("ours", "sibling"):
+        openssl.issue("authority", name, "root")
+        clients.append(trusting(openssl.issue("client", f"{name}-client", name), root))
+        chain = openssl.read(f"{name}-client.pem", f"{name}.pem", "root.pem")
+        (tmp_path / f"{name}-client.pem").write_bytes(chain)
+    own = openssl.issue("node", "node", "ours")
+    (tmp_path / "node.pem").write_bytes(openssl.read("ours.pem", "node.pem"))
+    async with node_in(tmp_path / "data", **settings_of(own)) as node:
+        contexts = [context_of(root, each) for each in clients]
+        assert [await status_of(node.http_address, "/metrics", c) for c in contexts] == [200, None]
+        async with AsyncClient(node.address, tls=clients[0]) as client:
+            assert await client.list_topics() == []
+        async with AsyncClient(node.address, tls=clients[1], connect_timeout_s=0.3) as client:
+            with pytest.raises(Unavailable):
+                await client.list_topics()
 
 
 @pytest.mark.parametrize("mode", ["accept", "prefer"])

@@ -16,9 +16,14 @@ import grpc
 
 from quorumlog.tls.pem import Pem
 
-_TIMEOUT_S: Final = 10.0
+_TIMEOUT_S: Final = 30.0
 _ABSTRACT: Final = "unix-abstract:"
-_OPTIONS: Final = (("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1))
+_OPTIONS: Final = (
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.use_local_subchannel_pool", 1),
+    # The time limit of the attempt to connect. Reaching it would look like a refusal.
+    ("grpc.min_reconnect_backoff_ms", int(2000 * _TIMEOUT_S)),
+)
 _REFUSED: Final = "the handshake fails"
 
 
