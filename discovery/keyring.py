@@ -20,7 +20,7 @@ from typing import Final
 
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.log.key_ring import check_trust
-from quorumlog.system import absolute_path
+from quorumlog.system import SystemDisk, absolute_path, sync_descriptor
 
 KEY_SIZES: Final = (16, 24, 32)
 MAX_KEYS: Final = 16
@@ -204,12 +204,8 @@ def _write(path: str, keys: Sequence[bytes]) -> None:
         with os.fdopen(file, "wb") as stream:
             stream.write(text.encode())
             stream.flush()
-            os.fsync(file)
+            sync_descriptor(file)
         os.rename(new_path, path)
-        directory = os.open(os.path.dirname(path), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        SystemDisk().sync_directory(os.path.dirname(path))
     except OSError as error:
         raise ConfigError(f"gossip key file {path} cannot be written: {error.strerror}") from error

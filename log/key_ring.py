@@ -30,7 +30,7 @@ from typing import Final
 
 from quorumlog.errors import ConfigError
 from quorumlog.log.segment_header import MAX_KEY_ID_BYTES
-from quorumlog.system import PathArgument, absolute_path
+from quorumlog.system import PathArgument, SystemDisk, absolute_path, sync_descriptor
 
 KEY_BYTES: Final = 32
 MAX_FILE_BYTES: Final = 1024 * 1024
@@ -215,7 +215,7 @@ def write_new_key(path: PathArgument, name: str | None, today: date) -> str:
         raise
     finally:
         os.close(file)
-    _sync_directory(os.path.dirname(path))
+    SystemDisk().sync_directory(os.path.dirname(path))
     return name
 
 
@@ -311,15 +311,7 @@ def _fill(file: int, path: str, text: bytes) -> None:
         os.fchmod(file, stat.S_IMODE(status.st_mode))
     while text:
         text = text[os.write(file, text) :]
-    os.fsync(file)
-
-
-def _sync_directory(path: str) -> None:
-    directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    sync_descriptor(file)
 
 
 def _shown(name: str) -> str:

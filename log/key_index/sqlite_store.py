@@ -134,7 +134,7 @@ class SqliteKeyStore:
         self._connections.append(connection)
         connection.executescript(
             f"PRAGMA locking_mode = {locking_mode};"
-            "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;"
+            "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA fullfsync = ON;"
             f"PRAGMA cache_size = -{_CACHE_KIB}; PRAGMA temp_store = MEMORY"
         )
         return connection

@@ -6,6 +6,7 @@ does not run. With these checks they raise ``WrongContext`` immediately.
 
 import os
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from typing import NoReturn, Protocol
 
@@ -15,12 +16,18 @@ _forks = 0
 """The number of forks between the first process of the program and this one."""
 
 
+def at_fork(**hooks: Callable[[], object]) -> None:
+    """Call ``os.register_at_fork``, except on Windows, which has no fork."""
+    if sys.platform != "win32":
+        os.register_at_fork(**hooks)
+
+
 def _count_fork() -> None:
     global _forks
     _forks += 1
 
 
-os.register_at_fork(after_in_child=_count_fork)
+at_fork(after_in_child=_count_fork)
 
 
 def forks() -> int:

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import errno
 import gc
-import os
 import socket
 import threading
 import time
@@ -17,6 +16,7 @@ import grpc
 import grpc.aio
 
 from quorumlog.addresses import is_ip_address, listening_socket, parse_address
+from quorumlog.affinity import at_fork
 from quorumlog.errors import AddressInUse, WrongContext
 from quorumlog.tls.certificates import Certificates, NodeCertificates
 from quorumlog.tls.diagnosis import Diagnosis
@@ -404,4 +404,4 @@ def _has_threads() -> bool:
 
 
 _fork = _Fork()
-os.register_at_fork(before=_fork.before, after_in_child=_fork.after_in_child)
+at_fork(before=_fork.before, after_in_child=_fork.after_in_child)

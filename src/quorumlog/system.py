@@ -1,12 +1,13 @@
-"""Implements the interfaces for clock, disk and worker with the operating system."""
+"""Implements the interfaces for clock, disk and worker with the operating system.
+
+The disk needs Linux or macOS. All else works on Windows too, because clients use it.
+"""
 
 import atexit
 import contextlib
 import errno
-import fcntl
 import os
 import re
-import resource
 import sys
 import threading
 import time
@@ -20,12 +21,18 @@ from quorumlog.types import Buffer
 
 if TYPE_CHECKING:
     from asyncio import Future
+if sys.platform == "win32":
+    import msvcrt
+else:
+    import fcntl
+    import resource
 
 T = TypeVar("T")
 _Job = tuple[Callable[[], object], "Future[Any]"]
 PathArgument = str | os.PathLike[str]
 
-_MAX_BUFFERS = min(os.sysconf("SC_IOV_MAX"), 1024)
+_MAX_BUFFERS = 1024
+"""IOV_MAX of Linux and macOS."""
 _ZEROS = bytes(1024 * 1024)
 _FILE_MODE = 0o644
 _CONNECTION_STRING = r"""
@@ -38,15 +45,23 @@ _LOCK_ATTEMPTS = 1000
 _COARSEST_TIME_NS = 3_000_000_000
 """Longer than the resolution of timestamps in any file system: 4 ms in ext4, 2 s in FAT."""
 
-_CLOCK = int(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 """A clock that advances while the machine is suspended. CLOCK_MONOTONIC does so on macOS, but not
-on Linux."""
+on Linux. Windows has no such names, and its ``time.monotonic`` does so."""
+
+_UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOSYS, errno.ENOTTY)
+"""The errors of a file system that does not have a call."""
+_FULL_SYNC: int | None = None if sys.platform == "win32" else getattr(fcntl, "F_FULLFSYNC", None)
+"""Only macOS has it. There, fsync leaves the data in the cache of the drive."""
+_OPEN_MAX_OF_MACOS = 10_240
 
 
 class SystemClock:
     def __init__(self) -> None:
         # Not a method, which takes longer: members of groups read the clock for each record.
-        self.monotonic_s: Callable[[], float] = partial(time.clock_gettime, _CLOCK)
+        self.monotonic_s: Callable[[], float] = (
+            time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
+        )
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
@@ -98,13 +113,16 @@ class SystemFile:
         current = os.fstat(self._descriptor).st_size
         if size_bytes <= current:
             return
-        try:
-            os.posix_fallocate(self._descriptor, current, size_bytes - current)
-        except OSError as error:
-            if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS):
-                raise
-            for position in range(current, size_bytes, len(_ZEROS)):
-                self.write_at(position, [_ZEROS[: size_bytes - position]])
+        if hasattr(os, "posix_fallocate"):
+            try:
+                os.posix_fallocate(self._descriptor, current, size_bytes - current)
+            except OSError as error:
+                if error.errno not in _UNSUPPORTED:
+                    raise
+            else:
+                return
+        for position in range(current, size_bytes, len(_ZEROS)):
+            self.write_at(position, [_ZEROS[: size_bytes - position]])
 
     def truncate(self, size_bytes: int) -> None:
         os.ftruncate(self._descriptor, size_bytes)
@@ -113,7 +131,10 @@ class SystemFile:
         return os.fstat(self._descriptor).st_size
 
     def sync(self) -> None:
-        os.fdatasync(self._descriptor)
+        if _FULL_SYNC is None and hasattr(os, "fdatasync"):
+            os.fdatasync(self._descriptor)
+        else:
+            sync_descriptor(self._descriptor)
 
     def close(self) -> None:
         """Close the descriptor. Can be called again."""
@@ -137,6 +158,9 @@ class SystemLock:
 class SystemDisk:
     """The file system of this machine (POSIX; tested on ext4)."""
 
+    def __init__(self) -> None:
+        require_posix("a log or node on disk")
+
     def open(self, path: str, *, create: bool = False) -> SystemFile:
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
         return SystemFile(os.open(path, flags, _FILE_MODE))
@@ -156,7 +180,8 @@ class SystemDisk:
         return os.path.exists(path)
 
     def list_directory(self, path: str) -> list[str]:
-        return sorted(os.listdir(path))
+        """Leaves out the file that Finder adds to any directory that it shows."""
+        return sorted(name for name in os.listdir(path) if name != ".DS_Store")
 
     def directory_stamp(self, path: str) -> int | None:
         """Return the time of the last change, or None if it is too recent: timestamps of the file
@@ -199,21 +224,12 @@ class SystemDisk:
     def sync_directory(self, path: str) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)
+            sync_descriptor(descriptor)
         finally:
             os.close(descriptor)
 
     def lock(self, path: str) -> SystemLock:
-        try:
-            descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _FILE_MODE)
-        except IsADirectoryError:
-            descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            _lock_exclusively(descriptor)
-        except BaseException:
-            os.close(descriptor)
-            raise
-        return SystemLock(descriptor)
+        return lock_file(path)
 
     def is_locked(self, path: str) -> bool:
         try:
@@ -227,6 +243,43 @@ class SystemDisk:
         finally:
             os.close(descriptor)
         return False
+
+
+def lock_file(path: str) -> SystemLock:
+    """Lock a file, which is created if necessary. Raises BlockingIOError if it is locked."""
+    try:
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, _FILE_MODE)
+    except IsADirectoryError:
+        descriptor = os.open(path, os.O_RDONLY)
+    try:
+        _lock_exclusively(descriptor)
+    except BaseException:
+        os.close(descriptor)
+        raise
+    return SystemLock(descriptor)
+
+
+def sync_descriptor(descriptor: int) -> None:
+    """Return when a file or directory is on stable storage, with all of its metadata."""
+    if _FULL_SYNC is not None:
+        try:
+            fcntl.fcntl(descriptor, _FULL_SYNC)
+        except OSError as error:
+            # After any other error, a second call could succeed although the data is lost.
+            if error.errno not in _UNSUPPORTED:
+                raise
+        else:
+            return
+    os.fsync(descriptor)
+
+
+def require_posix(what: str) -> None:
+    """Raise ConfigError on Windows."""
+    if sys.platform == "win32":
+        raise ConfigError(
+            f"{what} needs Linux or macOS: on Windows, run it in WSL. Only clients work on "
+            "Windows itself"
+        )
 
 
 def absolute_path(name: str, path: PathArgument) -> str:
@@ -249,6 +302,8 @@ def absolute_path(name: str, path: PathArgument) -> str:
             f"{name} is {expanded!r}, and the working directory does not exist any more: "
             "give an absolute path"
         ) from error
+    if os.sep != "/":
+        return os.path.abspath(joined)  # Windows resolves ".." before it follows links
     # As pathlib does, which takes long to import. `os.path.abspath` would also remove "..".
     return "/" + "/".join(part for part in joined.split("/") if part not in ("", "."))
 
@@ -317,6 +372,8 @@ def environment_without_settings() -> dict[str, str]:
 
 def descriptor_limit() -> int:
     """Return the maximum number of file descriptors of this process."""
+    if sys.platform == "win32":
+        return sys.maxsize
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return sys.maxsize if limit == resource.RLIM_INFINITY else limit
 
@@ -330,7 +387,7 @@ def _count_descriptors() -> int:
     """Return the approximate number of descriptors in use, including sockets. It is the lowest free
     number, which the kernel assigns next. ``sys.maxsize``: there is none left."""
     try:
-        lowest_free = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
+        lowest_free = os.open(os.devnull, os.O_RDONLY)
     except OSError as error:
         return sys.maxsize if error.errno in (errno.EMFILE, errno.ENFILE) else 0
     os.close(lowest_free)
@@ -342,10 +399,11 @@ def raise_descriptor_limit() -> None:
     only a few hundred partitions. Only programs call this, because code that uses ``select`` does
     not work with more."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        # macOS allows less than the unlimited number it names.
+    # macOS begins with 256, and refuses the unlimited number that it names as the maximum.
+    for limit in (hard, max(soft, _OPEN_MAX_OF_MACOS)):
         with contextlib.suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+            return
 
 
 def _lock_exclusively(descriptor: int) -> None:
@@ -354,6 +412,11 @@ def _lock_exclusively(descriptor: int) -> None:
     ``is_locked`` of another process acquires a shared lock for a moment. So if a shared lock is
     possible, this tries again.
     """
+    if sys.platform == "win32":
+        try:
+            return msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
+        except PermissionError as error:
+            raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN)) from error
     for _ in range(_LOCK_ATTEMPTS):
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -12,7 +12,7 @@ import click
 
 from quorumlog.cli.connect import run_async
 from quorumlog.errors import AddressInUse, QuorumlogError, Unavailable
-from quorumlog.system import absolute_path, environment_without_settings
+from quorumlog.system import absolute_path, environment_without_settings, require_posix
 
 HOST: Final = "127.0.0.1"
 DEFAULT_PORT: Final = 7400
@@ -61,6 +61,7 @@ def dev(nodes: int, data_dir: str, base_port: int) -> int:
     Each node is a separate process with its data in DIR. A node that dies is restarted after two
     seconds: try `kill -9`. The next `quorumlog dev` continues with the same data.
     """
+    require_posix("a node")
     data_dir = absolute_path("--data-dir", data_dir)
     from quorumlog.node.log_output import print_in_background
 

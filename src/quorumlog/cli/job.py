@@ -148,6 +148,9 @@ class Job:
         """The report of a stop may arrive after :meth:`suspend` has continued the command."""
         with suppress(OSError), open(f"/proc/{self._process.pid}/stat", "rb") as status:
             return status.read().rpartition(b")")[2].split()[0] == b"T"
+        with suppress(OSError):  # macOS has no /proc
+            command = ["/bin/ps", "-o", "state=", "-p", str(self._process.pid)]
+            return subprocess.run(command, capture_output=True).stdout.strip().startswith(b"T")
         return True
 
     def _offer_terminal(self) -> None:

@@ -22,6 +22,7 @@ from quorumlog.cli.connect import (
 from quorumlog.cli.output import escaped, print_error, print_json, print_table
 from quorumlog.errors import LockBusy, LockLost, NotFound, OutcomeUnknown, Unavailable
 from quorumlog.names import LOCKS_TABLE
+from quorumlog.system import require_posix
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
@@ -193,6 +194,8 @@ def elect(
 
 def _prepare(context: CliContext, command: Collection[str], timeout_s: float | None) -> None:
     """Refuse options that would have no effect, and apply ``--timeout`` to requests."""
+    if command:
+        require_posix("running a command under a lock")
     invoked = click.get_current_context()
     for parameter in invoked.command.params:
         option = parameter.opts[0]

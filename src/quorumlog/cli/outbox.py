@@ -126,11 +126,13 @@ def _engine_of(url: str) -> "Engine":
 async def _until_terminated(relay: "AsyncRelay") -> int:
     running = asyncio.create_task(relay.run())
     loop = asyncio.get_running_loop()
-    loop.add_signal_handler(signal.SIGTERM, running.cancel)
+    with suppress(NotImplementedError):  # Windows
+        loop.add_signal_handler(signal.SIGTERM, running.cancel)
     try:
         await asyncio.wait([running])
     finally:
-        loop.remove_signal_handler(signal.SIGTERM)
+        with suppress(NotImplementedError):
+            loop.remove_signal_handler(signal.SIGTERM)
         running.cancel()
         with suppress(asyncio.CancelledError):
             await running

@@ -4,6 +4,8 @@ import os
 
 import click
 
+from quorumlog.system import require_posix
+
 
 @click.command()
 @click.option(
@@ -145,6 +147,7 @@ def serve(config: str | None, stop_at_eof: bool, **flags: object) -> int:
     Exit codes: 0 stopped, 1 failed, 2 wrong settings, 78 not a member of its cluster any more. A
     supervisor should not restart the node after 2 and 78.
     """
+    require_posix("a node")
     from quorumlog.node.config import load_config
     from quorumlog.node.log_output import print_in_background
     from quorumlog.node.main import run

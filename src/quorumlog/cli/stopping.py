@@ -3,11 +3,14 @@
 import asyncio
 import os
 import signal
+import socket
 import sys
 import threading
 from collections.abc import Callable, Collection, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
+
+from quorumlog.affinity import at_fork
 
 LEAVE_S: Final = 4.0
 """The time for leaving a group after a signal. With the default of ``work --grace``, the sum is
@@ -34,22 +37,25 @@ def stopped_by_signals(
     """
     # Python runs signal handlers only when the main thread executes bytecode. The wakeup descriptor
     # gets the signals without that. The handler writes them too, because a program may replace it.
-    reader, writer = os.pipe()
-    os.set_blocking(writer, False)
+    reader, writer = socket.socketpair()  # Windows cannot do this with a pipe
+    writer.setblocking(False)
     overdue = threading.Timer(min(limit_s, threading.TIMEOUT_MAX), _exit, [1, on_overdue])
     overdue.daemon = True
-    of_loop = signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
-    before = {
-        number: signal.signal(number, lambda got, _: _write(writer, got + _BY_HANDLER))
-        for number in signals
-    }
+    of_loop = signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
+
+    def on_signal(number: int, _: object) -> None:
+        with suppress(OSError):
+            writer.send(bytes([number + _BY_HANDLER]))
+
+    before = {number: signal.signal(number, on_signal) for number in signals}
 
     def watch() -> None:
         counts = [0, 0]
-        while data := os.read(reader, 1):
+        while data := reader.recv(1):
             source, number = divmod(data[0], _BY_HANDLER)
             if number not in signals:
-                _write(of_loop, number)
+                with suppress(OSError):
+                    os.write(of_loop, data)
                 continue
             counts[source] += 1
             if counts[source] > 1:
@@ -57,7 +63,7 @@ def stopped_by_signals(
             if sum(counts) == 1:
                 overdue.start()
                 threading.Thread(target=stop, daemon=True).start()
-        os.close(reader)
+        reader.close()
 
     def restore(descriptor: int) -> None:
         if before:
@@ -79,19 +85,14 @@ def stopped_by_signals(
         restore(-1)
         unblock()
 
-    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=leave)
+    at_fork(before=block, after_in_parent=unblock, after_in_child=leave)
     threading.Thread(target=watch, name="quorumlog-signals", daemon=True).start()
     try:
         yield
     finally:
         overdue.cancel()
         restore(of_loop)
-        os.close(writer)
-
-
-def _write(descriptor: int, byte: int) -> None:
-    with suppress(OSError):
-        os.write(descriptor, bytes([byte]))
+        writer.close()
 
 
 def exit_within(timeout_s: float, code: int) -> None:

@@ -24,6 +24,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import ClassVar, Final
 
+from quorumlog.affinity import at_fork
 from quorumlog.client.nodes import Nodes
 from quorumlog.logger import get_logger
 from quorumlog.tls.settings import Tls
@@ -259,4 +260,4 @@ def _module_path() -> str:
     return os.pathsep.join(sorted(path, key=lambda each: each in first and each != own))
 
 
-os.register_at_fork(after_in_child=_Process.forget)
+at_fork(after_in_child=_Process.forget)

@@ -5,12 +5,12 @@ that at any point of any thread, also while the thread holds the lock that the w
 """
 
 import inspect
-import os
 import sys
 from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Lock, Thread
 
+from quorumlog.affinity import at_fork
 from quorumlog.logger import get_logger
 
 _log = get_logger(__name__)
@@ -68,4 +68,4 @@ class Cleaner:
 
 
 CLEANER = Cleaner()
-os.register_at_fork(after_in_child=CLEANER.forget_all)
+at_fork(after_in_child=CLEANER.forget_all)

@@ -5,13 +5,13 @@ for its web requests and for a projection. All of them use the same log. It is c
 of them is closed or no longer exists.
 """
 
-import os
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from threading import Lock
 from typing import Final
 
+from quorumlog.affinity import at_fork
 from quorumlog.eventsourcing.finalizers import CLEANER, is_in_finalizer
 from quorumlog.eventsourcing.ports import EventLog
 
@@ -70,4 +70,4 @@ class OpenLogs:
 
 
 OPEN_LOGS = OpenLogs()
-os.register_at_fork(after_in_child=OPEN_LOGS.forget_all)
+at_fork(after_in_child=OPEN_LOGS.forget_all)

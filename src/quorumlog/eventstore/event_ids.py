@@ -1,14 +1,15 @@
 """Creates the ids of events."""
 
-import os
 import time
 from random import Random
 from uuid import UUID
 
+from quorumlog.affinity import at_fork
+
 # Not os.urandom: that lets other threads run, which can take longer than the append. And not the
 # functions of the module random, because programs seed them.
 _random = Random()
-os.register_at_fork(after_in_child=_random.seed)
+at_fork(after_in_child=_random.seed)
 
 
 def new_event_id() -> UUID:

@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from threading import Lock
 from typing import Final, NamedTuple, Protocol
 
+from quorumlog.affinity import at_fork
 from quorumlog.errors import StorageError
 from quorumlog.system import PathArgument, real_path, refuse_connection_string
 
@@ -45,7 +46,7 @@ def _renew_lock() -> None:
     _opening = Lock()
 
 
-os.register_at_fork(after_in_child=_renew_lock)
+at_fork(after_in_child=_renew_lock)
 
 
 class SubjectKey(NamedTuple):
@@ -114,7 +115,9 @@ class SqliteSubjectKeys:
                     os.close(os.open(self._path, os.O_CREAT | os.O_EXCL, 0o600))
             self._connection = sqlite3.connect(self._path, check_same_thread=False)
             on_error.callback(self._connection.close)
-            self._connection.executescript("PRAGMA secure_delete = ON; PRAGMA synchronous = EXTRA")
+            self._connection.executescript(
+                "PRAGMA secure_delete = ON; PRAGMA synchronous = EXTRA; PRAGMA fullfsync = ON"
+            )
             self._was_used = self._prepare()
             """Whether release 0.2 has had keys in the file. It did not record their deletion."""
             on_error.pop_all()

@@ -152,9 +152,8 @@ class BackgroundOutput(io.TextIOBase):
                 self._is_cut = bool(rest)
             except BlockingIOError:
                 # Another process that shares the descriptor has made it non-blocking.
-                poll = select.poll()
-                poll.register(self._descriptor, select.POLLOUT)
-                poll.poll()
+                # Not poll, which does not work for terminals on macOS.
+                select.select([], [self._descriptor], [])
 
     def _report_dropped(self) -> bool:
         """Report dropped lines. Returns False if there are none, or if the output fails."""

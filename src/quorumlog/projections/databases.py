@@ -259,6 +259,7 @@ def _open_sqlite(path: str) -> Database:
         # A power cut can undo the last transactions, but both the state and the position. Then the
         # events are applied again.
         connection.execute("PRAGMA synchronous=NORMAL")
+        connection.execute("PRAGMA fullfsync=ON")  # for macOS
     except BaseException:
         connection.close()
         raise

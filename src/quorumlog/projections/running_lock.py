@@ -21,7 +21,7 @@ from quorumlog.ports import Clock
 from quorumlog.projections.databases import Database, Guard, has_table, transaction
 from quorumlog.projections.failures import failure_code
 from quorumlog.projections.postgresql_views import copy_grants
-from quorumlog.system import SystemDisk, SystemLock
+from quorumlog.system import SystemLock, lock_file
 
 _LEASE_S: Final = 10.0
 """Another runner can take the lock this long after the last transaction of its owner."""
@@ -209,7 +209,7 @@ class RunningLock:
         # Without a path, the database is in memory, and only this connection has it.
         if path:
             try:
-                self._file = SystemDisk().lock(f"{path}-{self._old_key}.lock")
+                self._file = lock_file(f"{path}-{self._old_key}.lock")
             except BlockingIOError:
                 return False
         database.begin()

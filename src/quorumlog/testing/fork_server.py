@@ -34,6 +34,7 @@ class ForkServer:
         self._connection = connection
         self._attached: socket.socket | None = None
         self._children: dict[int, int] = {}
+        self._stopped: set[int] = set()
         self._directories: list[str] = []
 
     def serve(self) -> None:
@@ -69,8 +70,13 @@ class ForkServer:
         pid = self._children.get(key)
         if pid is not None:
             os.kill(pid, number)
-            if number == signal.SIGSTOP:
-                os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+            if number == signal.SIGCONT:
+                self._stopped.discard(key)
+            elif number == signal.SIGSTOP and key not in self._stopped:
+                # A stop is reported only once. macOS has no `os.waitid` that could leave it.
+                self._stopped.add(key)
+                if not os.WIFSTOPPED(os.waitpid(pid, os.WUNTRACED)[1]):
+                    del self._children[key]
 
     def end(self, key: int) -> None:
         """Kill a process if it was started and has not ended. Returns when nothing of it is

@@ -6,7 +6,7 @@ import threading
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-_MAX_BYTES: Final = 128 * 1024
+_SIZE_BYTES: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,9 +17,21 @@ class Routes:
     gossip: dict[tuple[str, int], tuple[str, int]] = field(default_factory=dict)
 
 
-def connected_sockets() -> tuple[socket.socket, socket.socket]:
-    """Return the two ends of a connection that keeps messages apart."""
-    return socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+def encode(message: object) -> bytes:
+    """Return ``message`` after its size. macOS has no Unix sockets that keep messages apart and
+    report their end."""
+    data = pickle.dumps(message)
+    return len(data).to_bytes(_SIZE_BYTES) + data
+
+
+def receive(connection: socket.socket) -> Any:
+    """Wait for a message. None: the other process has ended."""
+    # The size stays in the socket, so that Ctrl-C or a timeout cannot split a message.
+    size = connection.recv(_SIZE_BYTES, socket.MSG_PEEK)
+    if not size:
+        return None
+    data = connection.recv(_SIZE_BYTES + int.from_bytes(size), socket.MSG_WAITALL)
+    return pickle.loads(data[_SIZE_BYTES:])
 
 
 class Requester:
@@ -38,10 +50,9 @@ class Requester:
         descriptors = [] if attached is None else [attached.fileno()]
         with self._lock:
             self._number += 1
-            message = pickle.dumps((self._number, content))
-            socket.send_fds(self._connection, [message], descriptors)
-            while data := self._connection.recv(_MAX_BYTES):
-                number, response = pickle.loads(data)
+            socket.send_fds(self._connection, [encode((self._number, content))], descriptors)
+            while message := receive(self._connection):
+                number, response = message
                 # An exception, such as that of Ctrl-C, may have interrupted an earlier request.
                 if number == self._number:
                     return response
@@ -58,10 +69,14 @@ class Request:
         self.attached = socket.socket(fileno=descriptors[0]) if descriptors else None
 
     def respond(self, response: object) -> None:
-        self._connection.send(pickle.dumps((self._number, response)))
+        self._connection.sendall(encode((self._number, response)))
 
 
 def receive_request(connection: socket.socket) -> Request | None:
     """Wait for a request. None: the other process has ended, or has closed the connection."""
-    data, descriptors, _, _ = socket.recv_fds(connection, _MAX_BYTES, 1)
-    return Request(connection, data, descriptors) if data else None
+    size, descriptors, _, _ = socket.recv_fds(connection, _SIZE_BYTES, 1)
+    if not size:
+        return None
+    return Request(
+        connection, connection.recv(int.from_bytes(size), socket.MSG_WAITALL), descriptors
+    )

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.scalars import argument
-from quorumlog.testing.messages import Routes
+from quorumlog.testing.messages import Routes, receive
 from quorumlog.testing.processes import Process
 
 if TYPE_CHECKING:
@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 
 TIMEOUT_S: Final = 30.0
 """Default limit for the time in which a node starts, stops or becomes ready."""
-
-_MAX_REPORT_BYTES: Final = 100
 
 
 class NodeFailed(Exception):
@@ -143,7 +141,7 @@ class ClusterNode:
                     raise NodeFailed(f"{self.name} has ended:\n{self.last_output()}")
                 connection.settimeout(max(deadline_s - time.monotonic(), 0.001))
                 try:
-                    report = connection.recv(_MAX_REPORT_BYTES).decode()
+                    report = receive(connection)
                 except TimeoutError:
                     raise TimeoutError(
                         f"{self.name} {problem} after {timeout_s:g} s:\n{self.last_output()}"

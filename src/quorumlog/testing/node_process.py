@@ -10,7 +10,7 @@ from quorumlog.errors import QuorumlogError
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.main import run
 from quorumlog.node.node import Node
-from quorumlog.testing.messages import Routes
+from quorumlog.testing.messages import Routes, encode
 
 
 def run_node(reports: socket.socket, config: NodeConfig, routes: Routes) -> int:
@@ -24,11 +24,11 @@ def run_node(reports: socket.socket, config: NodeConfig, routes: Routes) -> int:
     tasks = []
 
     async def report(node: Node) -> None:
-        reports.send(node.node_id.encode())
+        reports.sendall(encode(node.node_id))
         # If the node fails or is stopped first, the process ends.
         with contextlib.suppress(QuorumlogError):
             await node.wait_ready()
-            reports.send(b"ready")
+            reports.sendall(encode("ready"))
 
     def on_start(node: Node) -> None:
         tasks.append(asyncio.create_task(report(node)))

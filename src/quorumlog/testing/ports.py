@@ -2,6 +2,7 @@
 
 import random
 import socket
+import sys
 from typing import Final
 
 HOST: Final = "127.0.0.1"
@@ -10,6 +11,15 @@ _BELOW_EPHEMERAL: Final = range(15_000, 32_000)
 """The kernel never takes one of these for an outgoing connection or for port 0."""
 
 _ATTEMPTS: Final = 100
+
+
+_RESERVING_HOST: Final = HOST if sys.platform == "linux" else ""
+"""On macOS, a server can bind beside another socket only if their addresses differ."""
+
+
+class _Reservation(socket.socket):
+    def getsockname(self) -> tuple[str, int]:
+        return HOST, super().getsockname()[1]
 
 
 def reserve_port() -> socket.socket:
@@ -23,9 +33,9 @@ def reserve_port() -> socket.socket:
     """
     for _ in range(_ATTEMPTS):
         port = random.SystemRandom().choice(_BELOW_EPHEMERAL)
-        reserved = socket.socket()
+        reserved = _Reservation()
         try:
-            reserved.bind((HOST, port))
+            reserved.bind((_RESERVING_HOST, port))
             with socket.socket(type=socket.SOCK_DGRAM) as packets:
                 packets.bind((HOST, port))
         except OSError:

@@ -5,13 +5,14 @@ import functools
 import itertools
 import os
 import signal
+import socket
 import subprocess
 import sys
 from pathlib import Path
 from typing import Final
 
-from quorumlog.system import environment_without_settings
-from quorumlog.testing.messages import Requester, connected_sockets
+from quorumlog.system import environment_without_settings, require_posix
+from quorumlog.testing.messages import Requester
 
 _keys: Final = itertools.count()
 
@@ -22,7 +23,7 @@ class Process:
     def __init__(self) -> None:
         self._server = fork_server()
         self._key = next(_keys)
-        self.connection, self._other_end = connected_sockets()
+        self.connection, self._other_end = socket.socketpair()
 
     def start(self, program: str, output: Path, *arguments: object) -> None:
         """Start a program of the fork server. It appends its output to a file."""
@@ -48,6 +49,7 @@ def fork_server() -> Requester:
 
     It ends with this process.
     """
+    require_posix("a cluster for tests")
     return start_fork_server(os.getpid(), "-m", f"{__package__}.fork_server")
 
 
@@ -55,7 +57,7 @@ def fork_server() -> Requester:
 def start_fork_server(process_id: int, *program: str) -> Requester:
     """Start a fork server for the process ``process_id``, the present one. ``program`` are the
     arguments with which Python runs it."""
-    connection, other_end = connected_sockets()
+    connection, other_end = socket.socketpair()
     with other_end:
         server = subprocess.Popen(
             # With -P, modules in the working directory cannot replace others.

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from quorumlog.errors import ConfigError
+from quorumlog.system import sync_descriptor
 from quorumlog.tls.grpc_trial import try_as_node
 from quorumlog.tls.pem import Pem, certificates_in, joined, key_in
 from quorumlog.tls.settings import NODE_NAME, Tls
@@ -185,8 +186,8 @@ def _replace(path: Path, contents: bytes, permissions: int) -> None:
         with open(descriptor, "wb") as file:
             file.write(contents)
             file.flush()
-            os.fchmod(descriptor, permissions)
-            os.fsync(descriptor)
+            os.chmod(temporary, permissions)
+            sync_descriptor(descriptor)
         os.replace(temporary, path)
     except BaseException:
         os.unlink(temporary)

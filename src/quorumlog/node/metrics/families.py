@@ -13,7 +13,7 @@ NODE_INFO = _gauge(
 )
 READY = _gauge("quorumlog_node_ready", "1 if /readyz reports that the node is ready.")
 CPU = _counter("process_cpu_seconds_total", "CPU time of the process.")
-MEMORY = _gauge("process_resident_memory_bytes", "Resident memory of the process.")
+MEMORY = _gauge("process_resident_memory_bytes", "Resident memory of the process. Only on Linux.")
 OPEN_FDS = _gauge("process_open_fds", "Open file descriptors.")
 MAX_FDS = _gauge("process_max_fds", "Limit of open file descriptors.")
 START_TIME = _gauge("process_start_time_seconds", "Start of the node, since the Unix epoch.")

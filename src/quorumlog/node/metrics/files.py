@@ -66,5 +66,6 @@ class FileMetrics:
         with suppress(OSError):  # no /proc, or no free descriptor
             pages = int(Path("/proc/self/statm").read_bytes().split()[1])
             samples.set(f.MEMORY, pages * os.sysconf("SC_PAGE_SIZE"))
-            samples.set(f.OPEN_FDS, len(os.listdir("/proc/self/fd")))
+        with suppress(OSError):
+            samples.set(f.OPEN_FDS, len(os.listdir("/dev/fd")))
         return samples
