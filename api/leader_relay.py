@@ -195,7 +195,7 @@ class LeaderRelay:
                 async with asyncio.timeout(limit_s):
                     return await (remotely(address, limit_s) if address else locally())
             except TimeoutError:
-                failure: QuorumlogError = OutcomeUnknown(f"no response within {limit_s:g} s")
+                failure: QuorumlogError = OutcomeUnknown("the leader has not responded")
             except QuorumlogError as error:
                 failure = error
             if is_write:

@@ -1,6 +1,7 @@
 """Calls that any node serves, and those that only a leader serves."""
 
 import asyncio
+import re
 from dataclasses import replace
 
 import pytest
@@ -17,6 +18,7 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.rpc_status import error_from
+from support.coordinators import on_nodes
 from support.fake_cluster import FakeCluster, client_of
 from support.virtual_time import simulated
 
@@ -268,3 +270,23 @@ async def test_removed_nodes_do_not_count_for_the_majority_that_lacks_a_topic() 
     async with AsyncClient("n1:7400", connector=cluster) as client:
         with pytest.raises(UnknownTopic):
             await client.offset("missing", 0, "latest")
+
+
+@on_nodes(1)
+async def test_the_error_of_a_silent_node_names_the_time_limit_of_the_call(cluster, client):
+    await client.table("config").put("key", b"")
+    await client.fetch("t", 0, 0)
+    for node in cluster.nodes.values():
+        cluster.loop.call_outside(0.0, node.pause)
+    await asyncio.sleep(0.1)
+    for call in (
+        client.cluster_status,
+        lambda: client.fetch("t", 0, 0),
+        lambda: client.table("config").get("key"),
+        lambda: client.table("config").put("key", b""),
+    ):
+        with pytest.raises((OutcomeUnknown, Unavailable)) as raised:
+            await call()
+        assert re.findall(r"[\d.]+ s\b", str(raised.value)) == ["10 s"], raised.value
+    for node in cluster.nodes.values():
+        cluster.loop.call_outside(0.0, node.resume)

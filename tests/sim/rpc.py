@@ -299,7 +299,7 @@ class SimConnection:
             async with asyncio.timeout(timeout_s):
                 raw = await _receive(session)
         except TimeoutError:
-            raise OutcomeUnknown(f"no answer within {timeout_s} s") from None
+            raise OutcomeUnknown("Deadline Exceeded") from None
         finally:
             session.cancel()
         if raw is None:

@@ -115,7 +115,7 @@ class GrpcConnection:
         except grpc.aio.UsageError as error:
             raise Unavailable("this connection is closed") from error
         except TimeoutError as error:
-            raise OutcomeUnknown(f"gRPC did not end {method} within {timeout_s:g} s") from error
+            raise OutcomeUnknown(f"gRPC did not end {method} in time") from error
         except asyncio.CancelledError as error:
             # gRPC also raises CancelledError if the channel is closed during the call.
             if _is_cancelled():

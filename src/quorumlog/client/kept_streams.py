@@ -44,7 +44,7 @@ class KeptStreams:
             if isinstance(error, Unavailable | TimeoutError):
                 self.close()  # the others are probably broken too
             if isinstance(error, TimeoutError):
-                raise OutcomeUnknown(f"no response within {timeout_s:g} s") from None
+                raise OutcomeUnknown("the node has not responded") from None
             raise
         if len(idle) < _MAX_IDLE:
             idle.append(stream)

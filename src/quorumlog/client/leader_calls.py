@@ -160,7 +160,8 @@ class LeaderCalls:
                     failure = error
             delay_s = backoff.next_s()
             if clock.time() + delay_s >= start_s + self._nodes.retry_budget_s(timeout_s):
-                raise self._nodes.exhausted(unserved(topic, partition, failure)) from failure
+                unanswered = unserved(topic, partition, failure)
+                raise self._nodes.exhausted(unanswered, timeout_s) from failure
             await asyncio.sleep(delay_s)
 
     def _attempt(

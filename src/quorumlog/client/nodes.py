@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import Sequence
+from copy import copy
 from time import perf_counter
 from typing import Final
 
@@ -224,7 +225,7 @@ class Nodes:
                 raise too_old
             delay_s = backoff.next_s()
             if clock.time() + delay_s >= start_s + self.retry_budget_s(timeout_s):
-                raise self.exhausted(last_error) from last_error
+                raise self.exhausted(last_error, timeout_s) from last_error
             await asyncio.sleep(delay_s)
             rounds += 1
 
@@ -233,9 +234,17 @@ class Nodes:
         ever responded."""
         return timeout_s if self._answered else min(timeout_s, self._connect_timeout_s)
 
-    def exhausted(self, last_error: QuorumlogError) -> QuorumlogError:
-        """Return the error for a call whose attempts have all failed."""
+    def exhausted(self, last_error: QuorumlogError, timeout_s: float = 0.0) -> QuorumlogError:
+        """Return the error for a call whose attempts have all failed.
+
+        Args:
+            timeout_s: the limit of the whole call. The errors of attempts name no time, because
+                an attempt only gets what is left of this.
+        """
         if self._answered:
+            if timeout_s:
+                last_error = copy(last_error)
+                last_error.args = (f"{last_error} (gave up after {timeout_s:g} s)",)
             return last_error
         if self._tls_cause:
             # The last attempt may have been at a node that is down.

@@ -189,8 +189,10 @@ class PartitionReader:
 
     async def _note_failure(self, address: str, error: QuorumlogError, until_s: float) -> None:
         """Raise ``error`` if it is final. Otherwise the next attempt may use another node."""
-        if until_s - self._progress_s >= self._options.retry_timeout_s:
-            raise self._services.nodes.exhausted(unserved(self._topic, self.partition, error))
+        limit_s = self._options.retry_timeout_s
+        if until_s - self._progress_s >= limit_s:
+            unanswered = unserved(self._topic, self.partition, error)
+            raise self._services.nodes.exhausted(unanswered, limit_s)
         if isinstance(error, ProtocolError):
             self._damaged += 1
             if self._damaged >= DAMAGED_LIMIT:
