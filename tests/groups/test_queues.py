@@ -229,8 +229,22 @@ async def test_a_worker_takes_no_record_ahead_that_has_only_one_attempt(cluster,
             await (await queue.get()).accept()
         (partition,) = (await client.group("g").describe()).partitions
     assert (partition.position, partition.delivered) == (20, 0)
-    with pytest.raises(InvalidArgument, match="must have no '\\.'"):
-        client.queue("in", "a.b")
+
+
+@on_nodes(1)
+async def test_a_group_may_have_dots_unless_it_would_share_its_dead_letters(cluster, client):
+    for topic in ("eu", "eu.in"):
+        await fill(client, topic, 1, 1)
+    for _ in range(2):
+        async with client.queue("eu.in", "eu.g"):
+            pass
+    async with client.queue("eu.in", "eu.g") as queue:
+        await (await queue.get()).reject("wrong")
+        await asyncio.sleep(0.3)
+        assert await client.group("eu.g").redrive("eu.in") == 1
+        assert (await queue.get(5)).value == b"0"
+    with pytest.raises(InvalidArgument, match=r"queue 'eu\.g' keeps the dead letters"):
+        await client.queue("eu", "in.eu.g").open()
 
 
 @on_nodes(1)

@@ -25,7 +25,13 @@ from quorumlog.client.routes import TopicLayout
 from quorumlog.codec import Codec
 from quorumlog.coordination import arguments
 from quorumlog.coordination.coordinator import AsyncTable
-from quorumlog.errors import Closed, ComparisonFailed, InvalidArgument, QuorumlogError
+from quorumlog.errors import (
+    Closed,
+    ComparisonFailed,
+    InvalidArgument,
+    PermissionDenied,
+    QuorumlogError,
+)
 from quorumlog.groups import keys
 from quorumlog.groups.keys import QueueSettings
 from quorumlog.names import GROUP_TABLE, MAX_NAME_CHARACTERS, QUEUE_TABLE, dead_letter_topic
@@ -57,9 +63,6 @@ class Queue(Generic[V]):
         self, services: GroupServices, topic: str, group: str, options: QueueOptions[V]
     ) -> None:
         """Use ``client.queue``."""
-        if "." in group:
-            # Otherwise two queues could have the same dead-letter topic, TOPIC.GROUP.dead-letters.
-            raise InvalidArgument(f"the group of a queue must have no '.' in its name: {group!r}")
         self.topic = topic
         self.group = group
         self.rng = services.tables.rng
@@ -105,6 +108,8 @@ class Queue(Generic[V]):
                     )
                 if await services.find(dead_letters) is None:
                     await services.create_topic(dead_letters)
+                elif "." in topic + self.group and not await _works_on(services, topic, self.group):
+                    await _check_no_namesake(services, topic, self.group)
                 await self._join()
                 self._is_open, services.members[self] = True, None
         if self._is_closed:
@@ -285,3 +290,29 @@ async def work_in_tasks(
         error = await worker.run(stop or asyncio.Event())
     if error is not None:
         raise error
+
+
+async def _works_on(services: GroupServices, topic: str, group: str) -> bool:
+    """Whether the queue ``group`` exists, and has had a worker for ``topic``."""
+    if await services.find(QUEUE_TABLE + group) is None:
+        return False
+    table: AsyncTable[bytes] = AsyncTable(services.port(QUEUE_TABLE + group), None)
+    return await table.get(f"{keys.SETTINGS}{topic}") is not None
+
+
+async def _check_no_namesake(services: GroupServices, topic: str, group: str) -> None:
+    """Raise InvalidArgument if another queue has the same dead-letter topic, as topic ``a.b`` with
+    group ``c`` has for topic ``a`` with group ``b.c``."""
+    words = f"{topic}.{group}".split(".")
+    for count in range(1, len(words)):
+        other_topic, other_group = ".".join(words[:count]), ".".join(words[count:])
+        if other_topic == topic or len(other_group) > joining.MAX_NAME_CHARACTERS:
+            continue
+        # A caller that may not see the other queue was allowed this topic by a rule.
+        with suppress(PermissionDenied):
+            if await _works_on(services, other_topic, other_group):
+                raise InvalidArgument(
+                    f"queue {other_group!r} keeps the dead letters of topic {other_topic!r} in "
+                    f"{dead_letter_topic(topic, group)!r}, which queue {group!r} would use too: "
+                    "choose another name for the group"
+                )
