@@ -98,7 +98,6 @@ def wine(tmp_path: Path) -> Iterator[Wine]:
         }
         yield lambda *arguments, stdin="": subprocess.run(
             ["wine", _PYTHON, *arguments],
-            timeout=100,
             cwd=tmp_path,
             env=environment,
             input=stdin,
