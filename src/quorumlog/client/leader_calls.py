@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.client.loop_clock import LoopClock
 from quorumlog.client.nodes import Nodes, attempt_limit_s
-from quorumlog.client.retry import Backoff, can_retry, unserved
+from quorumlog.client.retry import Backoff, can_retry, gave_up, unserved
 from quorumlog.client.routes import Routes, TopicLayout
 from quorumlog.client.transport import MessageT
 from quorumlog.doubt import Doubt, KnownEpochs
@@ -203,8 +203,10 @@ class LeaderCalls:
                 except QuorumlogError as error:
                     delay_s = backoff.next_s()
                     limit_s = start_s + self._nodes.retry_budget_s(timeout_s)
-                    if not can_retry(error) or clock.time() + delay_s >= limit_s:
+                    if not can_retry(error):
                         raise
+                    if clock.time() + delay_s >= limit_s:
+                        raise gave_up(error, timeout_s) from error
                 await asyncio.sleep(delay_s)
 
     async def in_one_topic(

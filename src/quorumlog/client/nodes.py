@@ -3,7 +3,6 @@
 import asyncio
 import random
 from collections.abc import Sequence
-from copy import copy
 from time import perf_counter
 from typing import Final
 
@@ -14,7 +13,7 @@ from quorumlog.affinity import Affinity
 from quorumlog.client.kept_streams import STREAMS, KeptStreams
 from quorumlog.client.loop_clock import LoopClock
 from quorumlog.client.metrics import Recorder
-from quorumlog.client.retry import Backoff, can_retry
+from quorumlog.client.retry import Backoff, can_retry, gave_up
 from quorumlog.client.transport import Connection, Connector, MessageT
 from quorumlog.doubt import Doubt
 from quorumlog.errors import (
@@ -235,17 +234,9 @@ class Nodes:
         return timeout_s if self._answered else min(timeout_s, self._connect_timeout_s)
 
     def exhausted(self, last_error: QuorumlogError, timeout_s: float = 0.0) -> QuorumlogError:
-        """Return the error for a call whose attempts have all failed.
-
-        Args:
-            timeout_s: the limit of the whole call. The errors of attempts name no time, because
-                an attempt only gets what is left of this.
-        """
+        """Return the error for a call whose attempts have all failed, within ``timeout_s``."""
         if self._answered:
-            if timeout_s:
-                last_error = copy(last_error)
-                last_error.args = (f"{last_error} (gave up after {timeout_s:g} s)",)
-            return last_error
+            return gave_up(last_error, timeout_s) if timeout_s else last_error
         if self._tls_cause:
             # The last attempt may have been at a node that is down.
             return tls_failure(self._tls_cause)

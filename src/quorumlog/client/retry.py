@@ -1,6 +1,7 @@
 """Delays between attempts, and which errors can be retried."""
 
 import random
+from copy import copy
 from typing import Final
 
 from quorumlog.errors import (
@@ -60,6 +61,14 @@ def can_retry(error: QuorumlogError) -> bool:
 def is_from_leader(error: QuorumlogError) -> bool:
     """Whether only a leader returns ``error``, so that asking another node would not help."""
     return isinstance(error, Overloaded | OutOfOrderSequence | OffsetOutOfRange)
+
+
+def gave_up(error: QuorumlogError, timeout_s: float) -> QuorumlogError:
+    """Return ``error``, that of the last attempt, with the time limit of the whole call. Errors of
+    attempts name no time, because an attempt only gets what is left."""
+    final = copy(error)
+    final.args = (f"{error} (gave up after {timeout_s:g} s)",)
+    return final
 
 
 def unserved(topic: str, partition: int, error: QuorumlogError) -> QuorumlogError:
