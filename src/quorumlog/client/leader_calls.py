@@ -124,12 +124,15 @@ class LeaderCalls:
         avoid: str | None = None
         followed: str | None = None
         failures = 0
+        failure: QuorumlogError | None = None
         while True:
             if doubt is not None and doubt.exists:
                 # A new topic of this name knows nothing of the earlier attempts.
                 topic_id = TopicId(doubt.topic_id)
             try:
                 address = await self._routes.leader(topic, partition, avoid, topic_id)
+                if failure is not None and clock.time() >= deadline_s:
+                    raise failure  # an attempt without time would only hide this error
             except QuorumlogError as error:
                 if not can_retry(error):
                     raise
