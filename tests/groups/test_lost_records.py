@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 
 from quorumlog.errors import OffsetOutOfRange
 from support.coordinators import on_nodes
-from support.group_members import drain, fail_leader, fill, positions, send
+from support.group_members import drain, fail_leader, fill, positions, records_of, send
 
 
 async def store_position(cluster, client, table: str, offset: int) -> None:
@@ -73,3 +73,25 @@ async def test_a_position_that_the_topic_has_passed_again_is_reported(cluster, c
     (event,) = events(logs, "group_position_suspect")
     assert (event["position"], event["first_unread"]) == (30, 23)
     assert await positions(client) == [30]
+
+
+@on_nodes(1)
+async def test_a_position_among_compacted_records_is_not_reported(cluster, client):
+    """The gap that replaces them has the time of the last one."""
+    lags = {"min_compaction_lag_ms": 0, "max_compaction_lag_ms": 20_000}
+    await client.create_topic("in", partitions=1, config={"cleanup": "compact", **lags})
+    async with client.producer("in") as producer:
+        for number in range(10):
+            await producer.send(b"v", key=b"k")
+            await producer.flush()
+            if number == 0:
+                async with client.group_consumer("in", "g") as consumer:
+                    await consumer.getmany(5)
+                    await consumer.commit()
+                await asyncio.sleep(6)
+    await asyncio.sleep(30)
+    assert [each.offset for each in await records_of(client, "in")] == [9]
+    with capture_logs() as logs:
+        await fail_leader(cluster, "quorumlog-group.g")
+        await asyncio.sleep(35)
+    assert not events(logs, "group_position_suspect")

@@ -150,7 +150,7 @@ def test_the_backup_of_an_idle_node_is_restored_whole(backups: Path, tmp_path: P
     assert (restored.is_consistent, restored.notes) == (True, ())
 
 
-@pytest.mark.parametrize("is_old", [False, True])
+@pytest.mark.parametrize("is_old", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_groups_and_their_outputs_go_back_to_the_end_of_their_topic(
     backups: Path, tmp_path: Path, is_old: bool
 ) -> None:
