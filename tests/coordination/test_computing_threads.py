@@ -104,7 +104,8 @@ def test_no_lease_is_renewed_for_a_process_that_does_not_run(cluster, client, fa
     wait_for("the end of the renewer", lambda: not renewers(process.pid))
 
 
-def test_clients_share_one_renewer_which_is_restarted_and_ends_with_them(cluster):
+def test_clients_share_one_renewer_which_is_restarted_and_ends_with_them(cluster, monkeypatch):
+    monkeypatch.delattr(os, "memfd_create", raising=False)  # as in the Python of conda
     with ExitStack() as stack:
         ended = threading.Event()
         stack.callback(ended.set)

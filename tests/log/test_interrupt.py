@@ -105,8 +105,21 @@ def _places(code: CodeType) -> frozenset[int]:
     return frozenset(behind | {each.offset for each in instructions if "BACKWARD" in each.opname})
 
 
+_logs: list[EmbeddedLog] = []
+
+
+@pytest.fixture(autouse=True)
+def _closed_logs() -> Iterator[None]:
+    """Otherwise the threads of hundreds of logs would slow all later tests down."""
+    yield
+    while _logs:
+        with suppress(Exception):  # its disk may have crashed
+            _logs.pop().close()
+
+
 def opened(disk: SimDisk, config: LogConfig = CONFIG) -> EmbeddedLog:
-    return EmbeddedLog(disk, DIRECTORY, config, FixedClock())
+    _logs.append(EmbeddedLog(disk, DIRECTORY, config, FixedClock()))
+    return _logs[-1]
 
 
 def contents(log: EmbeddedLog) -> list[bytes | None]:
