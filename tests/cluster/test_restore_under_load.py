@@ -114,8 +114,9 @@ async def grow(nodes: Sequence[NodeProcess], client: AsyncClient) -> None:
     for node in nodes[1:]:
         node.start()
         await asyncio.to_thread(node.wait_serving)
-    for topic in await client.list_topics():
-        await client.alter_topic(topic.name, replicas=3)
+    # The other topics had three replicas, and get them again by themselves.
+    for topic in ("mirror", "source", "numbers"):
+        await client.alter_topic(topic, replicas=3)
 
     async def is_replicated() -> bool:
         partitions = [each for topic in await client.list_topics() for each in topic.partitions]
@@ -145,7 +146,8 @@ async def test_groups_queues_and_transactions_continue_on_a_cluster_restored_und
 
     with new_nodes(tmp_path / "new") as nodes:
         first = nodes[0]
-        succeed([], "restore", *map(str, backups.iterdir()), str(first.data))
+        printed = succeed([], "restore", *map(str, backups.iterdir()), str(first.data))
+        assert "warning" not in printed, printed
         first.start()
         first.wait_serving()
         traffic = traffic_of([first.listen], tmp_path / "new")

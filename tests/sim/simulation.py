@@ -132,7 +132,10 @@ class Simulation:
         network = kind(self.loop, rng_for(swarm.seed, "network"), self.trace, QUIET_LINK)
         self._network = network
         names = [NodeId(f"n{number}") for number in range(1, swarm.nodes + 1)]
-        names, cluster_id = ([first.node_id], first.cluster_id) if first else (names, CLUSTER_ID)
+        # A restore reads ids of topics, which depend on the id of the cluster.
+        cluster_id = f"{CLUSTER_ID}-{swarm.seed}" if swarm.era else CLUSTER_ID
+        if first is not None:
+            names, cluster_id = [first.node_id], first.cluster_id
         members = [member(name, address_of(name), cluster_id) for name in names]
         self._world = World(
             loop=self.loop,

@@ -14,6 +14,7 @@ from support.faults.group_programs import COPIERS, WORKERS
 
 
 def small(seed: int, groups: tuple[str, ...], kinds: tuple[str, ...] = ()) -> Swarm:
+    """With seed 10, the ids of the old cluster's topics have 20 digits, the most that they can."""
     swarm = restore.with_load(Swarm.drawn(seed), groups, kinds)
     return replace(swarm, fault_duration_s=2.0)
 

@@ -72,9 +72,9 @@ def numbered(kind: bytes, number: int) -> bytes:
     return b"%s%d" % (kind, number)
 
 
-def number_in(digits: bytes) -> int:
+def number_in(digits: bytes, max_digits: int = 19) -> int:
     """Raises ProtocolError."""
-    if not (digits.isdigit() and len(digits) < 20) or digits.startswith(b"0"):
+    if not (digits.isdigit() and len(digits) <= max_digits) or digits.startswith(b"0"):
         raise ProtocolError(f"a record of a table has {digits[:40]!r} in place of a number")
     return int(digits)
 

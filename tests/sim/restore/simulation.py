@@ -11,13 +11,12 @@ import asyncio
 import random
 import uuid
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from unittest.mock import patch
 
-from quorumlog.client.client import AsyncClient
 from quorumlog.errors import QuorumlogError, UnusableDirectory
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.node.backup.restore import RestoredNode, restore
@@ -37,8 +36,6 @@ from sim.restore.backups import BACKUPS, DATA, Backups
 from sim.simulation import LIVENESS_S, START_S, Result, Simulation, SimulationFailed
 from sim.swarm import Swarm, rng_for
 from support.faults.group_programs import CONSUMER_GROUPS, COPIERS, INPUTS, QUEUES
-
-T = TypeVar("T")
 
 TELLERS: Final = ("teller", "teller")
 LOCKERS: Final = ("locker", "locker")
@@ -102,21 +99,18 @@ def run(swarm: Swarm, echo: Callable[[str], None] | None = None) -> Result:
 class _Cluster(Simulation):
     """What the operator does in both clusters."""
 
-    async def _as_client(self, work: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> T:
+    async def _lock_late_table(self) -> int:
+        """Create the table, and return the token of a lock in it. Raises the errors of calls."""
         process, rng = Process("admin"), rng_for(self.swarm.seed, "admin")
+        fabric, servers = self._world.fabric, self.machines.servers
 
-        async def connected() -> T:
-            async with self._world.fabric.new_client(
-                self.machines.servers, process, rng, LIVENESS_S / 4
-            ) as client:
-                return await work(client)
+        async def lock() -> int:
+            async with fabric.new_client(servers, process, rng, LIVENESS_S / 4) as client:
+                await client.create_topic(_LATE_TABLE, config={"table": True})
+                async with client.table(_LATE_TABLE).lock("lock") as held:
+                    return held.token
 
-        return await self.loop.create_task(connected(), context=process.context())
-
-    async def _lock_late_table(self, client: AsyncClient) -> int:
-        await client.create_topic(_LATE_TABLE, config={"table": True})
-        async with client.table(_LATE_TABLE).lock("lock") as held:
-            return held.token
+        return await self.loop.create_task(lock(), context=process.context())
 
 
 class _OldCluster(_Cluster):
@@ -145,7 +139,7 @@ class _OldCluster(_Cluster):
         await backing_up
         # A drained or lost node can prevent this.
         with suppress(QuorumlogError):
-            self.late_token = await self._as_client(self._lock_late_table)
+            self.late_token = await self._lock_late_table()
         await asyncio.sleep(self._rng.uniform(0, 1))
 
     def _topics(self) -> list[tuple[str, dict[str, Any]]]:
@@ -229,10 +223,10 @@ class _NewCluster(_Cluster):
             # Configurations in the restored logs name the old nodes.
             self.machines.join(prefix="r")
             await asyncio.sleep(self._rng.uniform(0.01, 0.3))
-        growing = self.loop.spawn(Process("growth"), self._as_client(self._replicate), "growth")
         await self._inject_faults()
-        await growing
-        token = await self._as_client(self._lock_late_table)
+        while not self._has_grown():
+            await asyncio.sleep(0.05)
+        token = await self._lock_late_table()
         await self._finish()
         self._check_tokens(token)
 
@@ -271,14 +265,9 @@ class _NewCluster(_Cluster):
             history = self.checker.history(self._group_of(partition, INPUTS))
             self.groups.ends[partition] = len(history.records)
 
-    async def _replicate(self, client: AsyncClient) -> None:
-        """Give each topic a replica on every node."""
-        while left := [each for each in self.machines.metadata.topics() if each.replicas < _NODES]:
-            try:
-                await client.alter_topic(left[0].name, replicas=_NODES)
-            except QuorumlogError as error:
-                self.trace.add(f"{left[0].name} is not replicated: {error}")
-                await asyncio.sleep(0.2)
+    def _has_grown(self) -> bool:
+        topics = self.machines.metadata.topics()
+        return all(len(each.replicas) == _NODES for topic in topics for each in topic.partitions)
 
     def _check_tokens(self, late_token: int) -> None:
         before = _ledgers_of(self._old)

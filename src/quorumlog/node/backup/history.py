@@ -225,7 +225,7 @@ class History:
                 self._old.clear()
                 self.outline.references.clear()
             elif key.startswith(DELIVERED) and row.value is not None:
-                sender = number_in(key[len(DELIVERED) :])
+                sender = number_in(key[len(DELIVERED) :], max_digits=20)  # any 64 bits
                 revision = self.received[sender] = number_in(row.value)
                 self._refer(header, key, moment.table_of(sender), revision)
             elif key.startswith(PARTS) and row.value is not None:
