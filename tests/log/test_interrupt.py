@@ -113,7 +113,7 @@ def _closed_logs() -> Iterator[None]:
     """Otherwise the threads of hundreds of logs would slow all later tests down."""
     yield
     while _logs:
-        with suppress(Exception, Interrupted):  # its disk may have crashed, or still interrupt
+        with suppress(BaseException):  # its disk may have crashed, or still interrupt
             _logs.pop().close()
 
 
