@@ -329,6 +329,10 @@ class Leadership:
         for peer, progress in self._removed.items():
             if progress.notice_due:
                 self._collect_for(peer, progress, commit_index, shared, messages)
+        if self.cold_reads:
+            # A removed member is not fed, so its read would be repeated without end.
+            for peer in self.cold_reads.keys() - self._peers.keys():
+                del self.cold_reads[peer]
         if messages:
             self._reads.sent()
             self._drop_notice_if_sent(commit_index)
