@@ -107,6 +107,7 @@ def wine(tmp_path: Path) -> Iterator[Wine]:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
 def test_programs_and_commands_for_windows_use_a_node(wine: Wine) -> None:
     def succeed(*arguments: str, stdin: str = "") -> str:
         done = wine(*arguments, stdin=stdin)
