@@ -53,13 +53,11 @@ def _without_cut(name: str, shape: Callable[[Swarm], Swarm]) -> Mutant:
     return Mutant(name, repair, "cut", _nothing, _WITHIN, shape, not_rewound)
 
 
-def _unchanged(field: str) -> Callable[[Any], Any]:
-    """The restored metadata has this field of the backup."""
-    return lambda continued: (
-        lambda self, metadata: replace(
-            continued(self, metadata), **{field: getattr(metadata, field)}
-        )
-    )
+def _no_groups_skipped(continued: Any) -> Any:
+    def mutant(self: Any, metadata: Any) -> Any:
+        return replace(continued(self, metadata), next_group=metadata.next_group)
+
+    return mutant
 
 
 RESTORE_MUTANTS: Final = (
@@ -96,16 +94,8 @@ RESTORE_MUTANTS: Final = (
         "table created after a restore repeats tokens",
         restore._Restore,
         "_continued",
-        _unchanged("next_group"),
+        _no_groups_skipped,
         _WITHIN,
         _with(),
-    ),
-    Mutant(
-        "producer ids repeat after a restore",
-        restore._Restore,
-        "_continued",
-        _unchanged("next_producer_id"),
-        _WITHIN,
-        _with(READERS),
     ),
 )

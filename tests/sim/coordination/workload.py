@@ -102,6 +102,7 @@ class Coordination:
         """``history`` returns that of a topic's only partition."""
         self.names = [f"{kind}-{number}" for number, kind in enumerate(swarm.coordination)]
         self.evidence = Evidence({}, {})
+        self.steps = _STEPS
         self._swarm = swarm
         self._loop = loop
         self._fabric = fabric
@@ -180,7 +181,7 @@ class Coordination:
         servers = self._machines.servers
         async with self._fabric.new_client(servers, process, rng, timeout_s, clock) as client:
             step = getattr(Steps(host, client, self.evidence), name.partition("-")[0])
-            for _ in range(_STEPS):
+            for _ in range(self.steps):
                 if self._is_over:
                     return
                 self._pause_perhaps(process, rng)

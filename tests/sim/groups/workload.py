@@ -153,6 +153,8 @@ class Groups:
         self._unchecked: dict[tuple[str, int], int] = {}
         """For partitions with outputs or dead letters: the first offset that is checked."""
         self._first_copied: Sequence[int] = ()
+        self.records: float = _RECORDS
+        """The number of records that the producer appends."""
         self._is_calm = False
         self._started = 0
         self._members: dict[str, _Member] = {}
@@ -248,7 +250,7 @@ class Groups:
         async with self._fabric.new_client(self._machines.servers, process, rng, 600.0) as client:
             producer = client.producer(INPUTS, delivery_timeout_s=600.0)
             share = 0.5 if self._limits else 0.1
-            total = sum(self.ends) + _RECORDS
+            total = sum(self.ends) + self.records
             while sum(self.ends) < total:
                 partition = rng.randrange(INPUT_PARTITIONS)
                 for _ in range(rng.randint(1, 5)):

@@ -1,9 +1,11 @@
 """An operator that backs up every node with the real code, while the cluster works and fails."""
 
 import asyncio
+import math
 import random
 from collections import Counter
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Final
 
 from quorumlog.errors import Corrupt, UnusableDirectory
@@ -31,12 +33,14 @@ class Backups:
     Attributes:
         storage: the disk with all backups, which does not fail.
         paths: the backup of each node. That of a lost node may be from an earlier round.
+        earliest_ms: the earliest time that a backup of the last round has read from a wall clock.
     """
 
     def __init__(self, machines: Machines, rng: random.Random, trace: Trace) -> None:
         self.storage = SimDisk(random.Random(rng.random()))
         self.storage.make_directory(BACKUPS)
         self.paths: dict[NodeId, str] = {}
+        self.earliest_ms = math.inf
         self.counts = Counter[str]()
         self._machines = machines
         self._rng = rng
@@ -48,6 +52,7 @@ class Backups:
         The arguments are the longest pauses. Half of the rounds wait for each backup to end.
         """
         rng, in_turn = self._rng, self._rng.random() < 0.5
+        self.earliest_ms = math.inf
         tasks: dict[NodeId, asyncio.Task[None]] = {}
         while True:
             nodes = self._machines.nodes.values()
@@ -82,8 +87,14 @@ class Backups:
             # Simulated nodes do not need this file.
             IdentityFile(disk, DATA).save(Identity(node.node_id, node.world.cluster_id))
         path = f"{BACKUPS}/{node.node_id}"
+
+        def wall_ms() -> int:
+            self.earliest_ms = min(self.earliest_ms, node.clock.wall_ms())
+            return node.clock.wall_ms()
+
+        clock = SimpleNamespace(wall_ms=wall_ms, monotonic_s=node.clock.monotonic_s)
         self._trace.add(f"the backup of {node.node_id} begins")
-        done = await call.run(lambda: copy_node(disk, DATA, path, node.clock))
+        done = await call.run(lambda: copy_node(disk, DATA, path, clock))
         self._trace.add(f"the backup of {node.node_id} ends: {done}")
         self.paths[node.node_id] = path
         self.counts["backups"] += 1

@@ -1,7 +1,7 @@
 """What a restore promises: the checks of the restored data, before any client uses it."""
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import takewhile
 
@@ -27,10 +27,10 @@ from support.history.groups import Place
 class Promised:
     """What the old cluster had committed when the last round of backups began."""
 
-    batches: Mapping[GroupId, int]
+    batches: dict[GroupId, int]
     """The number of batches of each partition."""
-    positions: Mapping[str, list[int]]
-    finished: Mapping[str, set[Place]]
+    positions: dict[str, list[int]]
+    finished: dict[str, set[Place]]
     refused: set[bytes]
     """The transfers that the cluster had refused."""
 
@@ -44,6 +44,16 @@ class Promised:
             {name: each.finished for name, each in ledgers if isinstance(each, QueueLedger)},
             set(old.coordination.evidence.refused),
         )
+
+    def allow_for_clocks(self, groups: Groups, earliest_ms: float) -> None:
+        """Groups go back to the earliest backup by wall clocks. So they may lose the commits that
+        seem to be later than ``earliest_ms``, and repeat those records."""
+        for name, ledger in groups.ledgers.items():
+            group = GroupId(ledger.history.group)
+            batches = ledger.history.committed[: self.batches[group]]
+            self.batches[group] = sum(each.header.timestamp_ms <= earliest_ms for each in batches)
+            if self.batches[group] < len(batches):
+                self.positions[name], self.finished[name] = [0] * len(groups.ends), set()
 
 
 def read_restored(

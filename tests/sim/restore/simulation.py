@@ -8,7 +8,9 @@
 """
 
 import asyncio
+import math
 import random
+import sys
 import uuid
 from collections import Counter
 from collections.abc import Callable
@@ -130,6 +132,8 @@ class _OldCluster(_Cluster):
         self.promised: checks.Promised
         self.has_moved = self.has_removed = False
         self.late_token = 0
+        # The load lasts as long as the backups.
+        self.groups.records, self.coordination.steps = math.inf, sys.maxsize
 
     async def _phases(self) -> None:
         await self._form()
@@ -157,9 +161,10 @@ class _OldCluster(_Cluster):
         self.promised = checks.Promised.of(self)
         replicas, removed = self._replicas(), self._removed()
         await self.backups.take(
-            between_nodes_s=rng.choice((0.0, 0.3, duration_s / 2)),
-            between_logs_s=rng.choice((0.02, 0.2, 0.5)),
+            between_nodes_s=rng.choice((0.0, 0.3, 2.0)),
+            between_logs_s=rng.choice((0.02, 0.1, 0.3)),
         )
+        self.promised.allow_for_clocks(self.groups, self.backups.earliest_ms)
         self.has_moved = replicas != self._replicas()
         self.has_removed = removed != self._removed()
 
