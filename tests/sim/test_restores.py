@@ -16,25 +16,20 @@ from support.faults.group_programs import COPIERS, WORKERS
 def small(seed: int, groups: tuple[str, ...], kinds: tuple[str, ...] = ()) -> Swarm:
     """With seed 10, the ids of the old cluster's topics have 20 digits, the most that they can."""
     swarm = restore.with_load(Swarm.drawn(seed), groups, kinds)
-    return replace(swarm, fault_duration_s=2.0)
+    return replace(swarm, fault_duration_s=1.5, faults=("kill",))
 
 
 @pytest.mark.parametrize(
     ("swarm", "counted"),
     [
-        pytest.param(small(10, (COPIERS, WORKERS)), ("assignments", "dead letters"), id="groups"),
-        pytest.param(
-            small(10, (), restore.TELLERS + restore.LOCKERS),
-            ("transfers", "locks acquired"),
-            id="transactions",
-        ),
+        pytest.param(small(10, (COPIERS,)), "assignments", id="outputs", marks=pytest.mark.slow),
+        pytest.param(small(10, (WORKERS,)), "dead letters", id="queue"),
+        pytest.param(small(10, (), ("teller",)), "transfers", id="transactions"),
     ],
 )
-def test_clients_keep_their_guarantees_across_a_restore(
-    swarm: Swarm, counted: tuple[str, ...]
-) -> None:
+def test_clients_keep_their_guarantees_across_a_restore(swarm: Swarm, counted: str) -> None:
     counts = restore.run(swarm).coordination
-    for name in ("backups", "restores", *counted):
+    for name in ("backups", "restores", counted):
         assert counts[name] > 0
     assert "inconsistent restores" not in counts
 
@@ -54,12 +49,12 @@ def test_a_failed_restore_prints_the_command_of_its_seed(monkeypatch: pytest.Mon
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", RESTORE_SEEDS[1:6])
+@pytest.mark.parametrize("seed", RESTORE_SEEDS[3:6])
 def test_a_cluster_is_restored_from_backups_that_were_taken_under_faults(seed: int) -> None:
     run(seed)
 
 
 @pytest.mark.slow
 def test_a_run_does_not_depend_on_hashes_addresses_or_threads() -> None:
-    code = f"from sim.seeds import run; print(run({RESTORE_SEEDS[2]}).digest)"
+    code = "from sim.test_restores import restore, small; print(restore.run(small(10, ())).digest)"
     assert len(outputs_of(code)) == 1

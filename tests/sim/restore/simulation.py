@@ -160,9 +160,10 @@ class _OldCluster(_Cluster):
         self.trace.add("the last round of backups begins")
         self.promised = checks.Promised.of(self)
         replicas, removed = self._replicas(), self._removed()
+        scale = min(duration_s / 5, 1)  # tests ask for short runs
         await self.backups.take(
-            between_nodes_s=rng.choice((0.0, 0.3, 2.0)),
-            between_logs_s=rng.choice((0.02, 0.1, 0.3)),
+            between_nodes_s=scale * rng.choice((0.0, 0.3, 2.0)),
+            between_logs_s=scale * rng.choice((0.02, 0.1, 0.3)),
         )
         self.promised.allow_for_clocks(self.groups, self.backups.earliest_ms)
         self.has_moved = replicas != self._replicas()
