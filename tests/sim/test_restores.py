@@ -49,7 +49,7 @@ def test_a_failed_restore_prints_the_command_of_its_seed(monkeypatch: pytest.Mon
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", RESTORE_SEEDS[3:6])
+@pytest.mark.parametrize("seed", [*RESTORE_SEEDS[3:6], RESTORE_SEEDS[51]])
 def test_a_cluster_is_restored_from_backups_that_were_taken_under_faults(seed: int) -> None:
     run(seed)
 

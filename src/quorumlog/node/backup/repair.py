@@ -105,11 +105,22 @@ class Repair:
                 self.is_consistent = False
         ends = {group: outline.end for group, outline in outlines.items()}
         if not keep_all:
+            for outline in outlines.values():
+                self._keep_forgotten_parts(outline)
             cut(outlines)
         for group, outline in outlines.items():
             if outline.end < ends[group]:
                 self._shorten(GroupId(group), outline.end, ends[group])
         self._report_parts()
+
+    def _keep_forgotten_parts(self, target: Outline) -> None:
+        """A table cannot deliver the parts again that compaction has removed from it."""
+        for place, group, revision in target.references:
+            table = self._histories.get(group)
+            if table is None or not table.topic.config.table or table.compacted is None:
+                continue
+            if revision <= table.compacted.next_offset:
+                target.fixed_offset = max(target.fixed_offset, place.offset + 1)
 
     def _read(self, group: GroupId) -> History | None:
         with closing(self._open_log(group)) as log:
