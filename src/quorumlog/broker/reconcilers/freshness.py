@@ -37,8 +37,8 @@ class MetadataFreshness:
         self._propose = propose
         self._requeue = requeue
         self._on_confirmed = on_confirmed
-        self._requested = self._begun = self._completed = 0
-        """Numbers of reads."""
+        self._requested = self._begun = self._completed = self._polled = 0
+        """Numbers of reads. ``_polled`` is the last one that :meth:`is_confirmed` has requested."""
         self._completion = asyncio.Event()
         self._occasions: dict[tuple[str, GroupId], tuple[int, int]] = {}
 
@@ -47,7 +47,7 @@ class MetadataFreshness:
         arguments. If not, ``on_confirmed`` is called when it has."""
         known, read = self._occasions.get((purpose, group), (None, 0))
         if known != occasion:
-            read = self._request()
+            read = self._polled = self._request()
             self._occasions[purpose, group] = occasion, read
         return self._completed >= read
 
@@ -79,10 +79,11 @@ class MetadataFreshness:
                 f"this node has applied the metadata through index {metadata.applied_index} of "
                 f"{index}: it moves no replicas and deletes no records until it has caught up"
             )
-        self._completed = self._begun
-        self._occasions = {
-            key: each for key, each in self._occasions.items() if metadata.group(key[1])
-        }
+        is_polled, self._completed = self._polled > self._completed, self._begun
         self._completion.set()
         self._completion.clear()
-        self._on_confirmed()
+        if is_polled:
+            self._occasions = {
+                key: each for key, each in self._occasions.items() if metadata.group(key[1])
+            }
+            self._on_confirmed()
