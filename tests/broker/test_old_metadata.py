@@ -3,17 +3,22 @@
 import asyncio
 import random
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from quorumlog.broker._pb import metadata_pb2 as pb
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.reconcilers.freshness import MetadataFreshness
+from quorumlog.errors import DiskFull
 from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.records import encode_body
 from quorumlog.replication.replica import Replica
-from quorumlog.types import NodeId, RecordData
+from quorumlog.types import GroupId, NodeId, RecordData
 from sim.process import Process
-from support.moving_cluster import TOPIC, MovingCluster
+from support.moving_cluster import SETTINGS, TOPIC, MovingCluster
 
 N1, N2, N3, N4, N5 = (NodeId(f"n{number}") for number in range(1, 6))
 
@@ -125,6 +130,42 @@ def test_a_leader_deletes_no_records_by_a_setting_that_was_changed(
         await cluster.until(lambda: deleted(replica.state_machine) > 0)
 
     MovingCluster(5).run(scenario)
+
+
+def test_retention_frees_a_full_disk_while_the_metadata_has_no_leader() -> None:
+    async def scenario(cluster: MovingCluster) -> None:
+        await cluster.start(N4)
+        await configure(cluster, retention_bytes=100_000)
+        node, replica = cluster.nodes[N4], replica_on(cluster, N4)
+        await cluster.until(lambda: node.metadata.topic(TOPIC).config.retention.is_limited)
+        for voter in (N1, N2, N3):
+            cluster.crash(cluster.nodes[voter])
+        while not replica.is_low_on_space:
+            body = encode_body([RecordData(b"%20000d" % replica.log.last_index)])
+            with suppress(DiskFull):
+                await node.process.context().run(replica.propose, Draft.of(body, 1, Kind.RECORDS))
+        await cluster.until(lambda: not replica.is_low_on_space)
+
+    MovingCluster(4, replace(SETTINGS, disk_bytes=4_000_000)).run(scenario)
+
+
+def test_a_confirmation_triggers_only_reconcilers_that_wait_for_it() -> None:
+    """They check all partitions of the node, and busy retention confirms every second."""
+
+    async def scenario() -> None:
+        triggers: list[None] = []
+        freshness = MetadataFreshness(
+            metadata=MetadataState(),
+            propose=lambda command: asyncio.sleep(0, pb.Result()),
+            requeue=lambda: None,
+            on_confirmed=lambda: triggers.append(None),
+        )
+        assert not freshness.is_confirmed("members", GroupId(1), 1)
+        for _ in range(3):
+            assert (await asyncio.gather(freshness.confirm(), freshness.reconcile()))[0]
+            assert len(triggers) == 1
+
+    asyncio.run(scenario())
 
 
 @in_a_cluster

@@ -85,11 +85,19 @@ class OpenPartitions:
             else:
                 replica.fail(InvariantViolation(f"group {replica.group} is not a partition"))
 
-    async def propose_confirmed(self, deletions: Sequence[Deletion], failed_event: str) -> None:
+    async def propose_confirmed(
+        self, deletions: Sequence[Deletion], failed_event: str, *, is_urgent: bool = False
+    ) -> None:
         """Propose the ``deletions`` whose settings are still in force. So no record is deleted by
-        a setting that an operator had changed before this call."""
-        if not deletions or not await self._confirm():
+        a setting that an operator had changed before this call.
+
+        If the settings cannot be confirmed and the call ``is_urgent``, the known ones count."""
+        if not deletions:
             return
+        if not await self._confirm():
+            if not is_urgent:
+                return
+            _log.warning("retention_not_confirmed", partitions=len(deletions))
         for (_, config, replica, _), term, propose in deletions:
             if self._metadata.group(replica.group) is None or replica.core.term != term:
                 continue

@@ -106,7 +106,9 @@ class RetentionReconciler:
         for partition in self.partitions:
             with self.partitions.isolated(partition.replica, "retention_failed"):
                 is_busy |= await self._delete_due_in(partition, deletions)
-        await self.partitions.propose_confirmed(deletions, "retention_failed")
+        # Partitions accept records without the metadata's leader, but not with a full disk.
+        is_full = self._host.space.is_low
+        await self.partitions.propose_confirmed(deletions, "retention_failed", is_urgent=is_full)
         return is_busy
 
     async def _delete_due_in(self, partition: OpenPartition, deletions: list[Deletion]) -> bool:
