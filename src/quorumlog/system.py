@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any, TypeVar
 
 from quorumlog.errors import ConfigError
 from quorumlog.ports import Space
@@ -271,6 +271,16 @@ def sync_descriptor(descriptor: int) -> None:
         else:
             return
     os.fsync(descriptor)
+
+
+def file_in_memory(name: str) -> IO[bytes]:
+    """Return a new file without a path. Without ``memfd_create`` and /dev/shm, it is on disk."""
+    if hasattr(os, "memfd_create"):  # builds of Python for old C libraries, as conda's, lack it
+        return open(os.memfd_create(name), "r+b")
+    # Not at the top: it imports shutil.
+    import tempfile
+
+    return tempfile.TemporaryFile(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)
 
 
 def require_posix(what: str) -> None:

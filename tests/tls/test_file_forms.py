@@ -146,11 +146,30 @@ def test_other_formats_are_named(openssl, usual, files):
         assert getattr(tls, name) in str(raised.value)
 
 
+def test_a_certificate_with_trust_settings_is_shown_but_not_trusted(tmp_path):
+    openssl = OpenSsl(tmp_path)
+    openssl.issue("authority", "ca")
+    node = openssl.issue("node", "node", "ca")
+    plain = NodeCertificates(node).current().pem
+    (tmp_path / "node.pem").write_bytes(openssl("x509 -in node.pem -addtrust serverAuth"))
+    assert NodeCertificates(node).current().pem == plain
+    (tmp_path / "ca.pem").write_bytes(openssl("x509 -in ca.pem -addreject clientAuth"))
+    with pytest.raises(ConfigError, match="only: TRUSTED CERTIFICATE"):
+        NodeCertificates(node)
+
+
+@pytest.mark.skipif(not os.access("/dev/shm", os.W_OK), reason="needs Linux")
+def test_a_python_without_memfd_create_needs_no_temporary_directory(usual, files, monkeypatch):
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    monkeypatch.setattr("tempfile.tempdir", os.devnull)
+    assert NodeCertificates(files(usual)).current().pem == usual
+
+
 def test_a_system_without_files_in_memory_keeps_no_copy_of_the_key(
     usual, files, monkeypatch, tmp_path_factory
 ):
     temporary: Path = tmp_path_factory.mktemp("temporary")
-    monkeypatch.delattr(os, "memfd_create", raising=False)
+    monkeypatch.setattr("quorumlog.tls.contexts._DESCRIPTORS", str(temporary / "no-proc"))
     monkeypatch.setattr("tempfile.tempdir", str(temporary))
     assert NodeCertificates(files(usual)).current().pem == usual
     assert not any(temporary.iterdir())

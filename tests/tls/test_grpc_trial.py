@@ -43,7 +43,7 @@ def test_a_key_that_grpc_cannot_use_is_named_and_replaces_no_other(openssl, kind
     old, new = certificates.current(), openssl.issue(role, "own", "ca", key)
     assert certificates.current(WAIT_S) is old
     with pytest.raises(ConfigError, match=f"own.pem has a kind of key .*{key}: use") as raised:
-        kind(new)
+        kind(new).try_with_grpc()
     assert certificates.refusal == str(raised.value)
 
 
@@ -59,7 +59,7 @@ def test_the_keys_that_messages_recommend_work(openssl, kind, role):
 def test_the_key_of_an_authority_is_named(openssl, kind, role):
     openssl.issue("authority", "ca", key="secp256k1")
     with pytest.raises(ConfigError, match=r"an authority of .*own.pem has .*secp256k1"):
-        kind(openssl.issue(role, "own", "ca"))
+        kind(openssl.issue(role, "own", "ca")).try_with_grpc()
 
 
 def test_a_short_key_is_named(openssl):
@@ -113,6 +113,30 @@ async def test_a_node_serves_on_after_a_change_to_a_key_that_grpc_cannot_use(ope
         openssl.issue("node", "node", "ca", "Ed25519")
         async with AsyncClient(node.address, tls=client) as connected:
             assert await connected.list_topics() == []
+
+
+async def test_the_key_of_a_client_matters_only_if_a_node_asks_for_it(openssl, tmp_path):
+    settings = settings_of(openssl.issue("node", "node", "ca"))
+    tls = openssl.issue("client", "client", "ca", "Ed25519")
+    (keys := tmp_path / "gossip.json").write_text(f'["{"A" * 43}="]')
+    keys.chmod(0o600)
+    async with (
+        MemoryNode(**settings, auth_mode="tokens", gossip_keys=str(keys)) as node,
+        AsyncClient(node.address, tls=tls) as client,
+    ):
+        assert await client.list_topics() == []
+    assert "cannot use, Ed25519" in Certificates(tls).own_problem()
+    with pytest.raises(ConfigError, match="Ed448"):  # gRPC cannot even load it
+        AsyncClient("127.0.0.1:1", tls=openssl.issue("client", "client", "ca", "Ed448"))
+
+
+def test_a_trial_without_a_result_prevents_only_the_start_with_an_unusual_key(openssl, monkeypatch):
+    monkeypatch.setattr(grpc_trial, "_TIMEOUT_S", 0)
+    with capture_logs() as logs:
+        NodeCertificates(openssl.issue("node", "own", "ca")).try_with_grpc()
+    assert [each["event"] for each in logs] == ["certificates_not_tried"]
+    with pytest.raises(ConfigError, match="P-521"):
+        NodeCertificates(openssl.issue("node", "own", "ca", "P-521")).try_with_grpc()
 
 
 def test_refused_files_are_tried_and_logged_once_and_not_by_the_caller(openssl, monkeypatch):

@@ -18,16 +18,16 @@ import mmap
 import os
 import signal
 import sys
-import tempfile
 import threading
 from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import IO, ClassVar, Final
+from typing import ClassVar, Final
 
 from quorumlog.affinity import at_fork
 from quorumlog.client.nodes import Nodes
 from quorumlog.logger import get_logger
+from quorumlog.system import file_in_memory
 from quorumlog.tls.settings import Tls
 
 _log = get_logger(__name__)
@@ -170,7 +170,7 @@ class _Process:
         if sys.platform != "linux" or hasattr(sys, "frozen") or not name.startswith("python"):
             raise OSError(f"it needs the command python on Linux, not {name!r} on {sys.platform}")
         with ExitStack() as descriptors:
-            memory = descriptors.enter_context(_file_in_memory()).fileno()
+            memory = descriptors.enter_context(file_in_memory("quorumlog-leases")).fileno()
             os.ftruncate(memory, MEMORY_BYTES)
             self.memory = memoryview(mmap.mmap(memory, MEMORY_BYTES)).cast("q")
             reader, self._input = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -250,13 +250,6 @@ class _Process:
                     os.waitpid(self.pid, 0)
             self._has_ended = True
             os.close(self._input)
-
-
-def _file_in_memory() -> IO[bytes]:
-    if hasattr(os, "memfd_create"):
-        return open(os.memfd_create("quorumlog-leases"), "r+b")
-    # Builds of Python for old C libraries, as those of conda, lack the call.
-    return tempfile.TemporaryFile(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)
 
 
 def _module_path() -> str:

@@ -10,7 +10,7 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from quorumlog.errors import ConfigError
+from quorumlog.errors import ConfigError, Unavailable
 from quorumlog.lifetimes import Lifetime, in_use
 from quorumlog.logger import get_logger
 from quorumlog.rate_limit import RateLimit
@@ -59,8 +59,9 @@ class Certificates:
         self._last_trial: tuple[Pem, str] | None = None
         self._reloading = threading.Lock()
         self._thread: threading.Thread | None = None
-        # With a usual key, the first connection is the trial, and its diagnosis names the cause.
-        if _key_problem(self._loaded, files):
+        # A key that gRPC can load does no harm if nodes ask for no certificate. If they do, the
+        # diagnosis of the first connection names the cause.
+        if files.cert and self._loaded.chain[0].key_kind not in _AUTHORITY_KEYS:
             self.try_with_grpc()
 
     def current(self, wait_s: float = 0.0) -> Loaded:
@@ -96,7 +97,7 @@ class Certificates:
                     self._check_with_grpc(loaded)
                     self._loaded = loaded
                     _log.info("certificates_reloaded", cert=self.files.cert, ca=self.files.ca)
-            except ConfigError as error:
+            except (ConfigError, Unavailable) as error:
                 refusal = str(error)
                 if (source, refusal) != (self._checked, self.refusal):
                     hint = "the old ones remain in use"
@@ -105,8 +106,14 @@ class Certificates:
             self._retry_at_s = time.monotonic() + _RETRY_S if refusal else inf
 
     def try_with_grpc(self) -> None:
-        """Raise ConfigError unless a handshake of gRPC works with the files in use. This blocks."""
-        self._check_with_grpc(self._loaded)
+        """Raise ConfigError if gRPC cannot use the files in use. This blocks."""
+        try:
+            self._check_with_grpc(self._loaded)
+        except Unavailable as error:
+            if problem := _key_problem(self._loaded, self.files):
+                raise ConfigError(problem) from error
+            # There are no older files, and a service is not started again after a ConfigError.
+            _log.warning("certificates_not_tried", error=str(error), hint="they are used anyway")
 
     def server_name(self, host: str) -> str:
         """Return the name that the certificate of the node at ``host`` must have."""
@@ -129,7 +136,7 @@ class Certificates:
             if error := self._refusal_by_openssl(loaded):
                 return f"{self.files.cert} {problem_of(error, NODE_NAME, self.files)}"
             self._check_with_grpc(loaded)
-        except ConfigError as error:
+        except (ConfigError, Unavailable) as error:
             return str(error)
         return ""
 
@@ -145,7 +152,8 @@ class Certificates:
         return load(source, self.files)
 
     def _check_with_grpc(self, loaded: Loaded) -> None:
-        """Raises ConfigError. A trial is repeated only if it has had no result."""
+        """Raises ConfigError, or Unavailable if the trial has no result. Only then is it
+        repeated."""
         if not self.files.cert:
             return
         tried = self._last_trial
@@ -153,7 +161,7 @@ class Certificates:
             try:
                 tried = self._last_trial = loaded.pem, self._try(loaded)
             except (OSError, RuntimeError) as error:
-                raise ConfigError(f"{self.files.cert} cannot be tried now: {error}") from error
+                raise Unavailable(f"{self.files.cert} cannot be tried now: {error}") from error
         if failure := tried[1]:
             raise ConfigError(
                 _key_problem(loaded, self.files)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorumlog.errors import ConfigError
+from quorumlog.system import file_in_memory
 from quorumlog.tls.pem import Certificate, Pem, authorities_of, certificates_in, joined, key_in
 from quorumlog.tls.settings import Tls
 
@@ -53,7 +54,8 @@ def load(source: Pem, files: Tls) -> Loaded:
     except ssl.SSLError as error:
         raise ConfigError(f"a certificate in {files.ca} is damaged: copy the file again") from error
     if files.cert:
-        shown, key = certificates_in(source.cert, files.cert), key_in(source.key, files.key)
+        shown = certificates_in(source.cert, files.cert, are_shown=True)
+        key = key_in(source.key, files.key)
         own, *others = _own_first(shown, key, files)
         pem = Pem(pem.ca, joined([own, *others]), key)
         chain = [own, *_needed(authorities_of(own, [*others, *trusted]), trusted)]
@@ -118,8 +120,8 @@ def _needed(authorities: list[Certificate], trusted: list[Certificate]) -> list[
 @contextlib.contextmanager
 def _as_file(contents: bytes) -> Iterator[str]:
     """The module ssl reads a key only from a file. On Linux, this one is only in memory."""
-    if hasattr(os, "memfd_create") and os.path.isdir(_DESCRIPTORS):
-        with open(os.memfd_create("quorumlog-tls"), "wb") as file:
+    if os.path.isdir(_DESCRIPTORS):
+        with file_in_memory("quorumlog-tls") as file:
             file.write(contents)
             file.flush()
             yield f"{_DESCRIPTORS}/{file.fileno()}"

@@ -17,6 +17,7 @@ import grpc
 from quorumlog.tls.pem import Pem
 
 _TIMEOUT_S: Final = 30.0
+_GRACE_S: Final = 1.0
 _ABSTRACT: Final = "unix-abstract:"
 _OPTIONS: Final = (
     ("grpc.enable_http_proxy", 0),
@@ -76,7 +77,8 @@ def _try(pem: Pem, connect: Callable[[str], str]) -> str:
             raise OSError("gRPC cannot connect to itself on this machine")
         return failure
     finally:
-        server.stop(None).wait(_TIMEOUT_S)
+        # Without a grace period, gRPC may write an error to stderr.
+        server.stop(_GRACE_S).wait(_TIMEOUT_S)
 
 
 def _bind(add_port: Callable[[str], int]) -> str:

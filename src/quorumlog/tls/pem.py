@@ -64,10 +64,15 @@ class Certificate(NamedTuple):
     key_kind: str
 
 
-def certificates_in(data: bytes, path: str) -> list[Certificate]:
-    """Return at least one certificate. Raises ConfigError."""
+def certificates_in(data: bytes, path: str, *, are_shown: bool = False) -> list[Certificate]:
+    """Return at least one certificate. Raises ConfigError.
+
+    Args:
+        are_shown: they are not trusted, so OpenSSL's settings of trust can be dropped.
+    """
+    labels = (*_CERTIFICATES, "TRUSTED CERTIFICATE") if are_shown else _CERTIFICATES
     found = []
-    for _, body in _blocks(data, path, _CERTIFICATES, "certificates", "x509"):
+    for _, body in _blocks(data, path, labels, "certificates", "x509"):
         try:
             found.append(_certificate(_decode(body)))
         except (ValueError, IndexError, TypeError) as error:
@@ -149,7 +154,9 @@ def _encode(label: str, der: bytes) -> bytes:
 
 def _certificate(der: bytes) -> Certificate:
     """Decode the fields of RFC 5280, section 4.1."""
-    signed = next(_elements(next(_elements(der), b"")), b"")
+    contents = next(_elements(der), b"")
+    der = der[: der.index(contents) + len(contents)]  # settings of trust may follow
+    signed = next(_elements(contents), b"")
     fields = list(_elements(signed))
     has_version = signed[0] == 0xA0
     _, _, issuer, validity, subject, key = fields[has_version : has_version + 6]
