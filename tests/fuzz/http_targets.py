@@ -94,9 +94,12 @@ def _check_host(data: bytes) -> None:
 
 def _check_tags(data: bytes) -> None:
     with suppress(Refusal):
-        found = Preconditions.of({"if-match": data.decode("latin-1")})
+        found = Preconditions.of("PUT", {"if-match": data.decode("latin-1")})
         expect(bool(found.match), "a header is never taken for an absent one")
-        expect(Preconditions.of({"if-match": ",".join(found.match)}) == found, "the tags are kept")
+        expect(
+            Preconditions.of("PUT", {"if-match": ",".join(found.match)}) == found,
+            "the tags are kept",
+        )
 
 
 HTTP_TARGETS: Final = (

@@ -126,7 +126,6 @@ async def test_what_cannot_be_checked_is_refused(api, key):
     for headers in [
         *({"If-Match": each} for each in ("", tag.strip('"'), f"*, {tag}", f"{tag} {tag}")),
         {"If-None-Match": "7"},
-        {"If-Unmodified-Since": "Thu, 01 Jan 1970 00:00:00 GMT"},
         {"Content-Range": "bytes 0-0/5"},
     ]:
         status, error = await api.error(f"PUT {key}", b"x", headers)
@@ -134,11 +133,15 @@ async def test_what_cannot_be_checked_is_refused(api, key):
     assert await api(f"GET {key}?raw") == b"first"
 
 
+async def test_a_date_is_ignored_because_no_resource_has_one(api, key):
+    await put(api, key, If_Unmodified_Since="Thu, 01 Jan 1970 00:00:00 GMT")
+
+
 async def test_no_other_route_ignores_a_precondition(api):
     for route in ROUTES:
         if not route.has_etag and (route.method != "GET" or route.streams):
             path = route.path.removeprefix("/v1").replace("{", "").replace("}", "")
-            for name in ("If-Match", "If-None-Match"):
+            for name in ("If-Match",) if route.streams else ("If-Match", "If-None-Match"):
                 status, error = await api.error(f"{route.method} {path}", b"", {name: "*"})
                 assert (status, f"cannot check {name}" in error) == (400, True), route.path
 
@@ -161,6 +164,8 @@ async def test_a_resource_without_an_etag_matches_only_the_asterisk(node, path):
         ("If-Match: *", "200"),
         ('If-None-Match: "a"', "200"),
         ("If-None-Match: *", "304"),
+        ("If-None-Match: 0", "200"),
+        ("If-None-Match;", "200"),  # empty
     ]:
         assert (await curl(node, path, "-H", header)).endswith(status)
 

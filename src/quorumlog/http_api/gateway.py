@@ -127,18 +127,16 @@ def _parse_head(route: Route, request: Request, in_path: Given) -> dict[Paramete
 
 def _preconditions(route: Route, request: Request) -> Preconditions:
     """Refuse those that the route cannot check, so that no caller relies on one."""
-    refused = []
-    if route.streams or (route.method != "GET" and not route.has_etag):
-        refused += [IF_MATCH, IF_NONE_MATCH]
-    if route.method != "GET" and IF_MATCH.lower() not in request.headers:
-        refused.append("If-Unmodified-Since")
+    refused = [IF_MATCH] if route.streams else []
+    if route.method != "GET" and not route.has_etag:
+        refused = [IF_MATCH, IF_NONE_MATCH]
     for name in refused:
         if name.lower() in request.headers:
             raise InvalidArgument(
-                f"this route cannot check {name}: only the keys of tables have ETags, and nothing "
-                "has a date. Use the parameters of the route, such as expected_version"
+                f"this route cannot check {name}: only the keys of tables have ETags. Use the "
+                "parameters of the route, such as expected_version"
             )
-    return Preconditions.of(request.headers)
+    return Preconditions.of(request.method, request.headers)
 
 
 async def _read_body(route: Route, request: Request) -> bytes:

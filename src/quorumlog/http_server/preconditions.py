@@ -23,9 +23,16 @@ class Preconditions(NamedTuple):
     none_match: tuple[str, ...]
 
     @staticmethod
-    def of(headers: Mapping[str, str]) -> "Preconditions":
+    def of(method: str, headers: Mapping[str, str]) -> "Preconditions":
         """Raises Refusal."""
-        return Preconditions(_tags(headers, IF_MATCH), _tags(headers, IF_NONE_MATCH))
+        match = _tags(headers, IF_MATCH)
+        try:
+            return Preconditions(match, _tags(headers, IF_NONE_MATCH))
+        except Refusal:
+            if method not in ("GET", "HEAD"):
+                raise
+            # Some callers send an empty one, or any text to pass caches. It can only save a body.
+            return Preconditions(match, ())
 
     def failing(self, tag: str | None) -> str:
         """Return the name of the first header whose condition is false, or ``""``.

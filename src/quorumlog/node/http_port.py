@@ -108,7 +108,7 @@ class HttpPaths:
         if request.method not in ("GET", "HEAD"):
             refusal = text_response(HTTPStatus.METHOD_NOT_ALLOWED, "the method must be GET or HEAD")
             return refusal._replace(headers=(("Allow", "GET, HEAD"),))
-        return Preconditions.of(request.headers).applied_to(await get(request))
+        return Preconditions.of(request.method, request.headers).applied_to(await get(request))
 
     async def _metrics(self, request: Request) -> Response:
         try:
