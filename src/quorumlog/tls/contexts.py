@@ -3,6 +3,7 @@
 import contextlib
 import os
 import ssl
+import sys
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -120,7 +121,7 @@ def _needed(authorities: list[Certificate], trusted: list[Certificate]) -> list[
 @contextlib.contextmanager
 def _as_file(contents: bytes) -> Iterator[str]:
     """The module ssl reads a key only from a file. On Linux, this one is only in memory."""
-    if os.path.isdir(_DESCRIPTORS):
+    if sys.platform == "linux" and os.path.isdir(_DESCRIPTORS):
         with file_in_memory("quorumlog-tls") as file:
             file.write(contents)
             file.flush()
