@@ -165,6 +165,11 @@ async def test_without_any_node_a_call_fails_soon_and_says_what_to_do() -> None:
         with pytest.raises(Unavailable, match="no quorumlog node answers"):
             await client.offsets("t")
         assert asyncio.get_running_loop().time() - start_s < 11
+        for call in (client.fetch("t", 0, 0), client.table("config").put("key", b"")):
+            with pytest.raises(Unavailable) as raised:
+                await call
+            assert str(raised.value).count("no quorumlog node answers") == 1
+            assert re.findall(r"after [\d.]+ s", str(raised.value)) in ([], ["after 5 s"])
 
 
 @simulated

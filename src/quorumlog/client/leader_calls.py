@@ -205,11 +205,11 @@ class LeaderCalls:
                     return await self._routes.identify(topic)
                 except QuorumlogError as error:
                     delay_s = backoff.next_s()
-                    limit_s = start_s + self._nodes.retry_budget_s(timeout_s)
+                    limit_s = self._nodes.retry_budget_s(timeout_s)
                     if not can_retry(error):
                         raise
-                    if clock.time() + delay_s >= limit_s:
-                        raise gave_up(error, timeout_s) from error
+                    if clock.time() + delay_s >= start_s + limit_s:
+                        raise gave_up(error, limit_s) from error
                 await asyncio.sleep(delay_s)
 
     async def in_one_topic(

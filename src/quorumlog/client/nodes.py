@@ -240,11 +240,11 @@ class Nodes:
         if self._tls_cause:
             # The last attempt may have been at a node that is down.
             return tls_failure(self._tls_cause)
+        advice = "check that one runs there (`quorumlog serve`) and that the address is right"
+        if advice in str(last_error):  # from the search for a leader
+            return last_error
         tried = ", ".join(self._servers)
-        return Unavailable(
-            f"no quorumlog node answers at {tried} ({last_error}): "
-            "check that one runs there (`quorumlog serve`) and that the address is right"
-        )
+        return Unavailable(f"no quorumlog node answers at {tried} ({last_error}): {advice}")
 
     def abandon(self) -> None:
         """Refuse further calls without closing the connections."""
