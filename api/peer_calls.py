@@ -117,7 +117,9 @@ class GrpcPeerCalls:
         )
         try:
             await self.call(address, "RequireLevel", request)
-        except Unavailable as error:
+        except (Unavailable, OutcomeUnknown) as error:
+            if error.is_answer:
+                raise
             raise Unavailable(f"no response at {address}") from error
 
     async def replacements(self, peer: NodeId) -> Sequence[Replacement]:

@@ -1,5 +1,6 @@
 """The feature level of running nodes: where it begins, how it is raised, and what is stored."""
 
+import asyncio
 import errno
 import json
 from contextlib import AsyncExitStack
@@ -21,6 +22,7 @@ from quorumlog.errors import (
     UnusableDirectory,
 )
 from quorumlog.log.batch import Draft, Kind
+from quorumlog.node.peer_port import NodePeerPort
 from quorumlog.node.storage import DataDirectory
 from quorumlog.system import SystemDisk
 from support.scrapes import node_in
@@ -86,6 +88,17 @@ async def test_a_raise_needs_every_node_and_a_refused_one_leaves_no_trace(tmp_pa
         await c.wait_ready(60)
         await until(lambda: is_raised(client))
         assert [format_of(node) for node in (a, b, c)] == [2, 2, 2]
+
+
+@pytest.mark.slow
+async def test_a_raise_names_a_node_that_is_silent(tmp_path, monkeypatch):
+    monkeypatch.setattr(NodePeerPort, "require_level", lambda *_: asyncio.Event().wait())
+    async with AsyncExitStack() as stack:
+        a, b = await start(stack, tmp_path, ["0.2", "0.2"])
+        client = await stack.enter_async_context(AsyncClient(a.address))
+        with pytest.raises(UnsafeChange, match=r"but [ab] does not \(no response at"):
+            await client.raise_feature_level()
+        assert [format_of(node) for node in (a, b)] == [1, 1]
 
 
 async def is_raised(client):

@@ -46,6 +46,9 @@ MAX_STATUS_NODES: Final = 8
 """Maximum number of nodes that are asked for the state of the cluster, if the first one does not
 know it."""
 
+_RAISE_S: Final = 10.0
+"""Before it raises the feature level, the leader waits twice for up to 5 s for the other nodes."""
+
 TRANSFER_S: Final = 5.0
 """A leader that transfers its leadership responds when the new leader is elected, or after this
 time."""
@@ -468,12 +471,15 @@ class AdminClient:
         Raises:
             UnsafeChange: a node is down or runs an earlier release.
         """
-        answer = await self._nodes.write(
-            ADMIN_SERVICE + "RaiseFeatureLevel",
-            pb.RaiseFeatureLevelRequest(),
-            pb.RaiseFeatureLevelResponse,
-            self._request_timeout_s,
-        )
+        with Doubt() as doubt:
+            answer = await self._nodes.call(
+                ADMIN_SERVICE + "RaiseFeatureLevel",
+                pb.RaiseFeatureLevelRequest(),
+                pb.RaiseFeatureLevelResponse,
+                self._request_timeout_s,
+                doubt,
+                _RAISE_S,
+            )
         return answer.feature_level
 
     async def transfer_leadership(

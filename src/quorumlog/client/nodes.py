@@ -171,6 +171,7 @@ class Nodes:
         response_type: type[MessageT],
         timeout_s: float,
         doubt: Doubt | None = None,
+        held_s: float = 0.0,
     ) -> MessageT:
         """Send an idempotent request to one node after the other until one responds.
 
@@ -179,10 +180,11 @@ class Nodes:
 
         Args:
             doubt: that of a write. It gets the error of each attempt.
+            held_s: a node may wait for this time before it responds.
         """
         self.affinity.check_loop(asyncio.get_running_loop())
         with self.clock as clock:
-            return await self._call(clock, method, request, response_type, timeout_s, doubt)
+            return await self._call(clock, method, request, response_type, timeout_s, doubt, held_s)
 
     async def write(
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
@@ -199,6 +201,7 @@ class Nodes:
         response_type: type[MessageT],
         timeout_s: float,
         doubt: Doubt | None,
+        held_s: float,
     ) -> MessageT:
         start_s = clock.time()
         deadline_s = start_s + timeout_s
@@ -207,7 +210,7 @@ class Nodes:
         too_old: NodeTooOld | None = None
         while True:
             for address in self.candidates():
-                limit_s = attempt_limit_s(rounds, deadline_s - clock.time())
+                limit_s = attempt_limit_s(rounds, deadline_s - clock.time(), held_s)
                 try:
                     return await self.call_once(address, method, request, response_type, limit_s)
                 except NodeTooOld as error:
