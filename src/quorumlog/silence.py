@@ -48,7 +48,7 @@ class SilenceWatch:
             self._timer.cancel()
 
     def _check(self) -> None:
-        if sys.platform != "linux":
+        if sys.platform != "linux" or not hasattr(socket, "TCP_INFO"):
             return
         try:
             info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
