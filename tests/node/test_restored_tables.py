@@ -164,6 +164,20 @@ def test_an_embedded_table_continues_above_its_lost_revisions(tmp_path, monkeypa
     assert numbers()[1] > last[1]
 
 
+def test_an_embedded_table_that_was_empty_continues_above_its_lost_revisions(tmp_path):
+    table = tmp_path / "tables/1-t"
+    with quorumlog.open_tables(tmp_path / "tables") as tables:
+        with pytest.raises(ComparisonFailed):
+            tables.table("t").put("k", b"", if_revision=1)
+        quorumlog.backup(table, tmp_path / "backup")
+        lost = tables.table("t").put("k", b"")
+    shutil.rmtree(table)
+    quorumlog.restore(tmp_path / "backup", table)
+    with quorumlog.open_tables(tmp_path / "tables") as tables:
+        assert tables.table("t").put("k", b"") > lost
+    assert quorumlog.restore(tmp_path / "backup", tmp_path / "1-log").end_offset == 0
+
+
 @pytest.mark.slow
 async def test_a_restored_table_is_replicated_compacted_and_read_at_a_follower(tmp_path):
     async def is_compacted():

@@ -1,7 +1,9 @@
 """``quorumlog.backup`` and ``quorumlog.restore``: copies of a log that may be in use."""
 
+import os
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 
 from quorumlog.embedded.opening import typed_errors
 from quorumlog.errors import KeyMissing
@@ -54,10 +56,16 @@ def restore(backup: PathArgument, target: PathArgument) -> CopiedLog:
     """
     path, copy = real_path("backup", backup), real_path("target", target)
     with typed_errors(copy):
-        return restore_log(SystemDisk(), path, copy, _continue_table)
+        return restore_log(SystemDisk(), path, copy, partial(_continue_table, copy))
 
 
-def _continue_table(directory: str, copied: CopiedLog, backup_ms: int) -> CopiedLog:
+def _is_place_of_table(path: str) -> bool:
+    """``open_tables`` keeps a table in ``NUMBER-NAME``, next to the file ``NUMBER.used``."""
+    parent, name = os.path.split(path)
+    return SystemDisk().exists(f"{parent}/{name.partition('-')[0]}.used")
+
+
+def _continue_table(target: str, directory: str, copied: CopiedLog, backup_ms: int) -> CopiedLog:
     """Skip the lost revisions, if the log is that of a table."""
     # Not at the top: a backup does not need the engine of tables.
     from quorumlog.tables.restoring import LostTime, is_table, skip_lost_revisions
@@ -68,7 +76,7 @@ def _continue_table(directory: str, copied: CopiedLog, backup_ms: int) -> Copied
     except KeyMissing:
         return copied  # embedded tables are not encrypted
     with closing(log):
-        if not is_table(log):
+        if not (is_table(log) if log.end_offset else _is_place_of_table(target)):
             return copied
         skip_lost_revisions(log, log.last_term, LostTime(backup_ms, clock.wall_ms()))
         log.advance_commit_floor(log.last_index)
