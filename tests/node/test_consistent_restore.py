@@ -9,6 +9,7 @@ import json
 import shutil
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
+from operator import methodcaller
 from pathlib import Path
 from typing import Any
 
@@ -223,7 +224,8 @@ def test_a_transaction_for_a_topic_that_the_metadata_lacks_is_left_out(
     paths = mixed(backups, tmp_path, ["the metadata"])
     restored = restore_node(paths, tmp_path / "new")
     assert restored.is_consistent
-    assert [note.partition(" [")[0] for note in restored.notes] == ["accounts: left out offsets"]
+    note, _advice = restored.notes
+    assert note.startswith("accounts: left out offsets")
     kept = restore_node(paths, tmp_path / "all", keep_all=True)
     assert not kept.is_consistent
     assert "accounts: has transactions with parts for partitions that" in notes_of(kept)
@@ -257,6 +259,60 @@ def test_a_tail_that_no_majority_of_the_backups_has_is_not_trusted(tmp_path: Pat
     for nodes, end in (("abc", 7), ("ab", 9)):
         paths = [str(tmp_path / node) for node in nodes]
         assert Backups(SystemDisk(), paths).majority_end(partition) == end
+
+
+async def test_old_backups_of_other_replicas_do_not_discredit_an_idle_partition(
+    tmp_path: Path,
+) -> None:
+    """No later batch of the inputs records that the last one is committed."""
+    old = tmp_path / "old"
+    async with running(old / "node") as client:
+        for topic in ("inputs", "copies"):
+            await client.create_topic(topic, partitions=1)
+        await asyncio.to_thread(back_up_node, old / "node", old / "early")
+        await append(client, "inputs", b"a")
+        async with (
+            client.group_consumer("inputs", "copiers", auto_commit_s=None) as consumer,
+            consumer.transaction() as outputs,
+        ):
+            outputs.append("copies", (await anext(consumer)).value)
+        await delivered(client, "copies", [b"a"])
+        await asyncio.to_thread(back_up_node, old / "node", old / "late")
+    early, late = mixed(old, tmp_path, [])
+    written_ms = json.loads((early / "backup.json").read_text())["created_ms"]
+    for idle_ms, is_trusted in ((1, False), (3_600_000, True)):
+        edit_manifest(late, methodcaller("update", point_ms=written_ms + idle_ms))
+        restored = restore_node([early, late], tmp_path / str(idle_ms))
+        assert ("copies/0: left out" not in notes_of(restored)) == is_trusted
+
+
+def test_a_restore_that_leaves_out_records_names_the_first_backup_and_the_way_to_keep_them(
+    backups: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    early, late = mixed(backups, tmp_path, ["inputs"])
+    ended_ms = json.loads((early / "backup.json").read_text())["created_ms"]
+    edit_manifest(late, lambda each: each.update(created_ms=ended_ms + 7_200_000))
+    advice = restore_node([late, early], tmp_path / "new").notes[-1]
+    assert f"{early} is 120 min older than {late}" in advice
+    assert "--keep-all" in advice
+    assert "restore_went_back" in caplog.text
+
+
+def test_with_keep_all_no_checkpoint_moves_back(backups: Path, tmp_path: Path) -> None:
+    paths = mixed(backups, tmp_path, ["plain"])
+    assert restore_node(paths, tmp_path / "new", keep_all=True).notes == ()
+
+
+@pytest.mark.slow
+async def test_clients_are_told_the_time_of_the_oldest_backup_in_use(
+    backups: Path, tmp_path: Path
+) -> None:
+    restore_node([backups / "early", backups / "late"], tmp_path / "new")
+    async with running(tmp_path / "new") as client:
+        restored = (await client.cluster_status()).restored
+    assert (
+        restored.backup_ms == json.loads((backups / "late/backup.json").read_text())["created_ms"]
+    )
 
 
 @pytest.mark.slow

@@ -83,7 +83,8 @@ def _print_backup(context: CliContext, target: str, copied: "CopiedLog | NodeBac
 @click.option(
     "--keep-all",
     is_flag=True,
-    help="Restore all records of the backups, even if transactions are then incomplete.",
+    help="Restore all records and checkpoints of the backups, even if transactions are then "
+    "incomplete.",
 )
 @json_option
 @pass_context

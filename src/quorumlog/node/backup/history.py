@@ -43,6 +43,10 @@ from quorumlog.types import GroupId
 
 _POSITIONS: Final = keys.POSITION.encode(), keys.REDRIVE.encode()
 
+_IDLE_MS: Final = 60_000
+"""Only the next batch stores that a batch is committed. So a last batch of this age counts as
+committed: a running replica does not keep an uncommitted one for so long."""
+
 
 @dataclass(frozen=True, slots=True)
 class Moment:
@@ -103,7 +107,8 @@ class History:
         self.group = group
         self.topic: Topic = moment.metadata.topic_of(group)
         self.outline = Outline(Place(log.next_index, log.end_offset), log.end_offset)
-        self.committed_end: int = log.find_committed_offset()
+        is_idle = log.last_timestamp_ms + _IDLE_MS < (copy.point_ms or copy.created_ms)
+        self.committed_end: int = log.end_offset if is_idle else log.find_committed_offset()
         self.received: dict[int, int] = {}
         self.sent: dict[tuple[int, int], int] = {}
         self.earlier_checkpoints: dict[str, int] = {}

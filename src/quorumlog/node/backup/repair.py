@@ -49,6 +49,7 @@ class Repair:
         notes: what was changed or could not be repaired, for the operator.
         is_consistent: False if the result is known not to be a state that the cluster could have
             had, or cannot be checked.
+        went_back: whether the backups have records or checkpoints that the result lacks.
     """
 
     def __init__(
@@ -58,10 +59,14 @@ class Repair:
         metadata: MetadataState,
         path_of: Callable[[GroupId], str],
         open_log: Callable[[GroupId], Log],
+        *,
+        keep_all: bool,
     ) -> None:
         """Each partition of ``metadata`` that has a copy was copied to ``path_of`` its group."""
         self.notes: list[str] = []
         self.is_consistent = True
+        self.went_back = False
+        self._keep_all = keep_all
         self._disk = disk
         self._backups = backups
         self._path_of = path_of
@@ -88,7 +93,7 @@ class Repair:
 
     # -- the cut -------------------------------------------------------------------------------
 
-    def cut(self, *, keep_all: bool) -> None:
+    def cut(self) -> None:
         """Read all logs. Unless ``keep_all``, remove their batches after the cut."""
         outlines: dict[int, Outline] = {}
         for group, partition in self._partitions.items():
@@ -104,7 +109,7 @@ class Repair:
                 self._unknown.add(group)
                 self.is_consistent = False
         ends = {group: outline.end for group, outline in outlines.items()}
-        if not keep_all:
+        if not self._keep_all:
             for outline in outlines.values():
                 self._keep_forgotten_parts(outline)
             cut(outlines)
@@ -142,6 +147,7 @@ class Repair:
         shorten(self._disk, self._path_of(group), end.index - 1)
         self._read(group)
         if end.offset < before.offset:
+            self.went_back = True
             self._note(
                 group,
                 f"left out offsets [{end.offset}, {before.offset}), which are newer than the "
@@ -204,7 +210,9 @@ class Repair:
             yield Draft.of(command.encode(), kind=Kind.COMMAND)
         for name, earlier in history.earlier_checkpoints.items():
             offset = max(earlier, log.start_offset)
-            if offset < (present := history.client_state.checkpoints.get(name, 0)):
+            present = history.client_state.checkpoints.get(name, 0)
+            if offset < present and not self._keep_all:
+                self.went_back = True
                 self._note(
                     group,
                     f"moved checkpoint {name!r} back from {present} to {offset}, where it was when "

@@ -29,6 +29,7 @@ from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
+from quorumlog.logger import get_logger
 from quorumlog.node.backup.contents import (
     SCRATCH,
     copy_states,
@@ -47,6 +48,8 @@ from quorumlog.types import METADATA_GROUP, GroupId, NodeId, Term
 
 if TYPE_CHECKING:
     from quorumlog.log.key_ring import KeyRing
+
+_log = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +92,8 @@ def restore_node(
             the nodes had different ones, pass a list. The new node needs only the last of them.
         allow_missing: create partitions that are missing in all backups as empty ones, and keep
             older segments whose key is missing.
-        keep_all: leave out no record, even if the result is then not consistent.
+        keep_all: leave out no record and move no checkpoint back, even if the result is then not
+            consistent.
 
     Raises:
         UnusableDirectory: a directory is not the backup of a node, the backups are of different
@@ -173,6 +177,9 @@ def restore(
 
 
 class _Restore:
+    _lost: LostTime
+    """Set when the metadata has been read."""
+
     def __init__(
         self,
         disk: Disk,
@@ -189,8 +196,6 @@ class _Restore:
         self._allow_missing = allow_missing
         self._backups = Backups(disk, backups)
         self._newest = {group: copy.path for group, copy in self._backups.newest.items()}
-        self._lost = LostTime(self._backups.created_ms, clock.wall_ms())
-        self._info = RestoreInfo(self._backups.cluster_id, *self._lost)
 
     def run(self, data_dir: str, *, keep_all: bool) -> RestoredNode:
         disk = self._disk
@@ -208,17 +213,26 @@ class _Restore:
             is_table = {
                 each.group: topic.config.table for topic in topics for each in topic.partitions
             }
+            self._lost = LostTime(self._backups.created_ms(is_table), self._clock.wall_ms())
             for group in is_table:
                 if group in self._newest:
                     self._copy_partition(group, cluster)
             open_log = partial(self._open, cluster)
-            repair = Repair(disk, self._backups, metadata, cluster.path_of, open_log)
-            repair.cut(keep_all=keep_all)
+            repair = Repair(
+                disk, self._backups, metadata, cluster.path_of, open_log, keep_all=keep_all
+            )
+            repair.cut()
             for group in is_table:
                 if group in self._newest or is_table[group]:
                     self._take_over(group, cluster, repair, is_table=is_table[group])
             cluster.finish(self._continued(metadata_snapshot.decode(metadata.snapshot())), end)
             destination.finish()
+        notes = sorted(repair.notes)
+        if repair.went_back:
+            advice = "to keep all records and checkpoints, restore again with --keep-all"
+            notes.append(f"{gap}: {advice}" if (gap := self._backups.gap) else advice)
+            # A program that was written for release 0.2 does not read the notes.
+            _log.warning("restore_went_back", hint=notes[-1])
         return RestoredNode(
             cluster.node_id,
             cluster.cluster_id,
@@ -226,7 +240,7 @@ class _Restore:
             len(is_table),
             missing,
             is_consistent=repair.is_consistent,
-            notes=tuple(sorted(repair.notes)),
+            notes=tuple(notes),
         )
 
     def _find_missing(self, topics: Sequence[Topic]) -> tuple[str, ...]:
@@ -252,7 +266,7 @@ class _Restore:
             metadata,
             next_group=max(metadata.next_group, max(self._newest) + 1) + SKIPPED_GROUPS,
             next_producer_id=self._lost.number_after(metadata.next_producer_id),
-            restored=self._info,
+            restored=RestoreInfo(self._backups.cluster_id, *self._lost),
         )
 
     def _copy_partition(self, group: GroupId, cluster: NewCluster) -> None:

@@ -1,9 +1,9 @@
 """Tells from the manifests of backups which copy of each partition to use, and how far to trust it.
 
-docs/reference/format.md describes the manifest. Those of releases 0.1 and 0.2 lack some fields.
+docs/reference/format.md describes the manifest. Those of release 0.2 lack some fields.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from quorumlog.broker.metadata.model import PartitionInfo
@@ -11,7 +11,7 @@ from quorumlog.errors import UnusableDirectory
 from quorumlog.node.backup.contents import manifest_of
 from quorumlog.node.new_cluster import GROUPS
 from quorumlog.ports import Disk
-from quorumlog.types import GroupId
+from quorumlog.types import METADATA_GROUP, GroupId
 
 _UNKNOWN_DURATION_MS: Final = 3_600_000
 """How long a backup is assumed to have taken if its manifest has only its end."""
@@ -42,7 +42,7 @@ class Backups:
     Attributes:
         newest: the newest copy of each group.
         started_ms: the start of the first backup.
-        created_ms: the end of the first backup.
+        gap: names the first and the last backup, if they are a minute or more apart.
     """
 
     def __init__(self, disk: Disk, paths: Sequence[str]) -> None:
@@ -54,10 +54,14 @@ class Backups:
                 f"{', '.join(clusters.values())} are backups of different clusters: restore the "
                 "backups of one cluster"
             )
-        by_time = sorted(manifests.values(), key=lambda each: each["created_ms"])
-        self._by_node: dict[str, Mapping[str, Any]] = {each["node_id"]: each for each in by_time}
-        self.cluster_id: str = by_time[0]["cluster_id"]
-        self.created_ms: int = by_time[0]["created_ms"]
+        by_time = sorted(manifests, key=lambda path: manifests[path]["created_ms"])
+        self._by_node: dict[str, Mapping[str, Any]] = {
+            manifests[path]["node_id"]: manifests[path] for path in by_time
+        }
+        first, last = by_time[0], by_time[-1]
+        self.cluster_id: str = manifests[first]["cluster_id"]
+        minutes = (manifests[last]["created_ms"] - manifests[first]["created_ms"]) // 60_000
+        self.gap = f"{first} is {minutes:,} min older than {last}" if minutes else ""
         self.started_ms: int = min(
             each.get("started_ms", each["created_ms"] - _UNKNOWN_DURATION_MS)
             for each in self._by_node.values()
@@ -82,6 +86,11 @@ class Backups:
                 )
                 group = GroupId(int(name))
                 self.newest[group] = max(self.newest.get(group, copy), copy)
+
+    def created_ms(self, groups: Iterable[GroupId]) -> int:
+        """The end of the oldest backup that supplies the metadata or one of ``groups``."""
+        used = self.newest.keys() & {METADATA_GROUP, *groups}
+        return min(self.newest[group].created_ms for group in used)
 
     def is_new(self, partition: PartitionInfo) -> bool:
         """Whether a partition without a copy was created after the backups of its nodes."""
