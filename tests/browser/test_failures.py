@@ -3,6 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
+from quorumlog import back_up_node, restore_node
 from quorumlog.testing import Cluster
 
 
@@ -58,6 +59,19 @@ def test_the_cluster_view_shows_what_nodes_report_and_no_removed_node(console, c
     assert console.accessibility_violations() == []
     client.group("shipping").redrive("orders")
     expect(notice).to_have_count(0)
+
+
+def test_the_cluster_view_tells_of_a_restore(console, cluster, tmp_path):
+    console.open("cluster")
+    expect(console.figure("Nodes alive")).to_be_visible()
+    expect(console.text("Restored")).to_have_count(0)
+    cluster_id = back_up_node(cluster.nodes[0].data_dir, tmp_path / "backup").cluster_id
+    restore_node([tmp_path / "backup"], tmp_path / "new/node-1")
+    with Cluster(1, directory=tmp_path / "new", http="auto") as restored:
+        console.origin = f"http://{restored.nodes[0].http_address}"
+        console.open("cluster")
+        expect(console.text("Restored")).to_contain_text(f"from backups of cluster {cluster_id}")
+        console.page.goto("about:blank")
 
 
 def test_the_console_says_that_its_node_is_gone_and_continues_when_it_is_back(console, cluster):

@@ -40,6 +40,7 @@ export interface Cluster {
   partitions_moving: number;
   nodes: ClusterNode[];
   problems: Problem[];
+  restored: { cluster_id: string; backup_ms: number; restore_ms: number } | null;
 }
 
 export interface Problem {

@@ -33,6 +33,7 @@ export function clusterView({ signal }) {
   const { element } = live(signal, load, ([cluster, members]) => [
     h("div", { class: "stack", role: "status" }, problems(cluster)),
     summary(cluster),
+    origin(cluster),
     section(
       "Nodes",
       table("Nodes", nodeColumns(cluster), sorted(cluster.nodes), (node) => node.id),
@@ -45,6 +46,20 @@ export function clusterView({ signal }) {
     h("p", { class: "muted" }, "Cluster id ", text(cluster.cluster_id)),
   ]);
   return [heading("Cluster"), element];
+}
+
+/** @param {Cluster} cluster */
+function origin({ restored }) {
+  return (
+    restored &&
+    h(
+      "p",
+      { class: "muted" },
+      `Restored ${time(restored.restore_ms)} from backups of cluster `,
+      text(restored.cluster_id),
+      `, made ${time(restored.backup_ms)}`,
+    )
+  );
 }
 
 /**
