@@ -1,5 +1,6 @@
 """A restored cluster returns to its replicas, and reports what is missing until then."""
 
+import subprocess
 from contextlib import AsyncExitStack
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import pytest
 import quorumlog
 from quorumlog import AsyncClient, back_up_node, restore_node
 from quorumlog.node import new_cluster
+from support.command_line import COMMAND
 from support.scrapes import node_in, scrape, three_nodes
 from support.waiting import until
 
@@ -68,3 +70,14 @@ def test_a_new_cluster_warns_if_its_partitions_exceed_the_limit_of_open_files(
     monkeypatch.setattr(new_cluster, "descriptor_limit", lambda: limit)
     quorumlog.import_logs({"keyed": tmp_path / "log"}, tmp_path / "node")
     assert ("open_files_needed" in caplog.text) == is_warned
+
+
+@pytest.mark.slow
+def test_the_command_line_prints_the_warning_of_open_files(tmp_path: Path) -> None:
+    quorumlog.open(tmp_path / "log", key_index=True).close()
+    limited = ["sh", "-c", 'ulimit -n 70 && exec "$@"', "sh", *COMMAND]
+    arguments = ["import", "log", "--topic", "keyed", "--data-dir", "node"]
+    result = subprocess.run(
+        [*limited, *arguments], cwd=tmp_path, capture_output=True, text=True, check=True
+    )
+    assert "open_files_needed" in result.stderr

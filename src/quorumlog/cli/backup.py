@@ -125,6 +125,7 @@ def restore(
         return
     from quorumlog.node.backup import restore_node
 
+    print_warnings()
     restored = restore_node(
         sources, target, keys=keys, allow_missing=allow_missing, keep_all=keep_all
     )
@@ -150,6 +151,19 @@ def _print_restored_node(target: str, restored: "RestoredNode") -> None:
             "warning: the cluster never had this state, because the partitions could not be "
             "brought to a common one: check the lines above before programs use it"
         )
+
+
+def print_warnings() -> None:
+    """Print logged warnings on stderr, until the command ends."""
+    import logging
+
+    from quorumlog.logger import ROOT
+
+    logger, handler = logging.getLogger(ROOT), logging.StreamHandler()
+    handler.setLevel(logging.WARNING)
+    handler.setFormatter(logging.Formatter("warning: %(message)s"))
+    logger.addHandler(handler)
+    click.get_current_context().call_on_close(lambda: logger.removeHandler(handler))
 
 
 def print_next_steps(data_dir: str, keys: tuple[str, ...]) -> None:

@@ -4,7 +4,7 @@ from dataclasses import asdict
 
 import click
 
-from quorumlog.cli.backup import print_next_steps
+from quorumlog.cli.backup import print_next_steps, print_warnings
 from quorumlog.cli.connect import CliContext, pass_context
 from quorumlog.cli.log_commands import json_option
 from quorumlog.cli.output import print_json
@@ -49,6 +49,7 @@ def import_(
 
     if not len(sources) == len(topics) == len(set(topics)):
         raise click.UsageError("each DIR needs one --topic with a name of its own")
+    print_warnings()
     imported = import_logs(dict(zip(topics, sources, strict=True)), data_dir, keys=keys)
     if context.json:
         print_json({"directory": data_dir, **asdict(imported)})
