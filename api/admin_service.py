@@ -188,6 +188,8 @@ class AdminService(ClusterChanges):
         """
         view = self._broker.cluster_status()
         metadata = self._broker.known_metadata
+        # Now, because `view` does not have a node that joins during the calls.
+        nodes = nodes_of(view, metadata)
         # Concurrently, because they call other nodes, which may hang.
         states, replacements, problems = await asyncio.gather(
             self._broker.replica_states(may_be_recent=True),
@@ -195,7 +197,6 @@ class AdminService(ClusterChanges):
             self._problems(view),
         )
         summary = ReplicationSummary(self._broker, metadata, states if metadata.nodes() else None)
-        nodes = nodes_of(view, metadata)
         this_node = next((node for node in nodes if node.id == self._broker.node_id), None)
         for node in nodes:
             if node.id in replacements:

@@ -302,6 +302,22 @@ async def test_status_of_a_starting_node_has_its_last_known_state(
     ]
 
 
+async def test_status_does_not_list_a_node_without_its_state_in_gossip(
+    broker: FakeBroker, context: FakeContext
+) -> None:
+    async def join_meanwhile(nodes: object) -> dict[NodeId, list[pb.Problem]]:
+        node = metadata_pb2.Node(id="d", name="d", address="d:7400", version="1.0")
+        await broker.propose_metadata(
+            metadata_pb2.Command(register_node=metadata_pb2.RegisterNode(node=node))
+        )
+        return {}
+
+    service = AdminService(broker, problems=join_meanwhile)
+    status = await service.Status(pb.ClusterStatusRequest(), context)
+    assert broker.metadata.node(NodeId("d")) is not None
+    assert {node.state for node in status.nodes} == {"alive"}
+
+
 async def test_status_reports_whether_there_is_a_majority(
     broker: FakeBroker, service: AdminService, context: FakeContext
 ) -> None:
