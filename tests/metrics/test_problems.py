@@ -17,6 +17,7 @@ from random import Random
 import pytest
 
 from quorumlog import AsyncClient, Node, QuorumlogError
+from quorumlog.broker.status import survey
 from quorumlog.cli.main import cli
 from quorumlog.errors import Corrupt, TableFull
 from quorumlog.groups import queue_state
@@ -329,6 +330,14 @@ async def test_a_wrong_clock_and_frequent_elections(tmp_path, clock):
 
         await until(has_elected_often, 60)
         await expect(client, *["FrequentElections"] * 3)
+
+
+async def test_a_new_topic_is_not_judged_by_an_older_survey(client, monkeypatch):
+    await expect(client)
+    monkeypatch.setattr(survey, "RECENT_S", HOUR_S)
+    await client.create_topic("new")
+    await client.commit_checkpoint("new", "c", {0: 0})
+    assert (await client.cluster_status()).partitions_without_leader == 0
 
 
 async def test_a_damaged_only_copy(node, client):

@@ -506,7 +506,7 @@ class Broker:
             if seen.get(node.id) in RUNNING or self._host.has_contact(node.id)
         ]
         if may_be_recent and not groups:
-            return await survey.recent_states(nodes)
+            return await survey.recent_states(nodes, self._metadata.next_group)
         return await survey.replica_states(groups, nodes)
 
     def partition_status(self, group: GroupId) -> PartitionStatus:

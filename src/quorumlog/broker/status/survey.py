@@ -59,7 +59,7 @@ class GroupSurvey:
         self._host = host
         self._calls = calls
         self._closed = closed
-        self._recent: tuple[float, asyncio.Task[ReplicaStates]] | None = None
+        self._recent: tuple[float, int, asyncio.Task[ReplicaStates]] | None = None
 
     def here(self, groups: Iterable[GroupId]) -> dict[GroupId, LedGroup]:
         """The ``groups`` that this node leads."""
@@ -114,12 +114,15 @@ class GroupSurvey:
                 reports[node] = report
         return ReplicaStates(reports, silent=set(others) - reports.keys())
 
-    async def recent_states(self, nodes: Collection[NodeId]) -> ReplicaStates:
-        """The reports about all groups, at most ``RECENT_S`` old. Callers share the result."""
+    async def recent_states(self, nodes: Collection[NodeId], next_group: int) -> ReplicaStates:
+        """The reports about all groups, at most ``RECENT_S`` old. Callers share the result while
+        ``next_group`` is the same: a newer group would seem to have no leader."""
         now = asyncio.get_running_loop().time()
-        if self._recent is None or now - self._recent[0] >= RECENT_S:
-            self._recent = now, asyncio.create_task(self.replica_states((), nodes))
-        return await shielded(self._recent[1])
+        recent = self._recent
+        if recent is None or now - recent[0] >= RECENT_S or recent[1] != next_group:
+            task = asyncio.create_task(self.replica_states((), nodes))
+            recent = self._recent = now, next_group, task
+        return await shielded(recent[2])
 
     async def _report_of(self, node: NodeId, groups: Sequence[GroupId]) -> NodeReport | None:
         """None if the node does not answer, or does not know this request."""
