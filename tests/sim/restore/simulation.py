@@ -221,6 +221,10 @@ class _NewCluster(_Cluster):
             is_consistent=self.restored.is_consistent,
         )
         await checks.resume_transactions(self.coordination.evidence)
+        if not self.restored.is_consistent:
+            # Programs may repeat outputs, also those that the new cluster has just delivered.
+            for history in self.checker.histories.values():
+                history.forget_values()
         while not self._knows_all(self._first):
             await asyncio.sleep(0.05)
         self._start_clients()
@@ -263,8 +267,6 @@ class _NewCluster(_Cluster):
         evidence.targets |= before.targets
         if not self.restored.is_consistent:
             evidence.unchecked.update(before.targets)
-            for history in self.checker.histories.values():
-                history.forget_values()
         evidence.refused |= self._old.promised.refused
         evidence.locks |= {name: lock.after_restore() for name, lock in before.locks.items()}
         for partition in range(len(self.groups.ends)) if self.groups.names else ():
