@@ -17,7 +17,6 @@ import quorumlog
 from quorumlog.embedded.opening import typed_errors
 from quorumlog.errors import (
     KeyMissing,
-    StorageError,
     UnusableDirectory,
 )
 from quorumlog.log.backup.destination import Destination
@@ -230,6 +229,7 @@ class _Copies:
             state = load_newest(disk, target, copied.last_index).snapshot
             if state is not None and state.index >= copied.start_index - 1:
                 return copied
-        raise StorageError(
-            f"{source}: its snapshots are replaced faster than they can be copied: try again"
+        raise UnusableDirectory(
+            f"{source}: no snapshot matches the log, because the node is still catching up with "
+            "the metadata, or replaces its snapshots faster than they can be copied: try again"
         )
