@@ -5,6 +5,8 @@ import asyncio
 import pytest
 
 from quorumlog import Client
+from quorumlog.client.older_nodes import lacks_call
+from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import (
     InvalidArgument,
     NotLeader,
@@ -207,9 +209,10 @@ async def test_invalid_tokens_of_commits_and_event_stores_are_refused() -> None:
 async def test_a_node_of_release_0_1_does_not_store_a_commit_with_a_token() -> None:
     cluster = FakeCluster()
     cluster.add_topic("t")
-    cluster.unary_script.append(("SetFencedCheckpoint", ProtocolError("Method not found!"), False))
+    method = LOG_SERVICE + "SetFencedCheckpoint"
+    cluster.unary_script.append(("SetFencedCheckpoint", lacks_call("n1:7400", method), False))
     async with client_of(cluster) as client:
-        with pytest.raises(ProtocolError, match="Upgrade the nodes"):
+        with pytest.raises(ProtocolError, match=r"SetFencedCheckpoint needs release 0\.2"):
             await client.commit_checkpoint("t", "a", {0: 0}, fencing_token=1)
         assert await client.checkpoints("t") == {}
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorumlog.errors import StaleFencingToken
+from quorumlog.errors import OutcomeUnknown, StaleFencingToken
 from quorumlog.testing import Cluster
 
 
@@ -23,9 +23,9 @@ def test_client_state_survives_if_the_leader_or_all_nodes_are_killed(
         killed = cluster.leader_of("orders")
         killed.kill()
         assert client.checkpoints("orders") == {"billing": {0: 4}}
-        # The client already knows the new leader, so the outcome of its request is certain.
+        # A node may still name the killed leader. After an attempt there, the outcome is unknown.
         late = client.producer("orders", fencing_token=1)
-        with pytest.raises(StaleFencingToken):
+        with pytest.raises((StaleFencingToken, OutcomeUnknown), match="token 1 is stale"):
             late.send(b"late")
         late.abort()
         killed.restart()

@@ -117,7 +117,7 @@ async def test_a_node_does_not_remember_the_padding_of_a_token(tmp_path):
 async def test_a_large_request_does_not_hide_itself_from_the_audit_log(tmp_path):
     path = tmp_path / "audit.log"
     subjects = [SubjectRule(f"CN={number:0990}", "\U0001f600" * 128) for number in range(100)]
-    unknown_field = pb.Error(metadata={"": "x" * 1_000_000}).SerializeToString()
+    unknown_field = b"\xc2\x3e\xc0\x84\x3d" + b"x" * 1_000_000  # number 1000, which nodes ignore
     async with MemoryNode(audit_log=path) as node, AsyncClient(node.address) as client:
         await client.create_topic("orders")
         padded = pb.DeleteTopicRequest(name="orders").SerializeToString() + unknown_field
