@@ -23,6 +23,7 @@ MARGIN_S = 1.1
 SLACK_S = 1.5
 """For one election, and for the client to find the new leader."""
 DOWN_S = 4.0
+PAUSE_S = 7.0
 HOUR_MS = 3_600_000
 
 QUIET = replace(
@@ -154,7 +155,7 @@ async def pause_all(cluster, nodes):
 async def pause_one_after_the_other(cluster, nodes):
     for node in nodes:
         node.pause()
-        await asyncio.sleep(7)
+        await asyncio.sleep(PAUSE_S)
         node.resume()
         await asyncio.sleep(0.5)
 
@@ -201,7 +202,9 @@ def slow(*values):
         slow(3, kill_all_again_and_again, 0),
         slow(3, kill_one_after_the_other, 0),
         slow(3, pause_all, 0),
-        slow(3, pause_one_after_the_other, 0),
+        # The documented exception: a new leader was paused during the last write, whose writer is
+        # paused now. It loses at most the length of its own pause.
+        slow(3, pause_one_after_the_other, PAUSE_S),
         slow(3, reboot_all, LOST_S),
     ],
 )
