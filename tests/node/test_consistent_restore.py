@@ -95,7 +95,8 @@ async def make_backups(directory: Path) -> None:
         await work(client, b"c", b"d")
         await client.create_topic("later", partitions=1)
         await client.table("accounts").transaction().append("later", b"x").commit()
-        await asyncio.to_thread(back_up_node, directory / "node", directory / "late")
+    # Tables write their clocks while the node runs, and a restore may leave such a record out.
+    await asyncio.to_thread(back_up_node, directory / "node", directory / "late")
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,8 @@ _IMPORTS = """
 import importlib, json, sys
 
 # These have builds of their own for Windows.
-import asyncio, click, grpc.aio, multiprocessing, sqlite3, ssl, structlog, subprocess, uuid
+import asyncio, click, grpc.aio, multiprocessing, pytest, shutil, sqlite3, ssl, structlog
+import subprocess, tempfile, uuid
 
 for module, names in json.loads(sys.argv[1]).items():
     for name in names:
