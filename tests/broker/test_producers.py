@@ -290,6 +290,7 @@ class Cluster:
         self.committed = len(self.log)
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_many_retries_never_duplicate_lose_or_reorder_records(data: st.DataObject) -> None:
     """Three producers with at most five batches in flight each. Any batch may be repeated."""

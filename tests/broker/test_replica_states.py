@@ -89,6 +89,7 @@ async def test_a_restarted_replica_is_behind_until_it_has_caught_up() -> None:
     await cluster.close()
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_delayed_follower_is_in_sync_only_within_the_limit() -> None:
     for work_s, expected in ((0.2, ReplicaState.IN_SYNC), (2 * IN_SYNC_S, ReplicaState.BEHIND)):

@@ -64,6 +64,7 @@ async def expiry_of(cluster: MovingCluster, client: AsyncClient, revision: int) 
     return cluster.loop.time()
 
 
+@pytest.mark.slow
 def test_many_leases_neither_delay_a_new_leader_nor_change_their_time() -> None:
     async def scenario(cluster: MovingCluster) -> None:
         await client_of(cluster)

@@ -190,6 +190,7 @@ async def test_dev_does_not_restart_a_removed_node() -> None:
 PRINTS_MUCH = "import time\nwhile True: print('x' * 1000, flush=True); time.sleep(0.0001)"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_read", [True, False])
 def test_dev_ends_on_a_signal_if_its_output_is_blocked(is_read: bool) -> None:
     """The reader of its output has ended, or does not read."""

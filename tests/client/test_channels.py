@@ -96,6 +96,7 @@ async def test_peers_300_ms_apart_have_a_stream() -> None:
             assert await heard.get() == b"far"
 
 
+@pytest.mark.slow
 async def test_a_restarted_node_is_reached_within_a_second() -> None:
     server, port = await echo_server()
     channel = NodeChannel(f"127.0.0.1:{port}", CLIENT_OPTIONS)

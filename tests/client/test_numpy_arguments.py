@@ -394,6 +394,7 @@ def _public_parameters(returned: set[type]) -> set[str]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "flavour",
     [pytest.param(NUMPY, id="numpy"), pytest.param(PANDAS, id="pandas", marks=pytest.mark.slow)],

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 import quorumlog
 from quorumlog.log.inspection.verify import verify
 from quorumlog.system import SystemDisk
@@ -25,6 +27,7 @@ def stored_in(directory: Path) -> list[tuple[int, bytes | None, bytes | None]]:
         return [(record.offset, record.key, record.value) for record in log.read(follow=False)]
 
 
+@pytest.mark.slow
 def test_all_replicas_end_with_the_newest_record_of_each_key(tmp_path: Path) -> None:
     with (
         Cluster(directory=tmp_path / "cluster", retention_interval_ms=100) as cluster,

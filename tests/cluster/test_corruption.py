@@ -74,6 +74,7 @@ def test_a_node_repairs_a_damaged_segment_without_copying_others(
     assert not (group / "recovering").exists()
 
 
+@pytest.mark.slow
 def test_a_node_restores_a_replica_whose_directory_is_missing(
     cluster: LocalCluster, client: Client
 ) -> None:

@@ -86,6 +86,7 @@ def fill_up(path: Path) -> None:
                 raise
 
 
+@pytest.mark.slow
 async def test_a_cluster_continues_if_the_disk_of_one_node_is_full(
     small_disk: Path,
 ) -> None:

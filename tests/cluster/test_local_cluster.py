@@ -14,6 +14,7 @@ def new_interpreters(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(NodeProcess, "popen", subprocess.Popen)
 
 
+@pytest.mark.slow
 def test_a_local_cluster_stops_all_nodes_if_the_block_fails(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, nodes=1)
     with pytest.raises(ZeroDivisionError), cluster:

@@ -33,6 +33,7 @@ def own_ports() -> dict[str, str]:
     }
 
 
+@pytest.mark.slow
 def test_serve_without_flags_keeps_all_records_after_kill_9(tmp_path: Path) -> None:
     settings = own_ports()
     server = settings["QUORUMLOG_LISTEN"]
@@ -113,6 +114,7 @@ def test_an_error_names_an_invalid_value_in_the_environment(tmp_path: Path) -> N
     assert not (tmp_path / "quorumlog-data").exists()
 
 
+@pytest.mark.slow
 def test_a_second_node_with_the_same_node_id_is_refused(node: NodeProcess, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     copy.mkdir()

@@ -33,6 +33,7 @@ def four(tmp_path: Path) -> Iterator[tuple[LocalCluster, NodeProcess]]:
                 fourth.kill()
 
 
+@pytest.mark.slow
 def test_an_empty_node_replaces_a_lost_one(
     four: tuple[LocalCluster, NodeProcess],
 ) -> None:

@@ -59,6 +59,7 @@ MESSAGES = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(MESSAGES)
 def test_message_round_trips(message: SerfMessage) -> None:
     assert decode_serf(encode_serf(message).payload) == message

@@ -105,6 +105,7 @@ class Mixed:
         return cls(one, two, peers)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("label", "encrypted", "compressed"),
     [

@@ -41,6 +41,7 @@ async def test_agent_joins_nodes_and_both_see_tags(stack: AsyncExitStack) -> Non
     assert understood_everything(one, two)
 
 
+@pytest.mark.slow
 async def test_agent_sees_node_leave_rejoin_at_new_address_and_fail(stack: AsyncExitStack) -> None:
     agent = await start_agent(stack)
     one = await start_node(stack, "one", agent.gossip)

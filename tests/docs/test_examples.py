@@ -174,7 +174,11 @@ def test_every_block_is_found() -> None:
         assert len(examples(page)) == len([each for each in fences if each not in STATIC]), page
 
 
-@pytest.mark.parametrize("page", OTHER_PAGES, ids=lambda page: page.stem)
+@pytest.mark.parametrize(
+    "page",
+    [pytest.param(it, marks=[] if it.stem == "README" else pytest.mark.slow) for it in OTHER_PAGES],
+    ids=lambda page: page.stem,
+)
 def test_the_examples_of_a_page_run(
     page: Path, nodes: tuple[Path, Cluster], reader: Reader
 ) -> None:
@@ -188,6 +192,7 @@ def test_the_examples_of_a_page_run(
     reader.read(page, data, cluster)
 
 
+@pytest.mark.slow
 def test_the_examples_on_managing_a_cluster_run(tmp_path: Path, reader: Reader) -> None:
     with started_nodes(tmp_path) as cluster:
         reader.read(CLUSTER_PAGE, tmp_path, cluster)

@@ -99,7 +99,6 @@ def test_handler_in_a_thread(client, kind):
 
 
 @pytest.mark.parametrize("then", [lambda it: it, asyncio.ensure_future, asyncio.run])
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # of the call in a thread
 def test_decorated_handler_has_the_variables_of_its_decorator_and_can_settle(node, client, then):
     def make_handler(run):
         async def handle(job):
@@ -109,11 +108,15 @@ def test_decorated_handler_has_the_variables_of_its_decorator_and_can_settle(nod
         @functools.wraps(handle)
         def wrapper(job):
             TENANT.set(f"{TENANT.get()}, then {job.offset}")
-            return then(handle(job))
+            coroutines.append(coroutine := handle(job))
+            return then(coroutine)
 
         return wrapper
 
+    coroutines = []
     work_in_tasks(node, make_handler)
+    for each in coroutines:
+        each.close()  # otherwise the collector warns of the call in a thread, at any later moment
     group = client.group("g")
     letters = wait_for("dead letters", lambda: list(group.dead_letters("in"))[1:])
     assert letters[0].reason == "none, then 1"

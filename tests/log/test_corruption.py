@@ -61,6 +61,7 @@ def read_all(disk: SimDisk) -> list[tuple[bytes, bytes]] | None:
     return batches
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", [True, False])
 def test_each_flipped_bit_is_detected_or_harmless(closed: bool) -> None:
     original, expected, files = two_segments(closed=closed)

@@ -350,6 +350,7 @@ def test_a_segment_whose_header_is_written_after_the_listing_is_found() -> None:
     assert added > 8
 
 
+@pytest.mark.slow
 def test_all_records_are_readable_during_the_replacement_of_segments() -> None:
     """The compacting writer stops before each of its disk calls."""
     complete = SimDisk(Random(1))

@@ -232,6 +232,7 @@ def test_an_interrupted_write_through_is_in_the_log_at_most_once(is_flushed_next
     assert len(list(at_every_place(interrupt))) > 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_indexed", [False, True])
 def test_an_interrupted_append_keeps_versions_and_record_ids_right(is_indexed: bool) -> None:
     first, second = (RecordData(b"x", b"a", {RECORD_ID: name}) for name in (b"1", b"2"))

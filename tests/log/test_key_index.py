@@ -652,6 +652,7 @@ async def test_concurrent_appends_of_tasks_share_a_flush() -> None:
         assert (first.is_duplicate, second) == (False, (first.offset, (0,), True))
 
 
+@pytest.mark.slow
 def test_a_log_can_be_closed_while_its_index_is_built(tmp_path: Path) -> None:
     """The next open continues."""
     with quorumlog.open(tmp_path) as log:

@@ -282,6 +282,7 @@ async def test_a_call_for_too_many_backlogs_is_refused(node):
     assert isinstance(error_from_rpc(caught.value), InvalidArgument)
 
 
+@pytest.mark.slow
 @pytest.mark.cluster
 async def test_a_cluster_reports_each_group_once_and_the_loss_of_a_node(tmp_path):
     async with (

@@ -43,6 +43,7 @@ def ready(is_ready: bool) -> dict[str, bool]:
     return {"liveness": True, "startup": True, **others}
 
 
+@pytest.mark.slow
 async def test_readiness_ends_with_the_majority_and_liveness_does_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -52,6 +52,7 @@ async def contents(store: quorumlog.AsyncEventStore) -> tuple[dict[str, Any], li
     return streams, [described(event) async for event in store.read_all()]
 
 
+@pytest.mark.slow
 async def test_an_event_store_continues_as_a_replicated_topic(tmp_path: Path) -> None:
     data = tmp_path / "data"
     last = NewEvent({}, "closed", id=uuid4())

@@ -145,6 +145,7 @@ asyncio.run(live("info"))
 """
 
 
+@pytest.mark.slow
 def test_an_embedded_node_uses_the_logging_of_the_program(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-c", _PROGRAM, str(tmp_path)], capture_output=True, text=True, check=True

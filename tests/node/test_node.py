@@ -266,6 +266,7 @@ async def test_a_node_with_its_own_address_as_seed_forms_a_cluster(
         await node.wait_ready(20)
 
 
+@pytest.mark.slow
 async def test_a_node_is_found_at_its_new_address(tmp_path: Path) -> None:
     async with cluster_of(3, tmp_path) as nodes:
         await nodes[2].close()

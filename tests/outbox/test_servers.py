@@ -27,7 +27,7 @@ from support.database_servers import mariadb, mysql, pgbouncer, postgresql, serv
 from support.waiting import until
 from upgrade.release import RELEASE_0_2, source_of
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 SERVERS = [
     postgresql,

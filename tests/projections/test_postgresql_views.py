@@ -12,7 +12,7 @@ from quorumlog.eventstore import EventStore, NewEvent
 from quorumlog.projections import Projection, ProjectionRunner, ReadModel
 from support.database_servers import DatabaseServer, postgresql, server_directory
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 FIRST = "n INTEGER, note TEXT"
 CHANGES = {

@@ -37,7 +37,7 @@ from support.database_servers import (
 from support.faults.proxy import FaultProxy
 from support.waiting import until, wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 DRIVERS = (
     "function",

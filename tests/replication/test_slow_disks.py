@@ -92,6 +92,7 @@ async def test_a_leader_whose_disk_hangs_transfers_leadership_to_a_slow_disk() -
     assert hanging.core.leadership is None
 
 
+@pytest.mark.slow
 @simulated
 async def test_disks_that_are_slow_for_half_a_minute_depose_no_leader() -> None:
     cluster = Cluster(3)

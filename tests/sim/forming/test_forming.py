@@ -73,6 +73,7 @@ def test_seeds_have_all_kinds_of_settings() -> None:
     assert {each.eager for each in drawn} == {0, 1, 2, 3}
 
 
+@pytest.mark.slow
 def test_in_some_seeds_nodes_are_lost_and_proposals_are_aborted() -> None:
     results = [run(seed) for seed in range(COUNTED)]
     assert sum(result.formed for result in results) > 18
