@@ -39,9 +39,9 @@ from quorumlog.broker.reconcilers.safety import check_reassignments, names_of
 from quorumlog.broker.status.stopping import check_stop
 from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable
-from quorumlog.logger import get_logger
 from quorumlog.ports import Member
 from quorumlog.rpc_status import clip
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import PAGE_BYTES, GroupId, NodeId
 
 _PREFER_TIMEOUT_S: Final = 2.0

@@ -11,11 +11,11 @@ from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
 from quorumlog.errors import ConfigError, PermissionDenied
-from quorumlog.logger import get_logger
 from quorumlog.permissions.answers import Identity
 from quorumlog.ports import Worker
-from quorumlog.rate_limit import RateLimit
 from quorumlog.rpc_status import clip
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 
 WINDOW_S: Final = 1.0
 MAX_DENIALS: Final = 100

@@ -23,7 +23,7 @@ from quorumlog.permissions.rules import ANONYMOUS, CLUSTER, DESCRIBE, NODE
 from quorumlog.permissions.subjects import principal_of
 from quorumlog.permissions.tokens import digest_of
 from quorumlog.ports import Clock
-from quorumlog.system import SystemClock
+from quorumlog.runtime.system import SystemClock
 
 MAX_REMEMBERED: Final = 50_000
 """Of callers and their permissions together. At this number, all are forgotten."""

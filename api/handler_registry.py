@@ -21,9 +21,9 @@ from quorumlog.api.gate import Gate
 from quorumlog.api.status import CANCELLED, abort, reason_of
 from quorumlog.api.unknown_fields import decode_known
 from quorumlog.errors import InvalidArgument, QuorumlogError
-from quorumlog.logger import get_logger
-from quorumlog.metrics import RequestMetrics
-from quorumlog.rate_limit import RateLimit
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.metrics import RequestMetrics
+from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tcp_streams.listener import StreamListener
 
 _LOG_INTERVAL_S: Final = 10.0

@@ -25,7 +25,7 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.batch import Draft
-from quorumlog.tasks import shielded
+from quorumlog.runtime.tasks import shielded
 
 RETRY_BUDGET_S: Final = 10.0
 """Time limit for finding a leader that responds. It is enough for several elections."""

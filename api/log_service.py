@@ -54,9 +54,9 @@ from quorumlog.errors import (
     WrongExpectedOffset,
 )
 from quorumlog.leader_epochs import Admission, MayBeForgotten
-from quorumlog.metrics import RequestMetrics
-from quorumlog.tasks import shielded
-from quorumlog.turn_cache import TurnCache
+from quorumlog.runtime.metrics import RequestMetrics
+from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.turn_cache import TurnCache
 from quorumlog.types import MAX_GROUPED_APPENDS, MAX_VERSION
 
 _REFUSALS: Final = (

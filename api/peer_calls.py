@@ -45,9 +45,9 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
-from quorumlog.logger import get_logger
-from quorumlog.rate_limit import RateLimit
 from quorumlog.rpc_status import error_from_rpc
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tls.certificates import Certificates
 from quorumlog.tls.diagnosis import Diagnosis
 from quorumlog.types import GroupId, NodeId

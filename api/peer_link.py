@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Protocol
 
 from quorumlog.api.frames import HEAD_SIZE, frame_head, split_frame
-from quorumlog.logger import get_logger
-from quorumlog.tasks import Wakeup
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import Wakeup
 from quorumlog.types import Buffer, GroupId, NodeId
 
 _log = get_logger(__name__)

@@ -17,7 +17,7 @@ from quorumlog.broker.status.backlogs import MAX_POSITIONS, Backlog, Position
 from quorumlog.broker.status.led_groups import LedGroup
 from quorumlog.broker.status.replica_states import NodeReport
 from quorumlog.errors import InvalidArgument, OutcomeUnknown
-from quorumlog.time_slices import TimeSlices
+from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.types import GroupId
 
 

@@ -31,7 +31,7 @@ from quorumlog.errors import (
     Unavailable,
     WrongCluster,
 )
-from quorumlog.logger import error_text, get_logger
+from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.tcp_streams.listener import StreamListener
 from quorumlog.tcp_streams.switching import SwitchingStream
 from quorumlog.tls.certificates import Certificates

@@ -16,8 +16,8 @@ from quorumlog.api.limits import Limits
 from quorumlog.broker.port import ProduceAck
 from quorumlog.errors import OutcomeUnknown, QuorumlogError
 from quorumlog.log.fast_dataclass import fast_dataclass
-from quorumlog.metrics import Histogram
-from quorumlog.tasks import Wakeup
+from quorumlog.runtime.metrics import Histogram
+from quorumlog.runtime.tasks import Wakeup
 from quorumlog.types import MAX_MESSAGE_BYTES
 
 Message = TypeVar("Message")

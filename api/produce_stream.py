@@ -19,7 +19,7 @@ from quorumlog.api.produce_request import bad_pack
 from quorumlog.broker.port import BrokerPort, ProduceAck
 from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import QuorumlogError
-from quorumlog.metrics import RequestMetrics
+from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.types import MAX_PACKED_REQUESTS
 
 METHOD: Final = "/quorumlog.v1.Log/ProduceStream"

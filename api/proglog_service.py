@@ -34,7 +34,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_record
-from quorumlog.metrics import RequestMetrics
+from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.types import DEFAULT_TOPIC, RecordData
 
 PARTITION: Final = 0

@@ -18,7 +18,7 @@ from quorumlog.errors import InvalidArgument, NotLeader
 from quorumlog.log.batch import BatchHeader, iterate_batches, join_batches
 from quorumlog.log.compression import first_batches
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
-from quorumlog.tasks import Wakeup
+from quorumlog.runtime.tasks import Wakeup
 
 MAX_SELECTORS: Final = 100_000
 MAX_SELECTOR_BYTES: Final = 32 * 1024 * 1024

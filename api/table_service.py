@@ -22,12 +22,12 @@ from quorumlog.broker.port import BrokerPort
 from quorumlog.broker.table_deletion import pending_parts, refusal
 from quorumlog.broker.tables import NodeTables
 from quorumlog.broker.topic_id import TopicId
-from quorumlog.call_groups import CallGroups
 from quorumlog.doubt import Doubt, KnownEpochs, unconfirmed_refusal
 from quorumlog.errors import InvalidArgument, QuorumlogError, RecordTooLarge, UnknownTopic
 from quorumlog.leader_epochs import Admission
-from quorumlog.metrics import RequestMetrics
 from quorumlog.rpc_status import clip, metadata_of
+from quorumlog.runtime.call_groups import CallGroups
+from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.tables import limits
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.results import is_refusal

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.fetch_message import FetchMessage
 from quorumlog.errors import InvalidArgument, QuorumlogError
-from quorumlog.tasks import Wakeup
+from quorumlog.runtime.tasks import Wakeup
 from quorumlog.types import MAX_PACKED_BYTES, MAX_SUBSCRIPTIONS
 
 MAX_UNSENT_BYTES: Final = 4 * 1024 * 1024

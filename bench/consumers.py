@@ -15,7 +15,7 @@ from bench.partitions import process_usage
 from examples.local_cluster import LocalCluster, NodeProcess
 from quorumlog import AsyncClient, Producer
 from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.system import raise_descriptor_limit
+from quorumlog.runtime.system import raise_descriptor_limit
 
 _CONSUMERS: Final = 1000
 _RECORDS_S: Final = 1000

@@ -8,7 +8,7 @@ from quorumlog.log.config import FSYNC_NEVER, LogConfig
 from quorumlog.log.log import Log
 from quorumlog.log.records import encode_body
 from quorumlog.ports import Disk
-from quorumlog.system import SystemClock, SystemDisk
+from quorumlog.runtime.system import SystemClock, SystemDisk
 from quorumlog.types import RecordData
 
 MIB: Final = 1024 * 1024

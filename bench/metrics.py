@@ -26,8 +26,8 @@ from quorumlog.errors import Unavailable
 from quorumlog.groups.keys import POSITION, Source
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_record
-from quorumlog.metrics import Histogram
 from quorumlog.names import GROUP_TABLE
+from quorumlog.runtime.metrics import Histogram
 
 _REQUESTS_S: Final = 20_000
 _PACKED: Final = 100

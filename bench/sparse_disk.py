@@ -3,7 +3,7 @@
 import os
 from collections.abc import Sequence
 
-from quorumlog.system import SystemDisk, SystemFile
+from quorumlog.runtime.system import SystemDisk, SystemFile
 from quorumlog.types import Buffer
 
 

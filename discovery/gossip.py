@@ -56,8 +56,8 @@ from quorumlog.errors import (
     InvariantViolation,
     QuorumlogError,
 )
-from quorumlog.logger import get_logger
 from quorumlog.ports import Member, MemberState
+from quorumlog.runtime.logger import get_logger
 from quorumlog.scalars import argument
 
 _log = get_logger(__name__)

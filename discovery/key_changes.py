@@ -8,7 +8,7 @@ from quorumlog.discovery.core.output import KeyChange
 from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.discovery.wire.serf_messages import KeyAnswer
 from quorumlog.errors import ConfigError, InvalidArgument
-from quorumlog.logger import get_logger
+from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 

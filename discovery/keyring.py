@@ -20,7 +20,7 @@ from typing import Final
 
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.log.key_ring import check_trust
-from quorumlog.system import SystemDisk, absolute_path, sync_descriptor
+from quorumlog.runtime.system import SystemDisk, absolute_path, sync_descriptor
 
 KEY_SIZES: Final = (16, 24, 32)
 MAX_KEYS: Final = 16

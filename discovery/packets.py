@@ -7,8 +7,8 @@ from typing import Final, cast
 
 from quorumlog.discovery.sockets import HostConverter, from_socket, routes
 from quorumlog.discovery.wire.messages import Address
-from quorumlog.logger import get_logger
-from quorumlog.rate_limit import RateLimit
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 
 _log = get_logger(__name__)
 

@@ -4,8 +4,8 @@ from collections import Counter
 from typing import Final
 
 from quorumlog.errors import QuorumlogError
-from quorumlog.logger import get_logger
-from quorumlog.rate_limit import RateLimit
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 
 _log = get_logger(__name__)
 

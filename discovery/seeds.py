@@ -14,8 +14,8 @@ from quorumlog.discovery.resolver import Resolver
 from quorumlog.discovery.sockets import reachable_host
 from quorumlog.discovery.wire.messages import Address
 from quorumlog.errors import ConfigError, InvariantViolation
-from quorumlog.logger import get_logger
-from quorumlog.rate_limit import RateLimit
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 
 _log = get_logger(__name__)
 

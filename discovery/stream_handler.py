@@ -19,7 +19,7 @@ from quorumlog.discovery.wire.codec import encode_message, encode_push_pull
 from quorumlog.discovery.wire.envelope import Envelope
 from quorumlog.discovery.wire.messages import Address, Ping, PushPull
 from quorumlog.errors import InvariantViolation, ProtocolError
-from quorumlog.logger import get_logger
+from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 

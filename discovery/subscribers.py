@@ -7,9 +7,9 @@ from typing import Final, TypeVar
 from quorumlog.discovery.core.output import EventReceived, NameConflicted
 from quorumlog.discovery.member_events import MemberEvents
 from quorumlog.errors import DuplicateNode, QuorumlogError
-from quorumlog.logger import get_logger
 from quorumlog.ports import Member
-from quorumlog.rate_limit import RateLimit
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 
 T = TypeVar("T")
 

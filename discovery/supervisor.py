@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
-from quorumlog.logger import error_text, get_logger
+from quorumlog.runtime.logger import error_text, get_logger
 
 _log = get_logger(__name__)
 

@@ -30,7 +30,7 @@ from typing import Final
 
 from quorumlog.errors import ConfigError
 from quorumlog.log.segment_header import MAX_KEY_ID_BYTES
-from quorumlog.system import PathArgument, SystemDisk, absolute_path, sync_descriptor
+from quorumlog.runtime.system import PathArgument, SystemDisk, absolute_path, sync_descriptor
 
 KEY_BYTES: Final = 32
 MAX_FILE_BYTES: Final = 1024 * 1024

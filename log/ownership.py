@@ -178,7 +178,7 @@ class ReplicaOwner:
         except OSError as error:
             # Not at the top of the file, because embedded logs import this module too, and start
             # faster without structlog.
-            from quorumlog.logger import get_logger
+            from quorumlog.runtime.logger import get_logger
 
             get_logger(__name__).warning("replica_not_marked", path=self._path, error=str(error))
 

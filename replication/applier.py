@@ -11,7 +11,6 @@ from quorumlog.errors import InvariantViolation
 from quorumlog.log.batch import Batch, Kind
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.logger import get_logger
 from quorumlog.replication.barriers import Barriers
 from quorumlog.replication.core.raft import RaftCore, Role
 from quorumlog.replication.proposals import Proposals
@@ -19,6 +18,7 @@ from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.state_machine import StateMachine
 from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.watermark import Watermark
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, Index
 
 _log = get_logger(__name__)

@@ -6,7 +6,6 @@ from math import inf
 from typing import Final
 
 from quorumlog.errors import ProtocolError
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, ClockReading
 from quorumlog.replication.clocks import (
     CLOCK_GROUP,
@@ -15,6 +14,7 @@ from quorumlog.replication.clocks import (
     ClockTrust,
     ClusterTime,
 )
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, NodeId
 
 _log = get_logger(__name__)

@@ -26,9 +26,9 @@ from math import exp
 from typing import Final
 
 from quorumlog.errors import ProtocolError
-from quorumlog.logger import get_logger
-from quorumlog.metrics import Histogram
 from quorumlog.ports import Clock, Disk
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.metrics import Histogram
 from quorumlog.types import Buffer, GroupId, NodeId
 
 DISK_GROUP: Final = GroupId((1 << 64) - 3)

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 from quorumlog.errors import DiskFull
 from quorumlog.log.flusher import Flushed
 from quorumlog.log.hard_state import HardStateFile
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, Worker
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.raft import Role
@@ -22,6 +21,7 @@ from quorumlog.replication.flush_place import FlushPlace
 from quorumlog.replication.persister import Outgoing, Persister
 from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.wire import encode
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, Index, NodeId
 
 if TYPE_CHECKING:

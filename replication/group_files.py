@@ -16,7 +16,6 @@ from quorumlog.log.install import commit_install
 from quorumlog.log.log import Log, LogConfig
 from quorumlog.log.ownership import ReplicaOwner
 from quorumlog.log.state_snapshot import StateSnapshot, load_newest
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, Disk
 from quorumlog.replication.catch_up.replica_removal import (
     finish_removal,
@@ -38,6 +37,7 @@ from quorumlog.replication.catch_up.resync import (
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.group_list import GroupList, groups_in
 from quorumlog.replication.saved_state import FoundStates
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, Index, NodeId, Term
 
 ConfigEntries = tuple[tuple[Index, Members], ...]

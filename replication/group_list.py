@@ -36,9 +36,9 @@ from quorumlog.errors import DiskFull, ProtocolError, StorageError
 from quorumlog.log.disk_errors import is_full, shortage_of
 from quorumlog.log.hard_state import read_hard_state
 from quorumlog.log.paths import parent_of
-from quorumlog.logger import get_logger
 from quorumlog.ports import Disk
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, Term
 
 TERMS_AHEAD: Final = 64

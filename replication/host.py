@@ -13,7 +13,6 @@ from quorumlog.log.cleaning.compaction_pass import OnRemoved
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.log import LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, ClockReading, Disk, PeerTransport, Worker
 from quorumlog.replication.catch_up.clean_points import FIRST_CLEAN_TYPE, CleanPoints
 from quorumlog.replication.catch_up.messages import is_repair_message
@@ -43,6 +42,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.replication.saved_state import MachineState
 from quorumlog.replication.space_monitor import SPACE_GROUP, SpaceMonitor
 from quorumlog.replication.state_machine import Compacting, StateMachine
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, GroupId, Index, NodeId
 
 HARD_STATE_THREADS: Final = 4

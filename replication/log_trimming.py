@@ -22,9 +22,9 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.batch import Draft
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index
 
 _log = get_logger(__name__)

@@ -7,7 +7,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
-from quorumlog.cancellation import finish
 from quorumlog.errors import Closed, Corrupt, StorageError
 from quorumlog.log.log import Log, LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot
@@ -25,6 +24,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.replication.saved_state import FoundStates, MachineState, StateSaver, find_states
 from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.state_machine import StateMachine
+from quorumlog.runtime.cancellation import finish
 from quorumlog.types import GroupId, Index, NodeId
 
 

@@ -7,8 +7,8 @@ from typing import Final
 
 from quorumlog.errors import Closed, StorageError
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.logger import get_logger
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId
 
 _log = get_logger(__name__)

@@ -26,7 +26,6 @@ from quorumlog.log.batch import Batch, Draft
 from quorumlog.log.hard_state import HardStateFile
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, Worker
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.barriers import Barriers
@@ -52,7 +51,8 @@ from quorumlog.replication.space_monitor import SpaceMonitor
 from quorumlog.replication.state_machine import StateMachine
 from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.wire import decode
-from quorumlog.tasks import shielded
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import shielded
 from quorumlog.types import GroupId, Index, NodeId
 
 _log = get_logger(__name__)

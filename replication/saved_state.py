@@ -22,11 +22,11 @@ from quorumlog.log.state_snapshot import (
     load_newest,
     save_snapshot,
 )
-from quorumlog.logger import get_logger
 from quorumlog.ports import Disk, Worker
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import PartwiseSnapshot, StateMachine
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, Index
 
 _NO_BOUND: Final = (1 << 64) - 1

@@ -25,12 +25,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import Closed, QuorumlogError
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, Disk, Worker
 from quorumlog.replication.core.role import Role
 from quorumlog.replication.space_reserve import SpaceReserve
 from quorumlog.replication.state_machine import LogStart
-from quorumlog.tasks import shielded
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import shielded
 from quorumlog.types import GroupId, Index, NodeId, Offset
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from quorumlog.ports import Worker
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.state_machine import LogStart, StateMachine
-from quorumlog.tasks import shielded
+from quorumlog.runtime.tasks import shielded
 from quorumlog.types import Index
 
 T = TypeVar("T")

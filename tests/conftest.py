@@ -25,7 +25,7 @@ import pytest
 import structlog
 from hypothesis import settings
 
-from quorumlog.logger import PROCESSORS
+from quorumlog.runtime.logger import PROCESSORS
 
 settings.register_profile("same", derandomize=True, deadline=None)
 settings.register_profile("explore", print_blob=True, deadline=None)

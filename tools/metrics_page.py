@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from quorumlog.client import metrics as client
-from quorumlog.metrics import BUCKETS_S, Family
 from quorumlog.node.metrics import families as node
+from quorumlog.runtime.metrics import BUCKETS_S, Family
 
 PAGE = Path(__file__).parents[1] / "docs" / "reference" / "metrics.md"
 

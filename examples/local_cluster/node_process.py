@@ -10,7 +10,7 @@ from typing import ClassVar, Final
 
 from examples.local_cluster.health import serves
 from quorumlog import Tls
-from quorumlog.system import environment_without_settings
+from quorumlog.runtime.system import environment_without_settings
 
 STOP_TIMEOUT_S: Final = 15.0
 """A node exits within seconds after SIGTERM. One that does not exit in this time is killed."""

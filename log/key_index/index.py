@@ -21,7 +21,7 @@ from quorumlog.log.key_index.store import (
 from quorumlog.log.key_index.truncation import Truncation, truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, versions_of
 from quorumlog.log.readable import ReadableLog
-from quorumlog.logger import get_logger
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import MAX_VERSION, Index, Offset
 
 _log = get_logger(__name__)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from quorumlog.errors import ProtocolError
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, Disk, Worker
 from quorumlog.replication.catch_up.feeder import Feeder
 from quorumlog.replication.catch_up.messages import (
@@ -25,6 +24,7 @@ from quorumlog.replication.catch_up.rejoin import Rejoin
 from quorumlog.replication.catch_up.resync import remove_marker
 from quorumlog.replication.catch_up.state_receiver import StateReceiver
 from quorumlog.replication.catch_up.state_sender import StateSender
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, Index, NodeId
 
 if TYPE_CHECKING:

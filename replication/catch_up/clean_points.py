@@ -30,8 +30,8 @@ from weakref import WeakKeyDictionary
 
 from quorumlog.errors import ProtocolError, QuorumlogError
 from quorumlog.log.cleaning.compaction_plan import clean_point_of
-from quorumlog.logger import get_logger
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Buffer, GroupId, Index, NodeId, Offset
 
 FIRST_CLEAN_TYPE: Final = 70

@@ -29,8 +29,8 @@ running: batches that only these voters acknowledged may be lost, and no replica
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.logger import get_logger
 from quorumlog.replication.catch_up.messages import EndAnswer, EndQuestion
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, NodeId, Term
 
 if TYPE_CHECKING:

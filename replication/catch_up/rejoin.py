@@ -21,8 +21,8 @@ contains R. Then:
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from quorumlog.logger import get_logger
 from quorumlog.replication.catch_up.messages import EndAnswer
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index, NodeId
 
 if TYPE_CHECKING:

@@ -32,7 +32,6 @@ from quorumlog.log.batch import Batch, iterate_batches, join_batches
 from quorumlog.log.config import LogConfig
 from quorumlog.log.pacer import Stopped
 from quorumlog.log.segment_repair import DamagedSegment, SegmentRepair, find_damaged
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, Disk, Worker
 from quorumlog.replication.catch_up.feeder import MAX_READ_BYTES
 from quorumlog.replication.catch_up.messages import (
@@ -44,6 +43,7 @@ from quorumlog.replication.catch_up.messages import (
 )
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Buffer, GroupId, NodeId
 
 ANSWER_TIMEOUT_S: Final = 5.0

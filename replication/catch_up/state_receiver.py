@@ -8,9 +8,9 @@ from quorumlog.errors import StorageError
 from quorumlog.log.install import DRAFT_NAME
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, read_snapshot
-from quorumlog.logger import get_logger
 from quorumlog.ports import Disk, Worker
 from quorumlog.replication.catch_up.messages import ChunkAnswer, StateChunk, StateId
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, NodeId
 
 _log = get_logger(__name__)

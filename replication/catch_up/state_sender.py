@@ -8,13 +8,13 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import StorageError
 from quorumlog.log.state_snapshot import StateSnapshot, encode_snapshot
-from quorumlog.logger import get_logger
 from quorumlog.replication.catch_up.messages import (
     MAX_CHUNK_BYTES,
     ChunkAnswer,
     StateChunk,
     StateId,
 )
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, NodeId, Term
 
 RETRY_S: Final = 1.0

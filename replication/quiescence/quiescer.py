@@ -7,7 +7,6 @@ from math import inf
 from typing import Final
 
 from quorumlog.errors import ProtocolError
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.ready import Event, MembersChanged, Unquiesced
@@ -16,6 +15,7 @@ from quorumlog.replication.quiescence.protocol import QuiescenceProtocol
 from quorumlog.replication.quiescence.rest import Rest
 from quorumlog.replication.quiescence.round_trips import RoundTrips
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, Index, NodeId, Term
 
 _log = get_logger(__name__)

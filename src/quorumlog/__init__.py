@@ -13,9 +13,11 @@
 Modules are imported when they are first used, so an embedded log does not need gRPC.
 """
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from quorumlog._moved import MovedModules
 from quorumlog.errors import (
     AddressInUse,
     AssignmentLost,
@@ -145,6 +147,8 @@ if TYPE_CHECKING:
     from quorumlog.tls.settings import Tls
 
 __version__ = "0.3.0"
+
+sys.meta_path.insert(0, MovedModules())
 
 __all__ = [
     "ABSENT",

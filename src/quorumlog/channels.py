@@ -16,8 +16,8 @@ import grpc
 import grpc.aio
 
 from quorumlog.addresses import is_ip_address, listening_socket, parse_address
-from quorumlog.affinity import at_fork
 from quorumlog.errors import AddressInUse, WrongContext
+from quorumlog.runtime.affinity import at_fork
 from quorumlog.tls.certificates import Certificates, NodeCertificates
 from quorumlog.tls.diagnosis import Diagnosis
 from quorumlog.tls.settings import Tls

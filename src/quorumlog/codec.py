@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final, Generic
 
-from quorumlog import callables
 from quorumlog.errors import InvalidArgument
 from quorumlog.read_back import Misfit, cause_of, check_read_back, field_name
+from quorumlog.runtime import callables
 from quorumlog.scalars import builtin
 from quorumlog.types import V
 

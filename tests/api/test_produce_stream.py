@@ -13,7 +13,7 @@ from quorumlog.api.produce_stream import ProduceStream
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.batch import CODEC_ZSTD
 from quorumlog.log.compression import compress
-from quorumlog.metrics import RequestMetrics
+from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.types import MAX_MESSAGE_BYTES, MAX_PACKED_REQUESTS
 from support.fake_broker import FakeBroker
 from support.fake_context import FakeContext

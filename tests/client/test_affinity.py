@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from quorumlog import affinity
-from quorumlog.affinity import Affinity
 from quorumlog.errors import WrongContext
+from quorumlog.runtime import affinity
+from quorumlog.runtime.affinity import Affinity
 
 
 def test_only_unused_clients_work_after_a_fork(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from quorumlog.call_groups import CallGroups
+from quorumlog.runtime.call_groups import CallGroups
 from support.virtual_time import simulated
 
 

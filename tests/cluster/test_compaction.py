@@ -6,7 +6,7 @@ import pytest
 
 import quorumlog
 from quorumlog.log.inspection.verify import verify
-from quorumlog.system import SystemDisk
+from quorumlog.runtime.system import SystemDisk
 from quorumlog.testing import Cluster
 from support.waiting import wait_for
 

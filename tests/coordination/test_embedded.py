@@ -28,9 +28,9 @@ from quorumlog import (
     Unavailable,
     WrongContext,
 )
-from quorumlog.background_loop import BackgroundLoop
 from quorumlog.coordination import embedded
 from quorumlog.embedded import opening
+from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.tables._pb import table_pb2 as pb
 from sim.disk import SimDisk
 from support.coordinators import queue_length, use_virtual_time

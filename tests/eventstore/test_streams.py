@@ -17,7 +17,7 @@ from quorumlog import (
     WrongExpectedVersion,
 )
 from quorumlog.eventstore import STREAM_DELETED, AppendedEvents, NewEvent
-from quorumlog.system import SystemClock
+from quorumlog.runtime.system import SystemClock
 
 
 def event(data: object = None, type: str = "noted", **options: Any) -> NewEvent:

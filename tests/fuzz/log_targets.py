@@ -39,7 +39,7 @@ from quorumlog.log.records import (
     parse_records,
 )
 from quorumlog.log.segment_header import SegmentHeader
-from quorumlog.system import SystemClock
+from quorumlog.runtime.system import SystemClock
 from quorumlog.types import Index, Offset, RecordData, Term
 from sim.disk import SimDisk
 from sim.storage.batches import append, open_log

@@ -17,10 +17,10 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ed25519
 from structlog.testing import capture_logs
 
-from quorumlog import time_slices
 from quorumlog.http_server import server as server_module
 from quorumlog.http_server.messages import HttpLimits, Response, text_response
 from quorumlog.http_server.server import HttpServer
+from quorumlog.runtime import time_slices
 from support.waiting import until
 
 pytestmark = pytest.mark.both_loops

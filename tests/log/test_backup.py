@@ -21,7 +21,7 @@ from quorumlog.log.backup.log_backup import back_up_log
 from quorumlog.log.backup.log_copy import LogCopy, shorten
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
-from quorumlog.system import SystemDisk
+from quorumlog.runtime.system import SystemDisk
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import SMALL, FixedClock, append, content
 

@@ -18,7 +18,7 @@ from quorumlog.log.cleaning.record_filter import filter_batch
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
 from quorumlog.log.records import encode_body
-from quorumlog.system import SystemDisk
+from quorumlog.runtime.system import SystemDisk
 from quorumlog.types import RecordData
 from sim.disk import SimDisk
 from sim.storage.keyed import ALWAYS, CONFIG, KeyedLog, WallClock

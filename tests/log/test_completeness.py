@@ -16,7 +16,7 @@ from quorumlog.cli.main import run
 from quorumlog.errors import Corrupt, IncompleteLog
 from quorumlog.log.segment_list import LIST_NAME, load_list, save_durable_index
 from quorumlog.log.segment_list_updater import SEGMENTS_BETWEEN
-from quorumlog.system import SystemDisk
+from quorumlog.runtime.system import SystemDisk
 from sim.disk import SimDisk
 from sim.storage.batches import DIRECTORY, append, open_complete
 

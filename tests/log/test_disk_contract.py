@@ -9,9 +9,9 @@ from random import Random
 
 import pytest
 
-from quorumlog.memory_disk import MemoryDisk
 from quorumlog.ports import Disk
-from quorumlog.system import SystemDisk
+from quorumlog.runtime.memory_disk import MemoryDisk
+from quorumlog.runtime.system import SystemDisk
 from sim.disk import SimDisk
 
 

@@ -14,7 +14,7 @@ from quorumlog.errors import ConfigError
 from quorumlog.log.config import LogConfig
 from quorumlog.log.inspection.damage import Flaw
 from quorumlog.log.segment import DATA_START
-from quorumlog.system import SystemClock, SystemDisk, SystemFile
+from quorumlog.runtime.system import SystemClock, SystemDisk, SystemFile
 from support.events import logged
 
 NAME = "quorumlog-scrub"

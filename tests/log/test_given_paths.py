@@ -12,7 +12,7 @@ from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.errors import ConfigError
 from quorumlog.log.key_ring import KeyRing, write_new_key
 from quorumlog.node.config import NodeConfig, load_config
-from quorumlog.system import absolute_path
+from quorumlog.runtime.system import absolute_path
 
 DAY = date(2026, 12, 1)
 

@@ -9,8 +9,8 @@ from quorumlog import Compaction, ConfigError, EmbeddedLog
 from quorumlog.embedded.options import Options
 from quorumlog.log.config import LogConfig
 from quorumlog.log.key_index.store import MemoryKeyStore
-from quorumlog.memory_disk import MemoryDisk
-from quorumlog.system import SystemClock
+from quorumlog.runtime.memory_disk import MemoryDisk
+from quorumlog.runtime.system import SystemClock
 
 KEYS = (b"a", b"b", b"c")
 

@@ -18,7 +18,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
-from quorumlog.system import SystemClock, SystemDisk
+from quorumlog.runtime.system import SystemClock, SystemDisk
 from sim.disk import SimDisk, SimFile
 from sim.storage.batches import (
     DIRECTORY,

@@ -8,7 +8,7 @@ from random import Random
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
 from quorumlog.log.segment_files import OpenSegment
-from quorumlog.system import SystemDisk
+from quorumlog.runtime.system import SystemDisk
 from sim.disk import SimDisk
 from sim.storage.batches import append, open_log
 

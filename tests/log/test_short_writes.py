@@ -9,7 +9,7 @@ import pytest
 
 from quorumlog.errors import DiskFull, LogFenced
 from quorumlog.log.log import Log
-from quorumlog.system import SystemDisk
+from quorumlog.runtime.system import SystemDisk
 from quorumlog.types import Buffer
 from sim.storage.batches import SMALL, FixedClock, append, content
 

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from quorumlog.system import SystemClock
+from quorumlog.runtime.system import SystemClock
 
 
 def test_the_clock_counts_while_the_machine_is_suspended(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from quorumlog.system import ThreadWorker
+from quorumlog.runtime.system import ThreadWorker
 
 
 async def test_results_and_errors_of_one_call_at_a_time_come_from_one_thread():
@@ -63,7 +63,7 @@ async def test_close_waits_for_all_functions_and_refuses_further_ones():
 def test_a_program_that_does_not_close_the_worker_ends_after_its_functions():
     program = """
 import asyncio, atexit, threading
-from quorumlog.system import ThreadWorker
+from quorumlog.runtime.system import ThreadWorker
 
 async def main():
     worker, exits = ThreadWorker(1), threading.Event()
@@ -80,7 +80,7 @@ asyncio.run(main())
 def test_a_forked_process_ends_although_a_thread_of_its_parent_held_the_lock():
     program = """
 import asyncio, os, signal, sys
-from quorumlog.system import ThreadWorker
+from quorumlog.runtime.system import ThreadWorker
 
 async def main():
     await worker.run(int)

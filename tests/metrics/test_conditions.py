@@ -11,7 +11,6 @@ import yaml
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.client import problems as of_cluster
 from quorumlog.errors import Unavailable
-from quorumlog.metrics import OTHER, Histogram, Samples
 from quorumlog.node.metrics import conditions, problems
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.conditions import OVER_TIME, NodeFacts, problems_of
@@ -20,8 +19,9 @@ from quorumlog.node.metrics.history import History
 from quorumlog.node.metrics.problems import ProblemWatch
 from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.permissions.tokens import Token
-from quorumlog.system import SystemClock
-from quorumlog.time_slices import TimeSlices
+from quorumlog.runtime.metrics import OTHER, Histogram, Samples
+from quorumlog.runtime.system import SystemClock
+from quorumlog.runtime.time_slices import TimeSlices
 from support.virtual_time import simulated
 
 ROOT = Path(__file__).parents[2]

@@ -5,7 +5,7 @@ import asyncio
 import grpc
 import pytest
 
-from quorumlog import AsyncClient, InvalidArgument, LeaseEnded, UnknownTopic, time_slices
+from quorumlog import AsyncClient, InvalidArgument, LeaseEnded, UnknownTopic
 from quorumlog.api._pb import peer_pb2, peer_pb2_grpc
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api._pb.quorumlog_pb2_grpc import LogStub
@@ -15,6 +15,7 @@ from quorumlog.errors import Corrupt
 from quorumlog.groups import queue_state
 from quorumlog.node.metrics import group_lag
 from quorumlog.rpc_status import error_from_rpc
+from quorumlog.runtime import time_slices
 from quorumlog.tables._pb import table_pb2
 from support.requests import produce
 from support.scrapes import node_in, scrape, scrape_until, three_nodes

@@ -23,7 +23,7 @@ from quorumlog.errors import Corrupt, TableFull
 from quorumlog.groups import queue_state
 from quorumlog.node import node as node_module
 from quorumlog.node.metrics import checkpoint_lag, files, problems
-from quorumlog.system import SystemClock, SystemDisk
+from quorumlog.runtime.system import SystemClock, SystemDisk
 from quorumlog.tables import limits
 from quorumlog.tls import certificates
 from quorumlog.types import METADATA_GROUP

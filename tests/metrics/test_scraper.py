@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
-from quorumlog import time_slices
-from quorumlog.metrics import Samples
 from quorumlog.node.metrics import families, files
 from quorumlog.node.metrics.scraper import REST_FACTOR, Scraper
-from quorumlog.system import ThreadWorker
+from quorumlog.runtime import time_slices
+from quorumlog.runtime.metrics import Samples
+from quorumlog.runtime.system import ThreadWorker
 from support.scrapes import Scrape
 from support.virtual_time import simulated
 

@@ -7,8 +7,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from quorumlog.client import metrics as client
-from quorumlog.metrics import OTHER, Family, Histogram, NameLimit, exposition
 from quorumlog.node.metrics import families as node
+from quorumlog.runtime.metrics import OTHER, Family, Histogram, NameLimit, exposition
 from support.scrapes import Scrape
 
 FAMILIES = [*node.CATALOG, *client.CATALOG]

@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
-from quorumlog import Codec, ConfigError, InMemoryGroup, callables, open_tables
+from quorumlog import Codec, ConfigError, InMemoryGroup, open_tables
 from quorumlog.errors import InvariantViolation
 from quorumlog.eventstore import EventTypes
+from quorumlog.runtime import callables
 from support import function_kinds as kinds
 from support.function_kinds import KINDS
 from support.replicated_group import Ledger

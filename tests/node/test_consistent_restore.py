@@ -23,7 +23,7 @@ from quorumlog.node.backup.copying import copy_node
 from quorumlog.node.backup.selection import Backups
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
-from quorumlog.system import SystemClock, SystemDisk
+from quorumlog.runtime.system import SystemClock, SystemDisk
 from support.command_line import succeed
 from support.waiting import until
 

@@ -24,7 +24,7 @@ from quorumlog.errors import (
 from quorumlog.log.batch import Draft, Kind
 from quorumlog.node.peer_port import NodePeerPort
 from quorumlog.node.storage import DataDirectory
-from quorumlog.system import SystemDisk
+from quorumlog.runtime.system import SystemDisk
 from support.scrapes import node_in
 from support.waiting import until
 

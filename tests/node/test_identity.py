@@ -15,7 +15,7 @@ from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.node.identity import Identity, IdentityFile, Proposal, Seat
 from quorumlog.node.storage import DataDirectory
 from quorumlog.replication.group_list import GroupList
-from quorumlog.system import SystemDisk
+from quorumlog.runtime.system import SystemDisk
 from quorumlog.types import GroupId, NodeId, Term
 from sim.disk import SimDisk, SimulatedCrash
 

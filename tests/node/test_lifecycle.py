@@ -5,9 +5,9 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from quorumlog.cancellation import finish
 from quorumlog.errors import Closed, DiskFull, WrongContext
 from quorumlog.node.lifecycle import Lifecycle
+from quorumlog.runtime.cancellation import finish
 
 
 class Service:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from quorumlog.errors import InvalidArgument
-from quorumlog.logger import get_logger, traceback_text
+from quorumlog.runtime.logger import get_logger, traceback_text
 
 
 class Unprintable:

@@ -5,7 +5,7 @@ import sys
 
 _SCRIPT = """
 import resource
-from quorumlog.system import raise_descriptor_limit
+from quorumlog.runtime.system import raise_descriptor_limit
 _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
 resource.setrlimit(resource.RLIMIT_NOFILE, (64, hard))
 raise_descriptor_limit()

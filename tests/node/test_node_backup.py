@@ -17,7 +17,7 @@ from quorumlog.log.key_ring import write_new_key
 from quorumlog.node.backup import back_up_node, restore_node, restore_partition
 from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.node.node import Node
-from quorumlog.system import SystemDisk
+from quorumlog.runtime.system import SystemDisk
 from quorumlog.types import NodeId
 from support.local_nodes import config_in, produce, read_all
 

@@ -22,7 +22,7 @@ from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES
 from quorumlog.log.key_ring import write_new_key
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
-from quorumlog.system import SystemDisk
+from quorumlog.runtime.system import SystemDisk
 from quorumlog.types import GroupId
 from support.waiting import until
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorumlog.tasks import Tasks, shielded
+from quorumlog.runtime.tasks import Tasks, shielded
 from support.virtual_time import simulated
 
 

@@ -23,7 +23,7 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.node.storage import DataDirectory
-from quorumlog.system import SystemDisk
+from quorumlog.runtime.system import SystemDisk
 from support.replicated_group import Ledger
 
 _TIMEOUT_S = 20.0

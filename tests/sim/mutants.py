@@ -23,7 +23,6 @@ from quorumlog.log.flusher import Flusher
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
 from quorumlog.log.writer import SegmentWriter
-from quorumlog.logger import Logger
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.core import follower as follower_module
 from quorumlog.replication.core import raft as core_module
@@ -33,7 +32,8 @@ from quorumlog.replication.core.role import Role
 from quorumlog.replication.persister import Persister
 from quorumlog.replication.proposals import Proposals
 from quorumlog.replication.replica import Replica
-from quorumlog.tasks import shielded
+from quorumlog.runtime.logger import Logger
+from quorumlog.runtime.tasks import shielded
 from quorumlog.types import Index
 from sim.faults import QUIET_LINK
 from sim.mutant import Mutant

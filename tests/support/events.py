@@ -7,7 +7,7 @@ from typing import Any
 
 import structlog
 
-from quorumlog.logger import PROCESSORS
+from quorumlog.runtime.logger import PROCESSORS
 
 
 @contextmanager

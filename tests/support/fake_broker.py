@@ -57,7 +57,7 @@ from quorumlog.leader_epochs import Admission, LeaderEpochs
 from quorumlog.log.batch import Batch, Draft, Kind, join_batches
 from quorumlog.log.records import decode_records
 from quorumlog.ports import Member, MemberState
-from quorumlog.tasks import shielded
+from quorumlog.runtime.tasks import shielded
 from quorumlog.types import (
     METADATA_GROUP,
     CheckpointMove,

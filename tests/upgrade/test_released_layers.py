@@ -11,11 +11,11 @@ from sqlalchemy import create_engine
 
 import quorumlog
 from quorumlog import JSON, Client, NodeConfig, PermissionDenied, RecordData
-from quorumlog.background_loop import BackgroundLoop
 from quorumlog.log.state_snapshot import read_snapshot
 from quorumlog.outbox import Relay
 from quorumlog.projections import ProjectionRunner
-from quorumlog.system import SystemDisk
+from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.runtime.system import SystemDisk
 from upgrade.make_layers import OUTBOX, PAID, TYPES, Registered, Shipped, payments
 from upgrade.release import extract_data
 

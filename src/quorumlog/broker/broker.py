@@ -53,8 +53,8 @@ from quorumlog.log.batch import Draft
 from quorumlog.ports import Membership, MemberState
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.tasks import shielded
-from quorumlog.turn_cache import TurnCache
+from quorumlog.runtime.tasks import shielded
+from quorumlog.runtime.turn_cache import TurnCache
 from quorumlog.types import CheckpointMove, ExpectedVersions, GroupId, NodeId
 
 _TRANSFER_TIMEOUT_S = 5.0

@@ -43,13 +43,13 @@ from quorumlog.broker.status.survey import GroupSurvey
 from quorumlog.broker.status.warnings import ClusterWatch
 from quorumlog.errors import InvariantViolation, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.log.log import LogConfig
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, Membership, MemberState, Worker
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event, Unquiesced
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.log_trimming import LogTrimming
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 _log = get_logger(__name__)

@@ -23,11 +23,11 @@ from quorumlog.log.batch import Draft
 from quorumlog.names import GROUP_TABLE, QUEUE_TABLE, is_internal_table
 from quorumlog.ports import Clock, ClockReading
 from quorumlog.replication.host import GroupHost
+from quorumlog.runtime.tasks import shielded
 from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.clock import Writers
 from quorumlog.tables.server import TableServer
-from quorumlog.tasks import shielded
 from quorumlog.types import Buffer, CheckpointMove, GroupId, NodeId
 
 _OPEN_RETRY_S: Final = 0.2

@@ -30,7 +30,7 @@ def backup(context: CliContext, source: str, target: str) -> None:
     copied again.
     """
     from quorumlog.node.backup import is_node
-    from quorumlog.system import SystemDisk, absolute_path
+    from quorumlog.runtime.system import SystemDisk, absolute_path
 
     if is_node(SystemDisk(), absolute_path("DIR", source)):
         from quorumlog.node.backup import back_up_node
@@ -105,7 +105,7 @@ def restore(
     `quorumlog serve --data-dir DIR`.
     """
     from quorumlog.log.backup.destination import read_manifest
-    from quorumlog.system import SystemDisk, absolute_path
+    from quorumlog.runtime.system import SystemDisk, absolute_path
 
     manifest = read_manifest(SystemDisk(), absolute_path("BACKUP", sources[0]))
     if manifest.get("kind") == "log" or partition is not None:
@@ -157,7 +157,7 @@ def print_warnings() -> None:
     """Print logged warnings on stderr, until the command ends."""
     import logging
 
-    from quorumlog.logger import ROOT
+    from quorumlog.runtime.logger import ROOT
 
     logger, handler = logging.getLogger(ROOT), logging.StreamHandler()
     handler.setLevel(logging.WARNING)

@@ -8,7 +8,7 @@ import click
 
 from quorumlog.cli.connect import CliContext, json_option, pass_context
 from quorumlog.cli.output import print_json
-from quorumlog.system import absolute_path
+from quorumlog.runtime.system import absolute_path
 
 _THIS_MACHINE: Final = ("localhost", "127.0.0.1", "::1")
 

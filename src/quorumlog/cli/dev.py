@@ -12,7 +12,7 @@ import click
 
 from quorumlog.cli.connect import run_async
 from quorumlog.errors import AddressInUse, QuorumlogError, Unavailable
-from quorumlog.system import absolute_path, environment_without_settings, require_posix
+from quorumlog.runtime.system import absolute_path, environment_without_settings, require_posix
 
 HOST: Final = "127.0.0.1"
 DEFAULT_PORT: Final = 7400

@@ -8,10 +8,10 @@ import traceback
 from collections.abc import Callable
 from typing import Any
 
-from quorumlog import callables
 from quorumlog.cli.output import escaped
 from quorumlog.codec import Codec
 from quorumlog.errors import ConfigError
+from quorumlog.runtime import callables
 
 Handler = Callable[[Any], Any]
 

@@ -22,7 +22,7 @@ from quorumlog.cli.connect import (
 from quorumlog.cli.output import escaped, print_error, print_json, print_table
 from quorumlog.errors import LockBusy, LockLost, NotFound, OutcomeUnknown, Unavailable
 from quorumlog.names import LOCKS_TABLE
-from quorumlog.system import require_posix
+from quorumlog.runtime.system import require_posix
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient

@@ -9,7 +9,7 @@ import click
 
 from quorumlog.cli.connect import CliContext, pass_context
 from quorumlog.cli.output import plural, print_json, print_table
-from quorumlog.system import expand_home
+from quorumlog.runtime.system import expand_home
 
 if TYPE_CHECKING:
     from quorumlog.log.inspection.damage import Finding, Span
@@ -63,7 +63,7 @@ def verify(context: CliContext, directory: str, keys: str | None, fast: bool) ->
     that is in use is checked up to its last sync. The exit code is 1 if there is damage.
     """
     from quorumlog.log.inspection.verify import verify as verify_logs
-    from quorumlog.system import SystemDisk
+    from quorumlog.runtime.system import SystemDisk
 
     with Meter() as meter:
         reports = verify_logs(
@@ -102,7 +102,7 @@ def dump(
     """Print the batches or the records of the log in DIR, including those after damaged parts."""
     from quorumlog.cli.dump_lines import print_dump
     from quorumlog.log.inspection.dump import dump as dump_log
-    from quorumlog.system import SystemDisk
+    from quorumlog.runtime.system import SystemDisk
 
     items = dump_log(SystemDisk(), directory, start_offset, ring_of(keys))
     is_intact = print_dump(
@@ -131,7 +131,7 @@ def repair(context: CliContext, directory: str, yes: bool, keys: str | None) -> 
     from quorumlog.log.inspection.find_logs import find_logs
     from quorumlog.log.inspection.repair import RepairReport, plan
     from quorumlog.log.inspection.repair import repair as repair_log
-    from quorumlog.system import SystemClock, SystemDisk
+    from quorumlog.runtime.system import SystemClock, SystemDisk
 
     disk, clock, ring = SystemDisk(), SystemClock(), ring_of(keys)
     reports = []

@@ -33,7 +33,7 @@ from quorumlog.cli.tokens import token, whoami
 from quorumlog.cli.topic import topic
 from quorumlog.cli.work import work
 from quorumlog.errors import ConfigError, QuorumlogError
-from quorumlog.system import open_standard_streams
+from quorumlog.runtime.system import open_standard_streams
 
 FAILED = 1
 USAGE = 2

@@ -4,7 +4,7 @@ import os
 
 import click
 
-from quorumlog.system import require_posix
+from quorumlog.runtime.system import require_posix
 
 
 @click.command()

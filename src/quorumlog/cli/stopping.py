@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-from quorumlog.affinity import at_fork
+from quorumlog.runtime.affinity import at_fork
 
 LEAVE_S: Final = 4.0
 """The time for leaving a group after a signal. With the default of ``work --grace``, the sum is
@@ -124,7 +124,7 @@ def run_with_handlers(
     asyncio ends the loop if any task or callback raises SystemExit or KeyboardInterrupt. This
     passes the error to ``on_exit``, and continues unless that raises.
     """
-    from quorumlog.background_loop import new_event_loop
+    from quorumlog.runtime.background_loop import new_event_loop
 
     loop = new_event_loop()
     task = loop.create_task(main)

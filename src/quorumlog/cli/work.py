@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from quorumlog import callables
 from quorumlog.cli import handlers
 from quorumlog.cli.connect import (
     CliContext,
@@ -26,6 +25,7 @@ from quorumlog.cli.consume import parse_start
 from quorumlog.cli.output import print_error
 from quorumlog.cli.stopping import LEAVE_S, run_with_handlers, stopped_by_signals
 from quorumlog.codec import JSON
+from quorumlog.runtime import callables
 
 if TYPE_CHECKING:
     from quorumlog.client.groups.worker import WorkOptions
@@ -171,7 +171,7 @@ class _Worker:
 
     def run_tasks(self, handler: handlers.Handler) -> None:
         from quorumlog.client.groups.queue import work_in_tasks
-        from quorumlog.logger import get_logger
+        from quorumlog.runtime.logger import get_logger
 
         is_working = False
 
@@ -238,6 +238,6 @@ class _Worker:
         return stopped_by_signals(on_signal, limit_s, on_overdue)
 
     def _log(self, event: str) -> None:
-        from quorumlog.logger import get_logger
+        from quorumlog.runtime.logger import get_logger
 
         get_logger(__name__).info(event, topic=self.of_queue["topic"], group=self.of_queue["group"])

@@ -78,8 +78,8 @@ from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.permissions.answers import Decision, Identity
 from quorumlog.permissions.tokens import bearer, chosen_token
 from quorumlog.ports import Clock
-from quorumlog.system import PathArgument, SystemClock
-from quorumlog.tasks import Tasks
+from quorumlog.runtime.system import PathArgument, SystemClock
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.tls.settings import Tls
 from quorumlog.tracing import hooks
 from quorumlog.types import (

@@ -26,7 +26,7 @@ from quorumlog.errors import (
     QuorumlogError,
     TopicRecreated,
 )
-from quorumlog.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.tracing import hooks
 from quorumlog.types import MAX_MESSAGE_BYTES, Start, V
 

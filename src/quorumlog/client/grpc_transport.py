@@ -30,8 +30,8 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
-from quorumlog.logger import error_text, get_logger
 from quorumlog.rpc_status import error_from_rpc, is_not_connected
+from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.tcp_streams.handshake import METADATA_KEY
 from quorumlog.tcp_streams.switching import SwitchingStream
 from quorumlog.tls.certificates import Certificates

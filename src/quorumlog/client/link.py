@@ -9,7 +9,7 @@ from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.nodes import Nodes
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import Closed, QuorumlogError, Unavailable
-from quorumlog.tasks import Tasks, Wakeup
+from quorumlog.runtime.tasks import Tasks, Wakeup
 from quorumlog.types import MAX_PACKED_BYTES, MAX_PACKED_REQUESTS
 
 Answer = pb.ProduceResponse | QuorumlogError

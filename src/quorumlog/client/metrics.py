@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from weakref import WeakKeyDictionary
 
 from quorumlog.errors import InvalidArgument
-from quorumlog.metrics import (
+from quorumlog.runtime.metrics import (
     Catalog,
     Counts,
     Family,

@@ -9,7 +9,6 @@ from typing import Final
 from google.protobuf.message import Message
 
 from quorumlog.addresses import parse_address
-from quorumlog.affinity import Affinity
 from quorumlog.client.kept_streams import STREAMS, KeptStreams
 from quorumlog.client.loop_clock import LoopClock
 from quorumlog.client.metrics import Recorder
@@ -24,6 +23,7 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
+from quorumlog.runtime.affinity import Affinity
 from quorumlog.tls.diagnosis import tls_failure
 
 FIRST_ATTEMPT_TIMEOUT_S: Final = 2.5

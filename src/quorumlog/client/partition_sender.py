@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from time import perf_counter
 from typing import Final, Protocol
 
-from quorumlog.affinity import Affinity
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.accumulator import OpenBatch, ProducerIdentity, SealedBatch
@@ -37,7 +36,8 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.rpc_status import error_from
-from quorumlog.tasks import Tasks
+from quorumlog.runtime.affinity import Affinity
+from quorumlog.runtime.tasks import Tasks
 
 _METHOD: Final = LOG_SERVICE + "ProduceStream"
 

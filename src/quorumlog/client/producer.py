@@ -38,8 +38,8 @@ from quorumlog.errors import (
 )
 from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.records import encode_fields
+from quorumlog.runtime.tasks import shielded
 from quorumlog.scalars import argument
-from quorumlog.tasks import shielded
 from quorumlog.types import MAX_BATCH_BYTES, RecordLike, V
 
 DEFAULT_BUFFER_BYTES: Final = 32 * 1024 * 1024

@@ -30,8 +30,8 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.batch import Batch
-from quorumlog.logger import get_logger
-from quorumlog.rate_limit import RateLimit
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.types import MAX_PACKED_BYTES
 
 _log = get_logger(__name__)

@@ -24,10 +24,10 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import ClassVar, Final
 
-from quorumlog.affinity import at_fork
 from quorumlog.client.nodes import Nodes
-from quorumlog.logger import get_logger
-from quorumlog.system import file_in_memory
+from quorumlog.runtime.affinity import at_fork
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.system import file_in_memory
 from quorumlog.tls.settings import Tls
 
 _log = get_logger(__name__)

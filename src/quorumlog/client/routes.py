@@ -38,8 +38,8 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
-from quorumlog.logger import get_logger
-from quorumlog.tasks import Tasks, shielded
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import Tasks, shielded
 from quorumlog.types import MAX_RECORD_BYTES
 
 _log = get_logger(__name__)

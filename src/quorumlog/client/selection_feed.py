@@ -27,7 +27,7 @@ from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError
 from quorumlog.log.batch import Batch, Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
-from quorumlog.tasks import Tasks, Wakeup
+from quorumlog.runtime.tasks import Tasks, Wakeup
 from quorumlog.types import VersionedRecord
 
 PARTITION: Final = 0

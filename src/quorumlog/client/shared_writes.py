@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Generic, TypeVar
 
-from quorumlog.call_groups import CallGroups
 from quorumlog.doubt import Doubt
+from quorumlog.runtime.call_groups import CallGroups
 
 K = TypeVar("K", bound=Hashable)
 Q = TypeVar("Q")

@@ -10,7 +10,6 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, overload
 
-from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.accumulator import DEFAULT_BATCH_BYTES
 from quorumlog.client.admin import Config
 from quorumlog.client.client import (
@@ -49,7 +48,8 @@ from quorumlog.codec import Codec
 from quorumlog.coordination.sync import Coordinator
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.permissions.answers import Decision, Identity
-from quorumlog.system import PathArgument
+from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.runtime.system import PathArgument
 from quorumlog.tls.settings import Tls
 from quorumlog.types import (
     Appended,

@@ -6,7 +6,6 @@ from collections.abc import Callable, Coroutine, Iterator
 from types import TracebackType
 from typing import Any, Generic, Self
 
-from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.arguments import number_of_seconds
 from quorumlog.client.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.consumer import Consumer
@@ -15,6 +14,7 @@ from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.multi_topic import MultiTopicConsumer
 from quorumlog.client.record_source import RecordSource
 from quorumlog.errors import Closed, UndecodableValue
+from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.types import Start, V
 
 

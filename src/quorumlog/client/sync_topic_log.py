@@ -4,11 +4,11 @@ from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 
-from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.topic_log import AsyncTopicLog, TopicReader
 from quorumlog.errors import Closed, WrongContext
 from quorumlog.log.key_index.selectors import Selector
+from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.tls.settings import Tls
 from quorumlog.types import (
     Appended,

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar, cast
 
 from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
-from quorumlog.call_groups import CallGroups
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
 from quorumlog.client.producer import LAYOUT_AGE_S
@@ -26,10 +25,11 @@ from quorumlog.errors import (
 )
 from quorumlog.ports import Clock
 from quorumlog.rpc_status import error_from
+from quorumlog.runtime.call_groups import CallGroups
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.limits import MAX_OPERATIONS, MAX_VALUE_BYTES, check_command
 from quorumlog.tables.results import is_refusal
-from quorumlog.tasks import Tasks
 
 T = TypeVar("T")
 

@@ -19,7 +19,7 @@ from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.client.nodes import Nodes
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
-from quorumlog.tasks import Tasks, Wakeup
+from quorumlog.runtime.tasks import Tasks, Wakeup
 from quorumlog.types import MAX_SUBSCRIPTIONS
 
 MAX_UNREAD_BYTES: Final = 256 * 1024

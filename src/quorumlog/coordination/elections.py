@@ -6,7 +6,6 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from functools import partial
 from typing import Final, TypeVar, cast
 
-from quorumlog import callables
 from quorumlog.coordination import arguments
 from quorumlog.coordination.leases import Granting
 from quorumlog.coordination.locks import AsyncHeldLock, acquired, grant_of, holders_of
@@ -14,7 +13,8 @@ from quorumlog.coordination.models import Holder
 from quorumlog.coordination.ports import TablePort
 from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import LockLost, OutcomeUnknown, Unavailable
-from quorumlog.logger import get_logger
+from quorumlog.runtime import callables
+from quorumlog.runtime.logger import get_logger
 from quorumlog.tables._pb import table_pb2 as pb
 
 T = TypeVar("T")

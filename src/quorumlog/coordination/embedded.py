@@ -13,9 +13,6 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any, Final, Self, TypeVar
 
-from quorumlog.affinity import Affinity
-from quorumlog.background_loop import BackgroundLoop
-from quorumlog.cancellation import finish
 from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.embedded_log import EmbeddedTableLog
 from quorumlog.coordination.ports import TablePort
@@ -28,12 +25,15 @@ from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, Unavailabl
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
 from quorumlog.ports import Lock
-from quorumlog.system import PathArgument, SystemClock, SystemDisk, ThreadWorker, real_path
+from quorumlog.runtime.affinity import Affinity
+from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.runtime.cancellation import finish
+from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, ThreadWorker, real_path
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.commands import TOKENS_PER_TABLE
 from quorumlog.tables.limits import MIN_COMPACTION_LAG_MS, SEGMENT_BYTES
 from quorumlog.tables.server import TableServer
-from quorumlog.tasks import Tasks
 
 T = TypeVar("T")
 

@@ -6,10 +6,10 @@ import uuid
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, ClassVar, Final, Self, TypeVar
 
-from quorumlog import callables
 from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import Closed, LeaseEnded, NotFound, QuorumlogError, Unavailable, WrongContext
-from quorumlog.logger import get_logger
+from quorumlog.runtime import callables
+from quorumlog.runtime.logger import get_logger
 from quorumlog.tables._pb import table_pb2 as pb
 
 _log = get_logger(__name__)

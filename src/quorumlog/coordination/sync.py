@@ -9,7 +9,6 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Generic, Self
 
-from quorumlog.background_loop import BackgroundLoop
 from quorumlog.codec import Codec
 from quorumlog.coordination.arguments import HasId
 from quorumlog.coordination.coordinator import (
@@ -22,6 +21,7 @@ from quorumlog.coordination.models import Change, Entry, Listing, V
 from quorumlog.coordination.sync_locks import Election, Lease, Lock, kept
 from quorumlog.coordination.transactions import Transaction
 from quorumlog.coordination.watches import HOLD_S, AsyncWatch
+from quorumlog.runtime.background_loop import BackgroundLoop
 
 
 class Watch(Generic[V]):

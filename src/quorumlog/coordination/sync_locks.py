@@ -10,8 +10,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, Self, TypeVar
 
-from quorumlog import callables
-from quorumlog.background_loop import BackgroundLoop
 from quorumlog.coordination.arguments import Values
 from quorumlog.coordination.elections import AsyncElection, AsyncLeadership
 from quorumlog.coordination.leases import AsyncLease
@@ -19,6 +17,8 @@ from quorumlog.coordination.locks import AsyncHeldLock, AsyncLock, exiting, not_
 from quorumlog.coordination.models import Holder
 from quorumlog.coordination.transactions import Transaction
 from quorumlog.errors import Closed, LockBusy, LockLost
+from quorumlog.runtime import callables
+from quorumlog.runtime.background_loop import BackgroundLoop
 
 T = TypeVar("T")
 A = TypeVar("A", bound=AsyncLease)

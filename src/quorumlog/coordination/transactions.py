@@ -4,7 +4,6 @@ import uuid
 from collections.abc import Awaitable, Mapping
 from typing import Any, Generic, Protocol, Self, TypeVar
 
-from quorumlog.background_loop import BackgroundLoop
 from quorumlog.coordination import arguments
 from quorumlog.coordination.arguments import HasId, Values
 from quorumlog.coordination.models import Committed, V
@@ -19,6 +18,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.records import encode_fields
 from quorumlog.partitioning import partition_of_key
+from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.tables import limits
 from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.tables._pb import table_pb2 as pb

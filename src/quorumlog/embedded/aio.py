@@ -16,7 +16,6 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar
 
-from quorumlog.affinity import Affinity
 from quorumlog.embedded.byte_semaphore import ByteSemaphore
 from quorumlog.embedded.commit import Ticket
 from quorumlog.embedded.log import EmbeddedLog
@@ -37,9 +36,10 @@ from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.log.records import encode_fields
 from quorumlog.log.recovery import RecoveryReport
 from quorumlog.ports import Worker
+from quorumlog.runtime.affinity import Affinity
+from quorumlog.runtime.system import PathArgument, ThreadWorker, absolute_path
+from quorumlog.runtime.tasks import shielded
 from quorumlog.scalars import argument
-from quorumlog.system import PathArgument, ThreadWorker, absolute_path
-from quorumlog.tasks import shielded
 from quorumlog.types import (
     Appended,
     ExpectedVersions,

@@ -6,14 +6,14 @@ from collections.abc import Callable, Generator, Iterable
 from types import TracebackType
 from typing import Final, Unpack
 
-from quorumlog.affinity import check_threads
 from quorumlog.embedded.aio import AsyncLog, Workers
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.opening import Settings
 from quorumlog.embedded.opening import open as open_log
 from quorumlog.log.config import check_whole
+from quorumlog.runtime.affinity import check_threads
+from quorumlog.runtime.system import PathArgument, ThreadWorker, absolute_path
 from quorumlog.scalars import argument
-from quorumlog.system import PathArgument, ThreadWorker, absolute_path
 
 DEFAULT_MAX_WAITING_BYTES: Final = 8 * 1024 * 1024
 

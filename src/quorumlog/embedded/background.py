@@ -220,6 +220,6 @@ class ScrubThread:
 def _log_error(event: str, error: Exception) -> None:
     """Log an error that no caller gets."""
     # Not at the top: most logs have no such errors, and structlog takes long to import.
-    from quorumlog.logger import get_logger
+    from quorumlog.runtime.logger import get_logger
 
     get_logger("quorumlog.embedded").error(event, error=str(error), exc_info=error)

@@ -11,7 +11,7 @@ from quorumlog.log.backup.log_backup import back_up_log, restore_log
 from quorumlog.log.backup.log_copy import CopiedLog
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
-from quorumlog.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 
 
 def backup(source: PathArgument, target: PathArgument) -> CopiedLog:

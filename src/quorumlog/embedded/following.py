@@ -12,8 +12,8 @@ from quorumlog.embedded.reading import Cursor, backward, checked_range
 from quorumlog.errors import Closed
 from quorumlog.log.config import check_number
 from quorumlog.log.following.follower import FollowedLog
+from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path
 from quorumlog.scalars import argument
-from quorumlog.system import PathArgument, SystemClock, SystemDisk, absolute_path
 from quorumlog.types import Offset, Record
 
 if TYPE_CHECKING:

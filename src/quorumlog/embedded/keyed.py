@@ -16,7 +16,7 @@ from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.reading import batch_at, earlier_versions, read_entries
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
 from quorumlog.log.log import Log
-from quorumlog.logger import get_logger
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import MAX_VERSION, Appended, ExpectedVersions, Offset, VersionedRecord
 
 T = TypeVar("T")

@@ -29,8 +29,8 @@ from quorumlog.log.log import Log
 from quorumlog.log.records import encode_fields
 from quorumlog.log.recovery import RecoveryReport
 from quorumlog.ports import Clock, Disk
+from quorumlog.runtime.system import PathArgument
 from quorumlog.scalars import argument
-from quorumlog.system import PathArgument
 from quorumlog.types import (
     MAX_VERSION,
     Appended,

@@ -17,7 +17,7 @@ from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.paths import KEY_INDEX_NAME, LOCK_NAME
 from quorumlog.log.segment_list import forget_list
 from quorumlog.ports import Disk, Lock
-from quorumlog.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 
 if TYPE_CHECKING:
     from quorumlog.embedded.log import EmbeddedLog
@@ -120,7 +120,7 @@ def open(
     disk: Disk = SystemDisk()
     if path is None:
         from quorumlog.log.key_index.store import MemoryKeyStore
-        from quorumlog.memory_disk import MemoryDisk
+        from quorumlog.runtime.memory_disk import MemoryDisk
 
         disk, directory = MemoryDisk(), IN_MEMORY
         open_key_store: Callable[[], KeyStore] = MemoryKeyStore

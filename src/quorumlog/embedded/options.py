@@ -11,8 +11,8 @@ from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, MAX_LEVEL
 from quorumlog.log.config import check_number, check_whole
 from quorumlog.log.pacer import MIN_BYTES_S
+from quorumlog.runtime.system import PathArgument
 from quorumlog.scalars import argument, convert_fields
-from quorumlog.system import PathArgument
 
 if TYPE_CHECKING:
     from quorumlog.log.backup.key_files import KeyFiles

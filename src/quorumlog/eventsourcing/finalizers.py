@@ -10,8 +10,8 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Lock, Thread
 
-from quorumlog.affinity import at_fork
-from quorumlog.logger import get_logger
+from quorumlog.runtime.affinity import at_fork
+from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 

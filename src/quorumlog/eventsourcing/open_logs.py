@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from threading import Lock
 from typing import Final
 
-from quorumlog.affinity import at_fork
 from quorumlog.eventsourcing.finalizers import CLEANER, is_in_finalizer
 from quorumlog.eventsourcing.ports import EventLog
+from quorumlog.runtime.affinity import at_fork
 
 _FINALIZER_WAIT_S: Final = 5.0
 """How long a finalizer waits until logs are closed. It may run in a thread of such a log."""

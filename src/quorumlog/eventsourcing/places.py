@@ -9,7 +9,7 @@ from quorumlog.embedded import open as open_log
 from quorumlog.eventsourcing.ports import EventLog
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.permissions.tokens import chosen_token, digest_of
-from quorumlog.system import real_path
+from quorumlog.runtime.system import real_path
 from quorumlog.tls.settings import Tls
 
 _IN_MEMORY: Final = ":memory:"

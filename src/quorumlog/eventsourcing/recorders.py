@@ -39,7 +39,7 @@ from quorumlog.eventsourcing.ports import EventLog
 from quorumlog.eventsourcing.streams import Streams
 from quorumlog.eventsourcing.subscription import Follower
 from quorumlog.eventstore.translation import is_event
-from quorumlog.logger import get_logger
+from quorumlog.runtime.logger import get_logger
 from quorumlog.scalars import argument
 from quorumlog.types import RecordData, VersionedRecord
 

@@ -5,7 +5,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from quorumlog import callables
 from quorumlog.codec import Codec
 from quorumlog.errors import (
     CodecUnavailable,
@@ -18,6 +17,7 @@ from quorumlog.eventstore.class_codecs import EVENT_JSON, MSGPACK, PROTOBUF, Cla
 from quorumlog.eventstore.limits import MAX_TYPE_BYTES, encoded_name
 from quorumlog.eventstore.models import STREAM_DELETED
 from quorumlog.read_back import Misfit, cause_of, check_read_back
+from quorumlog.runtime import callables
 from quorumlog.scalars import builtin
 
 T = TypeVar("T")

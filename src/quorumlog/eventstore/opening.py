@@ -18,7 +18,7 @@ from quorumlog.eventstore.encryption import check_library
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.store import EventStore
 from quorumlog.eventstore.subject_keys import SqliteSubjectKeys, SubjectKeys, key_file_path
-from quorumlog.system import PathArgument, real_path
+from quorumlog.runtime.system import PathArgument, real_path
 
 
 def open_event_store(

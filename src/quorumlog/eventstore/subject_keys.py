@@ -7,9 +7,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from threading import Lock
 from typing import Final, NamedTuple, Protocol
 
-from quorumlog.affinity import at_fork
 from quorumlog.errors import StorageError
-from quorumlog.system import PathArgument, real_path, refuse_connection_string
+from quorumlog.runtime.affinity import at_fork
+from quorumlog.runtime.system import PathArgument, real_path, refuse_connection_string
 
 KEY_ID_BYTES: Final = 8
 _SECRET_BYTES: Final = 32

@@ -6,8 +6,8 @@ from typing import Final
 
 from quorumlog.errors import Closed, InvariantViolation, QuorumlogError, Unavailable
 from quorumlog.groups import keys
-from quorumlog.logger import get_logger
-from quorumlog.rate_limit import RateLimit
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.rows import Row
 from quorumlog.tables.state import TableState

@@ -16,8 +16,8 @@ from quorumlog.groups.control import IDLE_S, POLL_S, control, rows_of
 from quorumlog.groups.keys import Source
 from quorumlog.groups.ports import Topics
 from quorumlog.groups.rewinding import rewinding_writes
-from quorumlog.logger import get_logger
 from quorumlog.names import QUEUE_TABLE
+from quorumlog.runtime.logger import get_logger
 from quorumlog.tables.replica import TableReplica
 
 _log = get_logger(__name__)

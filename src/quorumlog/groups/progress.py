@@ -8,8 +8,8 @@ from quorumlog.groups import keys
 from quorumlog.groups.control import rows_in_pages, rows_of
 from quorumlog.groups.keys import Member, Source
 from quorumlog.groups.pending import CHUNK, HOLDER, PLACE, states_in
+from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.tables.state import TableState
-from quorumlog.time_slices import TimeSlices
 
 
 @dataclass(slots=True)

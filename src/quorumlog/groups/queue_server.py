@@ -17,10 +17,10 @@ from quorumlog.groups.ports import Topics
 from quorumlog.groups.position_check import PositionCheck
 from quorumlog.groups.queue_state import QueueState, unfinished_limit
 from quorumlog.groups.reading import LaneReader, Rereader, warn_of_deletion
-from quorumlog.logger import get_logger
 from quorumlog.names import QUEUE_TABLE, dead_letter_topic
 from quorumlog.ports import Clock
-from quorumlog.rate_limit import RateLimit
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tables import limits
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes

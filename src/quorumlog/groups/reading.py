@@ -17,8 +17,8 @@ from quorumlog.log._pb.record_pb2 import Record
 from quorumlog.log.batch import Batch, Kind, iterate_batches
 from quorumlog.log.compression import first_batches
 from quorumlog.log.records import parse_records
-from quorumlog.logger import get_logger
-from quorumlog.rate_limit import RateLimit
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.types import Buffer
 
 _log = get_logger(__name__)

@@ -19,8 +19,8 @@ from quorumlog.http_api.routes import ROUTES
 from quorumlog.http_api.sessions import Pool, Session
 from quorumlog.http_server.messages import Refusal, Request, Response
 from quorumlog.http_server.preconditions import IF_MATCH, IF_NONE_MATCH, Preconditions
-from quorumlog.tasks import Tasks
-from quorumlog.time_slices import SharedTimeSlices
+from quorumlog.runtime.tasks import Tasks
+from quorumlog.runtime.time_slices import SharedTimeSlices
 
 
 class Gateway:

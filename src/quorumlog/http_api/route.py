@@ -19,7 +19,7 @@ from quorumlog.http_api.schemas import Schema
 from quorumlog.http_api.sessions import Session
 from quorumlog.http_server.messages import Request
 from quorumlog.http_server.preconditions import Preconditions
-from quorumlog.time_slices import SharedTimeSlices
+from quorumlog.runtime.time_slices import SharedTimeSlices
 from quorumlog.types import MAX_BATCH_BYTES
 
 T = TypeVar("T")

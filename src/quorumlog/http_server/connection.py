@@ -22,8 +22,8 @@ from quorumlog.http_server.messages import (
     Response,
     text_response,
 )
+from quorumlog.runtime.time_slices import SharedTimeSlices
 from quorumlog.silence import SilenceWatch
-from quorumlog.time_slices import SharedTimeSlices
 
 _PART_BYTES: Final = 64 * 1024
 _LINGER_S: Final = 1.0

@@ -18,10 +18,10 @@ from quorumlog.http_server.messages import (
     Response,
     text_response,
 )
-from quorumlog.logger import get_logger
-from quorumlog.rate_limit import RateLimit
-from quorumlog.tasks import Tasks, Wakeup
-from quorumlog.time_slices import SharedTimeSlices
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.runtime.tasks import Tasks, Wakeup
+from quorumlog.runtime.time_slices import SharedTimeSlices
 
 _RETRY_S: Final = 0.5
 """After an error of ``accept``, usually because the process has no free file descriptor."""

@@ -9,10 +9,10 @@ from quorumlog.api.permissions_service import AUTH_TAG
 from quorumlog.channels import Metadata
 from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.errors import ConfigError
-from quorumlog.logger import get_logger
 from quorumlog.node.clear_text import is_exposed
 from quorumlog.node.config import NodeConfig
 from quorumlog.permissions.tokens import node_token
+from quorumlog.runtime.logger import get_logger
 from quorumlog.tls.certificates import NodeCertificates
 
 _log = get_logger(__name__)

@@ -9,11 +9,11 @@ from quorumlog.api._pb import peer_pb2
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.gossip_view import INELIGIBLE_TAG
 from quorumlog.errors import DuplicateNode, NodeRemoved, QuorumlogError, Unavailable, WrongCluster
-from quorumlog.logger import get_logger
 from quorumlog.node.bootstrap import Calls
 from quorumlog.node.identity import Seat
 from quorumlog.ports import Membership, MemberState
 from quorumlog.replication.host import GroupHost
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId
 
 _log = get_logger(__name__)

@@ -27,11 +27,11 @@ from typing import Any, Protocol
 
 from quorumlog.api._pb import peer_pb2
 from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3, Level, level_text, release_of
-from quorumlog.cancellation import finish
 from quorumlog.errors import QuorumlogError, StorageError, Unavailable
-from quorumlog.logger import get_logger
 from quorumlog.node.identity import IDENTITY_NAME, Identity, Proposal, Seat, random_id
 from quorumlog.ports import Member, Membership, MemberState
+from quorumlog.runtime.cancellation import finish
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId
 
 _log = get_logger(__name__)

@@ -1,7 +1,7 @@
 """Tells the operator if other machines can use a node without TLS."""
 
 from quorumlog.addresses import is_loopback, parse_address
-from quorumlog.logger import get_logger
+from quorumlog.runtime.logger import get_logger
 from quorumlog.tls.certificates import NodeCertificates
 
 _log = get_logger(__name__)

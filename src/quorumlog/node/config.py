@@ -14,8 +14,8 @@ from quorumlog.broker.metadata.levels import LEVELS, level_text
 from quorumlog.discovery.seeds import parse_seed
 from quorumlog.errors import ConfigError
 from quorumlog.log.pacer import MIN_BYTES_S
+from quorumlog.runtime.system import absolute_path
 from quorumlog.scalars import convert_fields
-from quorumlog.system import absolute_path
 from quorumlog.tls.settings import Tls, check_mode, tls_of
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_RECORD_BYTES
 

@@ -5,8 +5,8 @@ from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.discovery.resolver import Resolver, SystemResolver
 from quorumlog.discovery.sockets import best_address
-from quorumlog.logger import get_logger
 from quorumlog.node.config import NodeConfig
+from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 

@@ -13,10 +13,10 @@ from quorumlog.errors import AddressInUse, QuorumlogError
 from quorumlog.http_api.errors import error_response
 from quorumlog.http_server.messages import Handler, Request, Response, text_response
 from quorumlog.http_server.preconditions import Preconditions
-from quorumlog.logger import get_logger
-from quorumlog.metrics import CONTENT_TYPE
 from quorumlog.node.config import HTTP_AUTO, HTTP_OFF, NodeConfig
 from quorumlog.node.http_access import HttpAccess
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.metrics import CONTENT_TYPE
 
 if TYPE_CHECKING:
     from quorumlog.http_api.gateway import Gateway

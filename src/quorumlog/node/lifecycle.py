@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 
-from quorumlog.affinity import Affinity
-from quorumlog.cancellation import finish
 from quorumlog.errors import Closed
-from quorumlog.tasks import shielded
+from quorumlog.runtime.affinity import Affinity
+from quorumlog.runtime.cancellation import finish
+from quorumlog.runtime.tasks import shielded
 
 
 class Lifecycle:

@@ -37,7 +37,7 @@ from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.names import check_topic_name
 from quorumlog.node.new_cluster import NewCluster
 from quorumlog.ports import Clock, Disk
-from quorumlog.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.types import Buffer, GroupId, Index, NodeId, Offset, Term
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Any, Final, TextIO, cast
 
-from quorumlog.logger import get_logger
+from quorumlog.runtime.logger import get_logger
 
 MAX_WAITING_BYTES: Final = 1024 * 1024
 """Maximum size of queued text, some thousand lines."""

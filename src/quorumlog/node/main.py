@@ -13,11 +13,11 @@ from typing import Final
 import structlog
 
 from quorumlog.errors import ConfigError, NodeRemoved, QuorumlogError, WrongCluster
-from quorumlog.logger import get_logger, set_level, text_of, traceback_text
 from quorumlog.node.config import HTTP_AUTO, NodeConfig, unknown_variables
 from quorumlog.node.log_output import print_in_background
 from quorumlog.node.node import Node
-from quorumlog.system import raise_descriptor_limit
+from quorumlog.runtime.logger import get_logger, set_level, text_of, traceback_text
+from quorumlog.runtime.system import raise_descriptor_limit
 
 FAILED: Final = 1
 WRONG_CONFIGURATION: Final = 2

@@ -18,12 +18,12 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.install import create_first_segment
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
-from quorumlog.logger import get_logger
 from quorumlog.node.identity import Identity, IdentityFile, Seat, random_id
 from quorumlog.ports import Clock, Disk
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.replication.core.members import Members
-from quorumlog.system import descriptor_limit
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.system import descriptor_limit
 from quorumlog.types import METADATA_GROUP, GroupId, Index, NodeId, Term
 
 GROUPS: Final = "groups"

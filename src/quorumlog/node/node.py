@@ -46,7 +46,6 @@ from quorumlog.log.cipher import check_library
 from quorumlog.log.key_ring import KeyRing
 from quorumlog.log.log import Log, LogConfig
 from quorumlog.log.paths import parent_of
-from quorumlog.logger import error_text, get_logger, set_level
 from quorumlog.node.access import Access
 from quorumlog.node.announcement import announce, check_own_address, loss_tags
 from quorumlog.node.bootstrap import LEVEL_TAG, Bootstrap
@@ -69,14 +68,15 @@ from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event
 from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.scalars import argument
-from quorumlog.system import (
+from quorumlog.runtime.logger import error_text, get_logger, set_level
+from quorumlog.runtime.system import (
     SystemClock,
     SystemDisk,
     ThreadWorker,
     descriptor_limit,
     has_free_descriptor,
 )
+from quorumlog.scalars import argument
 from quorumlog.tcp_streams.listener import StreamListener
 from quorumlog.tls.certificates import NodeCertificates, outgoing
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId

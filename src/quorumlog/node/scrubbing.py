@@ -18,9 +18,9 @@ from quorumlog.log.inspection.scrubber import (
     log_finding,
 )
 from quorumlog.log.pacer import Pacer, Stopped
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, Disk
-from quorumlog.system import ThreadWorker
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.system import ThreadWorker
 from quorumlog.types import GroupId
 
 _CHECK_INTERVAL_S: Final = 1.0

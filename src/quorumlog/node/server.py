@@ -35,8 +35,8 @@ from quorumlog.api.table_service import TABLES, TableService, add_table_service
 from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker.broker import Broker
 from quorumlog.channels import Endpoint, check_grpc, listen_at
-from quorumlog.metrics import RequestMetrics
 from quorumlog.node.config import NodeConfig
+from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.tcp_streams.listener import StreamListener
 from quorumlog.tls.certificates import NodeCertificates
 

@@ -12,16 +12,16 @@ from contextlib import AsyncExitStack, ExitStack, suppress
 from dataclasses import replace
 from typing import Self
 
-from quorumlog.cancellation import finish
 from quorumlog.errors import DiskFull, LogLocked, OwnedByNode, UnusableDirectory
 from quorumlog.log.disk_errors import is_full
 from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.paths import first_indexes_of, parent_of
-from quorumlog.logger import get_logger
 from quorumlog.node.identity import IDENTITY_NAME, Identity, IdentityFile, random_id
 from quorumlog.ports import Disk
 from quorumlog.replication.group_list import GroupList, list_path_of
-from quorumlog.system import ThreadWorker
+from quorumlog.runtime.cancellation import finish
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.system import ThreadWorker
 
 _log = get_logger(__name__)
 

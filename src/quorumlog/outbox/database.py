@@ -21,8 +21,8 @@ from sqlalchemy.exc import DBAPIError, OperationalError, SQLAlchemyError
 from sqlalchemy.pool import ConnectionPoolEntry
 from sqlalchemy.util import greenlet_spawn
 
-from quorumlog.logger import error_text, text_of
-from quorumlog.sql_drivers import DriverSocket
+from quorumlog.runtime.logger import error_text, text_of
+from quorumlog.runtime.sql_drivers import DriverSocket
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine

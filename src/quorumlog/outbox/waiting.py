@@ -14,12 +14,12 @@ from quorumlog.errors import (
     PermissionDenied,
     QuorumlogError,
 )
-from quorumlog.logger import get_logger
 from quorumlog.outbox.by_id import chunks
 from quorumlog.partitioning import partition_of_key
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.limits import ALL_TRANSACTIONS
-from quorumlog.tasks import Tasks
 
 _log = get_logger(__name__)
 

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.errors import ConfigError, InvalidArgument
-from quorumlog.lifetimes import Lifetime
 from quorumlog.names import check_name
 from quorumlog.permissions.rules import check_principal
+from quorumlog.runtime.lifetimes import Lifetime
 
 VARIABLE: Final = "QUORUMLOG_TOKEN"
 METADATA_KEY: Final = "authorization"

@@ -7,14 +7,14 @@ from functools import partial
 from types import TracebackType
 from typing import TypeVar
 
-from quorumlog.cancellation import finish
 from quorumlog.errors import Closed, OffsetOutOfRange
 from quorumlog.eventstore.aio import AsyncEventStore
 from quorumlog.projections.runner_base import Applied, RunnerBase
 from quorumlog.projections.session import Session
 from quorumlog.projections.worker import Reopen
-from quorumlog.system import ThreadWorker
-from quorumlog.tasks import shielded
+from quorumlog.runtime.cancellation import finish
+from quorumlog.runtime.system import ThreadWorker
+from quorumlog.runtime.tasks import shielded
 
 T = TypeVar("T")
 

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
-from quorumlog.callables import is_async
 from quorumlog.errors import ConfigError
-from quorumlog.sql_drivers import DriverSocket
-from quorumlog.system import absolute_path, refuse_connection_string
+from quorumlog.runtime.callables import is_async
+from quorumlog.runtime.sql_drivers import DriverSocket
+from quorumlog.runtime.system import absolute_path, refuse_connection_string
 
 Dialect = Literal["sqlite", "postgresql", "mysql"]
 

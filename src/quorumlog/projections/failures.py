@@ -9,9 +9,9 @@ import sqlite3
 from collections.abc import Iterator
 from typing import Final
 
-from quorumlog.logger import text_of
 from quorumlog.projections.databases import is_of
-from quorumlog.sql_drivers import sqlstate
+from quorumlog.runtime.logger import text_of
+from quorumlog.runtime.sql_drivers import sqlstate
 
 _SQLITE: Final = frozenset(
     {

@@ -10,7 +10,7 @@ Each name is SQL here: PostgreSQL has quoted it where that is necessary.
 from typing import Final, NamedTuple
 
 from quorumlog.projections.databases import Database
-from quorumlog.sql_drivers import sqlstate
+from quorumlog.runtime.sql_drivers import sqlstate
 
 _OTHER_COLUMNS: Final = "42P16"
 _HAS_DEPENDENTS: Final = "2BP01"

@@ -4,10 +4,10 @@ import re
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeVar
 
-from quorumlog.callables import check_plain, ran
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
+from quorumlog.runtime.callables import check_plain, ran
 from quorumlog.scalars import argument
 from quorumlog.tracing import hooks
 

@@ -4,16 +4,16 @@ import asyncio
 from concurrent.futures import Future
 from typing import Any, Generic, TypeVar
 
-from quorumlog.affinity import Affinity
 from quorumlog.errors import Closed
 from quorumlog.eventstore.models import AppendedEvents, Event
-from quorumlog.logger import error_text, get_logger
 from quorumlog.projections.databases import database_source
 from quorumlog.projections.progress import Progress, end_of
 from quorumlog.projections.projection import Projection
 from quorumlog.projections.worker import Options, Worker
+from quorumlog.runtime.affinity import Affinity
+from quorumlog.runtime.logger import error_text, get_logger
+from quorumlog.runtime.system import SystemClock
 from quorumlog.scalars import argument
-from quorumlog.system import SystemClock
 
 Store = TypeVar("Store")
 Applied = AppendedEvents | Event | int

@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 
 from quorumlog.errors import ConfigError, ForeignReadModel, ProjectionReplaced
 from quorumlog.eventstore.models import Event
-from quorumlog.logger import text_of
 from quorumlog.ports import Clock
 from quorumlog.projections.databases import Database, rolling_back
 from quorumlog.projections.failures import failure_code
@@ -25,7 +24,8 @@ from quorumlog.projections.stored_state import (
     create_tables,
 )
 from quorumlog.projections.watchdog import Watchdog
-from quorumlog.sql_drivers import sqlstate
+from quorumlog.runtime.logger import text_of
+from quorumlog.runtime.sql_drivers import sqlstate
 
 
 class Failure(NamedTuple):

@@ -15,7 +15,7 @@ from quorumlog.projections.databases import (
     refuse_autocommit,
     unsupported,
 )
-from quorumlog.sql_drivers import DriverSocket
+from quorumlog.runtime.sql_drivers import DriverSocket
 
 
 class SqlAlchemyDatabase:

@@ -11,10 +11,10 @@ from typing import Final, Literal, NamedTuple, cast
 
 from quorumlog.errors import ProjectionReplaced
 from quorumlog.eventstore.models import Event
-from quorumlog.logger import get_logger, text_of
 from quorumlog.projections import views
 from quorumlog.projections.databases import Database, Guard, has_table, transaction
 from quorumlog.projections.projection import Projection
+from quorumlog.runtime.logger import get_logger, text_of
 
 _log = get_logger(__name__)
 

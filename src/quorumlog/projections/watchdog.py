@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock
-from quorumlog.sql_drivers import DriverSocket
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.sql_drivers import DriverSocket
 
 _log = get_logger(__name__)
 

@@ -14,7 +14,6 @@ from quorumlog.errors import (
     ProjectionLocked,
 )
 from quorumlog.eventstore.models import CaughtUp, Event
-from quorumlog.logger import error_text, get_logger, text_of
 from quorumlog.ports import Clock
 from quorumlog.projections.databases import DatabaseSource
 from quorumlog.projections.failures import failure_code
@@ -23,6 +22,7 @@ from quorumlog.projections.projection import Projection
 from quorumlog.projections.running_lock import LockLost, TransactionRemains, new_owner
 from quorumlog.projections.session import PositionMoved, Session
 from quorumlog.projections.watchdog import MAX_TIMEOUT_S, Watchdog
+from quorumlog.runtime.logger import error_text, get_logger, text_of
 from quorumlog.scalars import convert_fields
 
 _log = get_logger(__name__)

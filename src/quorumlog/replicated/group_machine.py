@@ -8,15 +8,15 @@ from collections.abc import Callable, Iterator
 from itertools import chain, count
 from typing import Final
 
-from quorumlog import callables
 from quorumlog.errors import ConfigError, Corrupt, InvalidArgument, InvariantViolation, Refused
 from quorumlog.log.batch import Batch, BatchHeader, Kind
-from quorumlog.logger import error_text, get_logger
 from quorumlog.replicated.command import TrimCommand, UserCommand, decode_command
 from quorumlog.replicated.machine import MAX_RESULT_BYTES, Command, Machine
 from quorumlog.replicated.messages import Outcome, Verdict
 from quorumlog.replicated.state import StoredResults, decode_state, encode_head
 from quorumlog.replication.state_machine import LogStart
+from quorumlog.runtime import callables
+from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.types import Index, Offset
 
 _log = get_logger(__name__)

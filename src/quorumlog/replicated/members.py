@@ -7,13 +7,13 @@ from typing import Final
 
 from quorumlog.api._pb import peer_pb2
 from quorumlog.errors import InvalidArgument, NotLeader, QuorumlogError, Unavailable
-from quorumlog.logger import get_logger
 from quorumlog.node.bootstrap import Calls
 from quorumlog.ports import Member, MemberState
 from quorumlog.replicated.config import name_of
 from quorumlog.replicated.messages import MEMBERS
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId
 
 _log = get_logger(__name__)

@@ -4,10 +4,10 @@ any more, so it has to ask."""
 from collections.abc import Awaitable, Callable
 
 from quorumlog.errors import NodeRemoved, QuorumlogError, Unavailable
-from quorumlog.logger import get_logger
 from quorumlog.replicated.config import name_of
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId
 
 _log = get_logger(__name__)

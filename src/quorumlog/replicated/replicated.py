@@ -17,7 +17,6 @@ from quorumlog.broker.reconcilers.reachability import Peer, Reachability
 from quorumlog.channels import check_grpc, listen_at
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.errors import ConfigError, NodeRemoved, QuorumlogError, Unavailable
-from quorumlog.logger import get_logger
 from quorumlog.node.bootstrap import Bootstrap
 from quorumlog.node.clear_text import warn_if_exposed
 from quorumlog.node.identity import Seat
@@ -36,7 +35,8 @@ from quorumlog.replication.core.ready import Event, LeaderChanged
 from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
 from quorumlog.replication.log_trimming import LogTrimming
 from quorumlog.replication.replica import Replica
-from quorumlog.system import (
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.system import (
     PathArgument,
     SystemClock,
     SystemDisk,

@@ -8,8 +8,8 @@ from itertools import islice
 from typing import Final
 
 from quorumlog.errors import QuorumlogError
-from quorumlog.logger import get_logger
-from quorumlog.rate_limit import RateLimit
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.limits import ALL_TRANSACTIONS, MAX_OPERATIONS, MAX_RECORDS
 from quorumlog.tables.ports import Targets

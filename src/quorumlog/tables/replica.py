@@ -9,13 +9,13 @@ from typing import Any, Final
 
 from quorumlog.errors import OutcomeUnknown, Unavailable
 from quorumlog.ports import Clock
+from quorumlog.runtime.tasks import shielded
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.clock import TableClock, Writers
 from quorumlog.tables.courier import Courier
 from quorumlog.tables.ports import TableLog, Targets
 from quorumlog.tables.rows import decode_rows
 from quorumlog.tables.state import TableState
-from quorumlog.tasks import shielded
 
 CHUNK_BYTES: Final = 64 * 1024
 """One turn of the event loop reads this much of the log, which takes some milliseconds."""

@@ -23,9 +23,9 @@ from quorumlog.errors import (
 )
 from quorumlog.leader_epochs import Admission, MayBeForgotten, forgotten_outcome
 from quorumlog.log.key_index.selectors import Selector
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock
-from quorumlog.rate_limit import RateLimit
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tables import commands, limits
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes

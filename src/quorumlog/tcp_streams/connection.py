@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from quorumlog.errors import ProtocolError
+from quorumlog.runtime.tasks import Wakeup
 from quorumlog.silence import SilenceWatch
-from quorumlog.tasks import Wakeup
 from quorumlog.tcp_streams.framing import PREFIX_BYTES, MessageDecoder, length_prefix
 from quorumlog.tls.session import TlsSession
 

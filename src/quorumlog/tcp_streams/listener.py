@@ -11,7 +11,7 @@ from typing import Final
 
 from quorumlog.addresses import listening_socket, parse_address
 from quorumlog.errors import AddressInUse, ProtocolError
-from quorumlog.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.tcp_streams.connection import TcpConnection
 from quorumlog.tcp_streams.handshake import ACCEPTED, HANDSHAKE_S, TOKEN_BYTES, Offer
 from quorumlog.tcp_streams.switching import SwitchingStream

@@ -14,7 +14,7 @@ from typing import Final
 
 from quorumlog.addresses import parse_address
 from quorumlog.errors import ProtocolError, Unavailable
-from quorumlog.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.tcp_streams.connection import TcpConnection
 from quorumlog.tcp_streams.handshake import Offer, connect
 from quorumlog.tls.certificates import Certificates

@@ -12,8 +12,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from quorumlog.cancellation import finish
 from quorumlog.errors import ConfigError
+from quorumlog.runtime.cancellation import finish
 from quorumlog.scalars import argument
 from quorumlog.testing.messages import Requester, Routes
 from quorumlog.testing.node import TIMEOUT_S, ClusterNode

@@ -5,15 +5,15 @@ from contextlib import AsyncExitStack, ExitStack
 from dataclasses import fields
 from typing import Any, Final, Self
 
-from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.sync import Client
 from quorumlog.errors import Closed, ConfigError, WrongContext
 from quorumlog.log.key_index.store import MemoryKeyStore
-from quorumlog.memory_disk import MemoryDisk
 from quorumlog.node.access import own_token
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
+from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.runtime.memory_disk import MemoryDisk
 from quorumlog.types import GroupId
 
 _SETTINGS: Final[dict[str, Any]] = {

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from quorumlog.errors import ConfigError
-from quorumlog.system import sync_descriptor
+from quorumlog.runtime.system import sync_descriptor
 from quorumlog.tls.grpc_trial import try_as_node
 from quorumlog.tls.pem import Pem, certificates_in, joined, key_in
 from quorumlog.tls.settings import NODE_NAME, Tls

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from quorumlog.errors import ConfigError, Unavailable
-from quorumlog.lifetimes import Lifetime, in_use
-from quorumlog.logger import get_logger
-from quorumlog.rate_limit import RateLimit
+from quorumlog.runtime.lifetimes import Lifetime, in_use
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tls.contexts import Loaded, load, new_context, use_key_pair
 from quorumlog.tls.grpc_trial import try_as_client, try_as_node
 from quorumlog.tls.pem import Pem

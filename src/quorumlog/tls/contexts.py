@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorumlog.errors import ConfigError
-from quorumlog.system import file_in_memory
+from quorumlog.runtime.system import file_in_memory
 from quorumlog.tls.pem import Certificate, Pem, authorities_of, certificates_in, joined, key_in
 from quorumlog.tls.settings import Tls
 

@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from quorumlog.errors import ConfigError
-from quorumlog.lifetimes import Lifetime
+from quorumlog.runtime.lifetimes import Lifetime
 
 _NOT_TEXT: Final = bytes([0, *range(128, 256)])
 """Without these bytes, UTF-16 and text with byte order marks become ASCII, also if one file has

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.errors import ConfigError
-from quorumlog.system import PathArgument, absolute_path
+from quorumlog.runtime.system import PathArgument, absolute_path
 
 NODE_NAME: Final = "node.quorumlog.internal"
 """A certificate belongs to a node if it has this DNS name. Public authorities do not issue it."""

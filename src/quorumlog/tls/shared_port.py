@@ -9,7 +9,7 @@ import contextlib
 import socket
 from typing import Final
 
-from quorumlog.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.tls.session import begins_tls
 
 INNER_HOST: Final = "127.0.0.1"

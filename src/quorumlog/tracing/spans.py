@@ -9,7 +9,7 @@ from opentelemetry import context, trace
 from opentelemetry.trace import SpanKind
 
 from quorumlog.log.records import record_data
-from quorumlog.logger import error_text, get_logger
+from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.tracing.contexts import contexts_in, has_context, headers_of
 from quorumlog.tracing.hooks import NO_SPAN, Batch, Headers, Outgoing, Span, Tracer
 from quorumlog.types import RecordData, RecordLike

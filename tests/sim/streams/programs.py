@@ -15,7 +15,7 @@ from quorumlog.api.peer_link import PeerLink
 from quorumlog.api.status import abort
 from quorumlog.client.grpc_transport import GrpcConnection
 from quorumlog.errors import NotLeader, QuorumlogError, Unavailable
-from quorumlog.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import GroupId, NodeId
 from sim.process import Process
 from sim.streams.calls import SimContext

@@ -7,7 +7,7 @@ import runpy
 import sys
 from pathlib import Path
 
-from quorumlog.system import SystemClock
+from quorumlog.runtime.system import SystemClock
 
 
 def launcher(file: Path) -> tuple[str, ...]:

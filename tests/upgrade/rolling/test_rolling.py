@@ -13,7 +13,7 @@ import pytest
 from examples.local_cluster import LocalCluster
 from examples.local_cluster.node_process import wait_all_serving
 from quorumlog import Client, Unavailable, __version__
-from quorumlog.system import environment_without_settings
+from quorumlog.runtime.system import environment_without_settings
 from support.waiting import wait_for
 from upgrade.release import RELEASE_0_2, environment_of
 from upgrade.rolling.history import Stored, prepare, violations

@@ -12,7 +12,8 @@ from typing import Any, Final
 from faststream._internal.utils.functions import to_async
 from faststream.exceptions import SetupError
 
-from quorumlog import ConfigError, callables
+from quorumlog import ConfigError
+from quorumlog.runtime import callables
 from quorumlog_faststream.sources import Delivery
 
 DELIVERY: Final[ContextVar[Delivery]] = ContextVar("delivery")

@@ -8,7 +8,7 @@ from faststream.message import StreamMessage, decode_message
 
 from quorumlog import ConsumedRecord
 from quorumlog.groups.headers import delay_ms
-from quorumlog.logger import text_of
+from quorumlog.runtime.logger import text_of
 from quorumlog.scalars import argument
 from quorumlog_faststream.sources import Delivery
 

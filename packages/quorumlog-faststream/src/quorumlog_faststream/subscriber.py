@@ -19,7 +19,7 @@ from faststream.message import StreamMessage
 
 from quorumlog import QuorumlogError
 from quorumlog.groups.headers import delay_ms
-from quorumlog.logger import text_of
+from quorumlog.runtime.logger import text_of
 from quorumlog.scalars import argument
 from quorumlog_faststream import handlers, message
 from quorumlog_faststream.config import Connection, QuorumlogConfig

@@ -14,9 +14,9 @@ from quorumlog.log.key_index.reading import read_page
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
 from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.pacer import Stopped
-from quorumlog.logger import get_logger
 from quorumlog.ports import Worker
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import PAGE_BYTES, ExpectedVersions, VersionedRecord
 
 _log = get_logger(__name__)

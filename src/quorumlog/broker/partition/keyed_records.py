@@ -24,7 +24,7 @@ from quorumlog.log.batch import Draft
 from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId
 from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.key_index.reading import batch_at, earlier_versions
-from quorumlog.tasks import shielded
+from quorumlog.runtime.tasks import shielded
 from quorumlog.types import CheckpointMove, ExpectedVersions, GroupId
 
 _MAX_RECORDS: Final = 1000

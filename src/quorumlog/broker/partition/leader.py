@@ -32,7 +32,7 @@ from quorumlog.errors import (
 from quorumlog.log.batch import Draft
 from quorumlog.log.fast_dataclass import fast_dataclass
 from quorumlog.replication.replica import Replica
-from quorumlog.tasks import shielded
+from quorumlog.runtime.tasks import shielded
 from quorumlog.types import CheckpointMove, GroupId, Offset
 
 

@@ -9,8 +9,8 @@ from quorumlog.broker.partition.client_state_commands import SetCheckpoint, clie
 from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.errors import Corrupt, NotLeader
 from quorumlog.log.batch import Batch, Draft
+from quorumlog.runtime.tasks import shielded
 from quorumlog.tables.rows import committed_batches
-from quorumlog.tasks import shielded
 from quorumlog.types import GroupId, Offset
 
 

@@ -13,8 +13,8 @@ from typing import Final
 from quorumlog.broker.metadata.model import NodeInfo
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.errors import QuorumlogError
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock
+from quorumlog.runtime.logger import get_logger
 
 MAX_CHECKS: Final = 8
 """Addresses that are asked in one call; the others follow in the next one. Gossip can contain

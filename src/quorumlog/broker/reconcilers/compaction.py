@@ -24,9 +24,9 @@ from quorumlog.broker.reconcilers.partition_ages import PartitionAges
 from quorumlog.broker.reconcilers.retention import BUSY_INTERVAL_S
 from quorumlog.log.cleaning.compaction_plan import clean_point_of, has_tombstones_before
 from quorumlog.log.log import SegmentInfo
-from quorumlog.logger import get_logger
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, Offset
 
 MIN_DIRTY_RATIO: Final = 0.5

@@ -12,9 +12,9 @@ from typing import Final
 
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import QuorumlogError
-from quorumlog.logger import get_logger
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, NodeId
 
 _POLL_S: Final = 0.2

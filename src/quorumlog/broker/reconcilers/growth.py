@@ -25,9 +25,9 @@ from quorumlog.broker.reconcilers.safety import check_reassignments, names_of
 from quorumlog.broker.status.led_groups import LedGroups
 from quorumlog.broker.status.warnings import Condition
 from quorumlog.errors import UnsafeChange
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, MemberState
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, NodeId
 
 MAX_MOVING: Final = 8

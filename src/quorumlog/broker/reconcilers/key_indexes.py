@@ -9,10 +9,10 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
-from quorumlog.logger import get_logger
 from quorumlog.ports import Worker
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, NodeId
 
 _log = get_logger(__name__)

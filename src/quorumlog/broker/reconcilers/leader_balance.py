@@ -16,10 +16,10 @@ from typing import Final
 from quorumlog.broker.metadata.model import MembershipStatus, PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import ConfigError, QuorumlogError
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, Membership, MemberState
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, NodeId
 
 _log = get_logger(__name__)

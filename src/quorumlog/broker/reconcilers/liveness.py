@@ -16,9 +16,9 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.model import Liveness, NodeInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.gossip_view import RUNNING, GossipView
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, MemberState
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId
 
 MAX_GAP_S: Final = 3.0

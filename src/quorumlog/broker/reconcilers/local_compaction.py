@@ -15,10 +15,10 @@ from quorumlog.broker.reconcilers.retention import BUSY_INTERVAL_S, RetentionCon
 from quorumlog.log.batch import Batch
 from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
 from quorumlog.log.cleaning.compaction_plan import Compaction, Order
-from quorumlog.logger import get_logger
 from quorumlog.ports import Worker
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId
 
 _log = get_logger(__name__)

@@ -23,10 +23,10 @@ from quorumlog.errors import (
     StorageError,
 )
 from quorumlog.log.config import LogConfig
-from quorumlog.logger import get_logger, text_of
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger, text_of
 from quorumlog.types import METADATA_GROUP, GroupId, Index, NodeId
 
 _log = get_logger(__name__)

@@ -4,7 +4,7 @@ import asyncio
 from typing import Final, Protocol
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
-from quorumlog.logger import get_logger
+from quorumlog.runtime.logger import get_logger
 
 _RETRY_S: Final = 0.5
 

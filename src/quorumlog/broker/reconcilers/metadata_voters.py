@@ -19,9 +19,9 @@ from quorumlog.broker.reconcilers.gossip_view import GossipView
 from quorumlog.broker.reconcilers.liveness import MAX_GAP_S
 from quorumlog.broker.reconcilers.safety import check_metadata_voters
 from quorumlog.errors import IdentityError, InvalidArgument, NotFound, UnsafeChange
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, MemberState
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId
 
 VOTER_LOST_S: Final = 60.0

@@ -17,9 +17,9 @@ from quorumlog.errors import (
     StorageError,
     Unavailable,
 )
-from quorumlog.logger import get_logger
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, NodeId
 
 _log = get_logger(__name__)

@@ -6,11 +6,11 @@ process itself has seen the records (:mod:`quorumlog.log.cleaning.record_ages`).
 """
 
 from quorumlog.log.cleaning.record_ages import IsOlder, RecordAges, SteadyClock
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock
 from quorumlog.replication.clocks import ClockTrust
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId
 
 _log = get_logger(__name__)

@@ -22,8 +22,8 @@ from typing import Final
 from quorumlog.broker.metadata.capacity import REMEDY
 from quorumlog.broker.peer_calls import Introduction, Unreachable
 from quorumlog.errors import QuorumlogError
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId
 
 MAX_PROBES: Final = 8

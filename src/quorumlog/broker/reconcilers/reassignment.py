@@ -19,13 +19,13 @@ from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.errors import QuorumlogError
-from quorumlog.logger import get_logger
 from quorumlog.replication.core.leadership import Leadership
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.core.role import Role
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 

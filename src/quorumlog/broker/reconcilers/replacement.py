@@ -34,9 +34,9 @@ from quorumlog.broker.reconcilers.replacement_plan import (
     has_replica_or_vote,
 )
 from quorumlog.errors import IdentityError, InvalidArgument, NotFound, UnsafeChange
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, MemberState
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, NodeId
 
 MAX_MOVING: Final = 4

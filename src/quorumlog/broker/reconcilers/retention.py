@@ -22,12 +22,12 @@ from quorumlog.errors import (
 from quorumlog.log.cleaning.record_ages import IsOlder, RecordAges
 from quorumlog.log.cleaning.retention import Deletable, Retention, find_deletable
 from quorumlog.log.log import SegmentInfo
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.log_trimming import free_index_of
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import LogStart
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, NodeId, Offset
 
 _log = get_logger(__name__)

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from quorumlog.errors import QuorumlogError
 from quorumlog.replication.host import GroupHost
-from quorumlog.time_slices import TimeSlices
+from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.types import METADATA_GROUP, GroupId
 
 Position = tuple[GroupId, int]

@@ -16,11 +16,11 @@ from quorumlog.broker.status.replica_states import (
     seen_by_leader,
 )
 from quorumlog.errors import QuorumlogError
-from quorumlog.logger import get_logger
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.tasks import shielded
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import shielded
 from quorumlog.types import GroupId, NodeId
 
 MAX_GROUPS: Final = 5000

@@ -9,9 +9,9 @@ from typing import Final
 
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.gossip_view import GossipView
-from quorumlog.logger import get_logger
 from quorumlog.ports import Clock, MemberState
 from quorumlog.replication.host import GroupHost
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 POLL_INTERVAL_S: Final = 1.0

@@ -8,10 +8,10 @@ from contextlib import closing, contextmanager
 from contextvars import copy_context
 from typing import Any, Final, cast
 
-from quorumlog import callables
 from quorumlog.client.groups.handler_threads import HandlerThreads
 from quorumlog.client.groups.worker import MAX_CONCURRENCY
-from quorumlog.logger import text_of
+from quorumlog.runtime import callables
+from quorumlog.runtime.logger import text_of
 
 _NO_LOOP: Final = ("no running event loop", "no current event loop")
 """The messages of asyncio, which has no class for this error."""

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Final, Generic, NamedTuple, Self
 
-from quorumlog import callables
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consumed import ConsumedBatch
 from quorumlog.client.groups.member import Member, Rebalance, WaitOver
@@ -13,6 +12,7 @@ from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.coordination import arguments
 from quorumlog.errors import UndecodableValue
+from quorumlog.runtime import callables
 from quorumlog.types import Start, V
 
 DEFAULT_MAX_RECORDS: Final = 5000

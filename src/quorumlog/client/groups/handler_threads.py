@@ -9,8 +9,8 @@ from contextvars import Context
 from queue import SimpleQueue
 from typing import Any
 
-from quorumlog import affinity
-from quorumlog.logger import get_logger
+from quorumlog.runtime import affinity
+from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
 

@@ -33,8 +33,8 @@ from quorumlog.errors import (
 )
 from quorumlog.groups import keys
 from quorumlog.groups.keys import Member, Source
-from quorumlog.logger import get_logger
 from quorumlog.names import check_name
+from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Start
 
 _log = get_logger(__name__)

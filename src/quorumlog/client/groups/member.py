@@ -47,7 +47,7 @@ from quorumlog.errors import (
 from quorumlog.groups import keys
 from quorumlog.groups.keys import GIVES, OWNS, Owner, Source
 from quorumlog.names import GROUP_TABLE, QUEUE_TABLE
-from quorumlog.tasks import Tasks
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.tracing import hooks
 from quorumlog.types import Start, V
 

@@ -7,7 +7,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Generic, Self
 
-from quorumlog import callables
 from quorumlog.client.groups import joining
 from quorumlog.client.groups.async_handlers import awaiting
 from quorumlog.client.groups.jobs import J, Job
@@ -35,7 +34,8 @@ from quorumlog.errors import (
 from quorumlog.groups import keys
 from quorumlog.groups.keys import QueueSettings
 from quorumlog.names import GROUP_TABLE, MAX_NAME_CHARACTERS, QUEUE_TABLE, dead_letter_topic
-from quorumlog.tasks import Tasks
+from quorumlog.runtime import callables
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Start, V
 
 _TURN_S: Final = 0.005

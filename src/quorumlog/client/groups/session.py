@@ -15,9 +15,9 @@ from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.watches import HOLD_S
 from quorumlog.doubt import Doubt
 from quorumlog.errors import AssignmentLost, OutcomeUnknown, QuorumlogError
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.limits import MAX_OPERATIONS
-from quorumlog.tasks import Tasks
 
 _RATE_S: Final = 0.2
 """A member asks in advance for as many records as it has settled in this time. So slow handlers

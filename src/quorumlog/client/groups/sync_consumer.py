@@ -5,8 +5,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Generic, Self
 
-from quorumlog import callables
-from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consumed import ConsumedBatch
 from quorumlog.client.groups.consumer import DEFAULT_MAX_RECORDS, GroupConsumer
@@ -16,6 +14,8 @@ from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.coordination import arguments
 from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, UndecodableValue
+from quorumlog.runtime import callables
+from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.types import Start, V
 
 

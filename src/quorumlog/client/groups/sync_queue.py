@@ -7,8 +7,6 @@ from contextlib import closing, suppress
 from contextvars import copy_context
 from typing import Any, Final, Generic, Self
 
-from quorumlog import callables
-from quorumlog.background_loop import BackgroundLoop
 from quorumlog.client.groups.handler_threads import HandlerThreads
 from quorumlog.client.groups.jobs import Delivery, rejected, released
 from quorumlog.client.groups.queue import Queue
@@ -23,6 +21,8 @@ from quorumlog.client.groups.worker import (
 )
 from quorumlog.coordination import arguments
 from quorumlog.errors import Closed, InvalidArgument
+from quorumlog.runtime import callables
+from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.types import V
 
 _STOP_CHECK_S: Final = 0.05

@@ -9,14 +9,14 @@ from dataclasses import dataclass
 from time import perf_counter
 from typing import Any, Final, Generic, cast
 
-from quorumlog import affinity
 from quorumlog.client.groups.jobs import J, Reject, rejected, released
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.coordination import arguments
 from quorumlog.errors import ConfigError, UndecodableValue
 from quorumlog.groups.headers import delay_ms
-from quorumlog.logger import error_text, get_logger, text_of
-from quorumlog.metrics import Histogram
+from quorumlog.runtime import affinity
+from quorumlog.runtime.logger import error_text, get_logger, text_of
+from quorumlog.runtime.metrics import Histogram
 from quorumlog.scalars import convert_fields
 from quorumlog.tracing import hooks
 

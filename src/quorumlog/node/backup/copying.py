@@ -32,7 +32,7 @@ from quorumlog.node.new_cluster import GROUPS
 from quorumlog.ports import Clock, Disk
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import groups_in
-from quorumlog.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 _MAX_ATTEMPTS: Final = 20

@@ -29,7 +29,6 @@ from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
-from quorumlog.logger import get_logger
 from quorumlog.node.backup.contents import (
     SCRATCH,
     copy_states,
@@ -42,7 +41,8 @@ from quorumlog.node.backup.selection import Backups
 from quorumlog.node.new_cluster import GROUPS, NewCluster
 from quorumlog.ports import Clock, Disk
 from quorumlog.replication.core.members import Members
-from quorumlog.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.tables.restoring import SKIPPED_GROUPS, LostTime, skip_lost_revisions
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId, Term
 

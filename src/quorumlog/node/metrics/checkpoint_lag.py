@@ -7,10 +7,10 @@ from typing import Final
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.status.backlogs import backlogs_here
-from quorumlog.metrics import OTHER, Labels, Samples
 from quorumlog.node.metrics import families as f
 from quorumlog.replication.host import GroupHost
-from quorumlog.time_slices import TimeSlices
+from quorumlog.runtime.metrics import OTHER, Labels, Samples
+from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.types import GroupId
 
 CHECKPOINTS_PER_SCRAPE: Final = 5000

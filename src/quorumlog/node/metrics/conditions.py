@@ -14,11 +14,11 @@ from statistics import linear_regression
 from typing import Final, NamedTuple
 
 from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.lifetimes import Lifetime
-from quorumlog.metrics import OTHER, Family, Labels
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.history import History
 from quorumlog.rpc_status import clip
+from quorumlog.runtime.lifetimes import Lifetime
+from quorumlog.runtime.metrics import OTHER, Family, Labels
 
 MAX_PER_CONDITION: Final = 5
 """A node names the worst groups, queues or checkpoints, and says that there are more."""

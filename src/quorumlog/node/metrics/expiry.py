@@ -4,11 +4,11 @@ import math
 from collections import defaultdict
 from collections.abc import Collection
 
-from quorumlog.lifetimes import Lifetime, in_use
-from quorumlog.metrics import Samples
 from quorumlog.node.metrics import families as f
 from quorumlog.permissions.tokens import Token, lifetime_of
-from quorumlog.time_slices import TimeSlices
+from quorumlog.runtime.lifetimes import Lifetime, in_use
+from quorumlog.runtime.metrics import Samples
+from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.tls.certificates import NodeCertificates
 
 

@@ -1,6 +1,6 @@
 """All metrics of a node. ``make pages`` writes docs/reference/metrics.md from them."""
 
-from quorumlog.metrics import Catalog
+from quorumlog.runtime.metrics import Catalog
 
 CATALOG = Catalog()
 _counter, _gauge, _histogram = CATALOG.counter, CATALOG.gauge, CATALOG.histogram

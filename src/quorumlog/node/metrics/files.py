@@ -9,13 +9,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from quorumlog.metrics import Samples
 from quorumlog.node.metrics import families as f
 from quorumlog.ports import Disk, Worker
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.system import descriptor_limit, has_free_descriptor
-from quorumlog.time_slices import TimeSlices
+from quorumlog.runtime.metrics import Samples
+from quorumlog.runtime.system import descriptor_limit, has_free_descriptor
+from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.types import GroupId
 
 TIMEOUT_S: Final = 2.0

@@ -17,12 +17,12 @@ from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import QuorumlogError
 from quorumlog.groups.keys import Source
 from quorumlog.groups.progress import GroupProgress, Progress, read_progress
-from quorumlog.metrics import OTHER, Samples
 from quorumlog.names import GROUP_TABLE, QUEUE_TABLE, dead_letter_topic
 from quorumlog.node.metrics import families as f
 from quorumlog.replication.host import GroupHost
+from quorumlog.runtime.metrics import OTHER, Samples
+from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.tables.state import TableState
-from quorumlog.time_slices import TimeSlices
 from quorumlog.types import GroupId, NodeId
 
 POSITIONS_PER_SCRAPE: Final = 5000

@@ -5,7 +5,7 @@ from collections import Counter, deque
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
-from quorumlog.metrics import Family, Histogram, Labels, Samples
+from quorumlog.runtime.metrics import Family, Histogram, Labels, Samples
 
 INTERVAL_S: Final = 30.0
 KEPT_S: Final = 3600.0

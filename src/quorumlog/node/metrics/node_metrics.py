@@ -11,7 +11,6 @@ from quorumlog.broker.controller import Controller
 from quorumlog.broker.reconcilers.gossip_view import without_removed
 from quorumlog.broker.tables import NodeTables
 from quorumlog.discovery.gossip import Gossip
-from quorumlog.metrics import Samples
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.checkpoint_lag import CheckpointLagMetrics
@@ -24,8 +23,9 @@ from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.node.server import NodeServer
 from quorumlog.ports import Clock, Disk, MemberState, Worker
 from quorumlog.replication.host import GroupHost
-from quorumlog.system import descriptor_limit
-from quorumlog.time_slices import TimeSlices
+from quorumlog.runtime.metrics import Samples
+from quorumlog.runtime.system import descriptor_limit
+from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.tls.certificates import NodeCertificates
 from quorumlog.types import METADATA_GROUP
 

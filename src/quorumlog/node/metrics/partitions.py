@@ -12,13 +12,13 @@ from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.traffic import Traffic
 from quorumlog.broker.status.replica_states import ReplicaState, seen_by_leader
 from quorumlog.broker.tables import NodeTables
-from quorumlog.metrics import NameLimit, Samples
 from quorumlog.names import LOCKS_TABLE, is_internal_table
 from quorumlog.node.metrics import families as f
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.metrics import NameLimit, Samples
+from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.tables.server import TableServer
-from quorumlog.time_slices import TimeSlices
 from quorumlog.types import GroupId, NodeId
 
 INTERNAL: Final = "(internal)"

@@ -7,13 +7,13 @@ from typing import Final, NoReturn
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.status.survey import RECENT_S
 from quorumlog.errors import QuorumlogError, Unavailable
-from quorumlog.logger import get_logger
-from quorumlog.metrics import Samples
 from quorumlog.node.metrics.conditions import OVER_TIME, NodeFacts, problems_of
 from quorumlog.node.metrics.history import INTERVAL_S, History
 from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.ports import Clock
-from quorumlog.tasks import Tasks
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.metrics import Samples
+from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import NodeId
 
 WAIT_S: Final = 1.0

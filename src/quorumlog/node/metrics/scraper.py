@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, NamedTuple
 
-from quorumlog.logger import error_text, get_logger
-from quorumlog.metrics import Samples, exposition
 from quorumlog.node.metrics.families import CATALOG, SCRAPE_FAILURES
-from quorumlog.rate_limit import RateLimit
-from quorumlog.tasks import Tasks, shielded
-from quorumlog.time_slices import TimeSlices
+from quorumlog.runtime.logger import error_text, get_logger
+from quorumlog.runtime.metrics import Samples, exposition
+from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.runtime.tasks import Tasks, shielded
+from quorumlog.runtime.time_slices import TimeSlices
 
 REST_FACTOR: Final = 4
 """After a collection, the next one waits this many times as long as that one took. So frequent

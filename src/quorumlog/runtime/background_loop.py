@@ -7,8 +7,8 @@ import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from typing import Any, Final, TypeVar
 
-from quorumlog.affinity import Affinity
 from quorumlog.errors import Closed, WrongContext
+from quorumlog.runtime.affinity import Affinity
 
 T = TypeVar("T")
 

@@ -1,0 +1,32 @@
+"""Keeps the import paths working that programs for earlier releases may use."""
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import Final
+
+MOVED: Final = {
+    "system": "runtime.system",
+}
+"""Modules and packages that the examples of a release have imported, or that had a class which was
+returned and not exported."""
+
+
+class MovedModules:
+    """A finder and loader for ``sys.meta_path``. Both paths lead to the same module object."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if name.startswith("quorumlog."):
+            for old, new in MOVED.items():
+                if f"{name}.".startswith(f"quorumlog.{old}."):
+                    present = name.replace(f".{old}", f".{new}", 1)
+                    # Deriving from importlib.abc.Loader would import a dozen further modules.
+                    return ModuleSpec(name, self, origin=present)  # type: ignore[arg-type]
+        return None
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = import_module(vars(module)["__spec__"].origin)
