@@ -39,8 +39,8 @@ from quorumlog.broker.reconcilers.safety import check_reassignments, names_of
 from quorumlog.broker.status.stopping import check_stop
 from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable
+from quorumlog.net.rpc_status import clip
 from quorumlog.ports import Member
-from quorumlog.rpc_status import clip
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import PAGE_BYTES, GroupId, NodeId
 

@@ -7,11 +7,11 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from quorumlog.channels import Metadata
 from quorumlog.errors import Unauthenticated
+from quorumlog.net.channels import Metadata
+from quorumlog.net.tls.settings import NODE_NAME
 from quorumlog.permissions.subjects import subject_text
 from quorumlog.permissions.tokens import METADATA_KEY, NODE_PREFIX, bearer, node_token, token_in
-from quorumlog.tls.settings import NODE_NAME
 
 _ON_BEHALF: Final = "quorumlog-on-behalf"
 """Metadata with the credentials of the caller for which a node makes a call."""

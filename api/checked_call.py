@@ -10,9 +10,9 @@ from quorumlog.api.callers import CALL_DETAILS, authorization_of, caller_of, cre
 from quorumlog.api.gate import MAX_REMEMBERED_NAME, STATUS, Gate, Permit
 from quorumlog.api.status import abort, reason_of
 from quorumlog.errors import Overloaded, PermissionDenied, QuorumlogError, Unavailable
+from quorumlog.net.tls.settings import NODE_NAME
 from quorumlog.permissions.answers import Identity
 from quorumlog.permissions.rules import DESCRIBE, NODE
-from quorumlog.tls.settings import NODE_NAME
 from quorumlog.types import MAX_SUBSCRIPTIONS
 
 T = TypeVar("T")

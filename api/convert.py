@@ -30,7 +30,7 @@ from quorumlog.errors import (
 from quorumlog.log._pb.record_pb2 import Header, Record
 from quorumlog.log.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.records import check_records
-from quorumlog.rpc_status import clip, metadata_of, on_wire
+from quorumlog.net.rpc_status import clip, metadata_of, on_wire
 from quorumlog.types import (
     ABSENT,
     PRESENT,

@@ -7,10 +7,10 @@ from typing import Any
 import grpc
 
 from quorumlog.api.callers import caller_of
-from quorumlog.channels import reader_of
-from quorumlog.tcp_streams.handshake import METADATA_KEY
-from quorumlog.tcp_streams.listener import StreamListener
-from quorumlog.tcp_streams.switching import SwitchingStream
+from quorumlog.net.channels import reader_of
+from quorumlog.net.tcp_streams.handshake import METADATA_KEY
+from quorumlog.net.tcp_streams.listener import StreamListener
+from quorumlog.net.tcp_streams.switching import SwitchingStream
 
 
 def duplex_handler(

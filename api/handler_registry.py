@@ -21,10 +21,10 @@ from quorumlog.api.gate import Gate
 from quorumlog.api.status import CANCELLED, abort, reason_of
 from quorumlog.api.unknown_fields import decode_known
 from quorumlog.errors import InvalidArgument, QuorumlogError
+from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.tcp_streams.listener import StreamListener
 
 _LOG_INTERVAL_S: Final = 10.0
 _FIRST_REQUEST_S: Final = 0.5

@@ -30,14 +30,6 @@ from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.status.backlogs import Backlog, Position
 from quorumlog.broker.status.led_groups import LedGroup
 from quorumlog.broker.status.replica_states import NodeReport
-from quorumlog.channels import (
-    PEER_OPTIONS,
-    PROBE_OPTIONS,
-    Metadata,
-    NodeChannel,
-    diagnosis_of,
-    open_channel,
-)
 from quorumlog.errors import (
     NotLeader,
     OutcomeUnknown,
@@ -45,11 +37,19 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
-from quorumlog.rpc_status import error_from_rpc
+from quorumlog.net.channels import (
+    PEER_OPTIONS,
+    PROBE_OPTIONS,
+    Metadata,
+    NodeChannel,
+    diagnosis_of,
+    open_channel,
+)
+from quorumlog.net.rpc_status import error_from_rpc
+from quorumlog.net.tls.certificates import Certificates
+from quorumlog.net.tls.diagnosis import Diagnosis
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.tls.certificates import Certificates
-from quorumlog.tls.diagnosis import Diagnosis
 from quorumlog.types import GroupId, NodeId
 
 _log = get_logger(__name__)

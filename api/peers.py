@@ -4,7 +4,7 @@ The node with the smaller id connects. If it cannot, because the advertised addr
 firewall blocks this direction, the other node connects after some seconds. The first message in
 each direction is a ``Hello`` with the identity of the sender. Streams of other clusters are
 refused, and so are those of a second process with the id of a connected node. The response to the
-hello offers to continue on plain TCP (:mod:`quorumlog.tcp_streams`). Older nodes ignore that.
+hello offers to continue on plain TCP (:mod:`quorumlog.net.tcp_streams`). Older nodes ignore that.
 """
 
 import asyncio
@@ -22,7 +22,6 @@ from quorumlog.api.callers import caller_of
 from quorumlog.api.frames import FORMAT
 from quorumlog.api.peer_link import MessageHandler, PeerLink
 from quorumlog.broker.peer_calls import Introduction
-from quorumlog.channels import Metadata, open_channel, other_port, reader_of
 from quorumlog.errors import (
     DuplicateNode,
     NodeRemoved,
@@ -31,10 +30,11 @@ from quorumlog.errors import (
     Unavailable,
     WrongCluster,
 )
+from quorumlog.net.channels import Metadata, open_channel, other_port, reader_of
+from quorumlog.net.tcp_streams.listener import StreamListener
+from quorumlog.net.tcp_streams.switching import SwitchingStream
+from quorumlog.net.tls.certificates import Certificates
 from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.tcp_streams.listener import StreamListener
-from quorumlog.tcp_streams.switching import SwitchingStream
-from quorumlog.tls.certificates import Certificates
 from quorumlog.types import Buffer, GroupId, NodeId
 
 _log = get_logger(__name__)

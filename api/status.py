@@ -1,4 +1,4 @@
-"""Ends calls with typed errors. ``quorumlog.rpc_status`` has their status codes."""
+"""Ends calls with typed errors. ``quorumlog.net.rpc_status`` has their status codes."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -8,7 +8,7 @@ from typing import Any, Final, NoReturn, Protocol, TypeVar
 import grpc
 
 from quorumlog.errors import QuorumlogError
-from quorumlog.rpc_status import REASON_KEY, TrailingMetadata, status_of
+from quorumlog.net.rpc_status import REASON_KEY, TrailingMetadata, status_of
 
 CANCELLED: Final = "CANCELLED"
 

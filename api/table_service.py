@@ -25,7 +25,7 @@ from quorumlog.broker.topic_id import TopicId
 from quorumlog.doubt import Doubt, KnownEpochs, unconfirmed_refusal
 from quorumlog.errors import InvalidArgument, QuorumlogError, RecordTooLarge, UnknownTopic
 from quorumlog.leader_epochs import Admission
-from quorumlog.rpc_status import clip, metadata_of
+from quorumlog.net.rpc_status import clip, metadata_of
 from quorumlog.runtime.call_groups import CallGroups
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.tables import limits

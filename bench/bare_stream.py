@@ -16,7 +16,7 @@ import grpc
 import grpc.aio
 
 from examples.local_cluster import free_address
-from quorumlog.channels import CLIENT_OPTIONS, SERVER_OPTIONS, open_channel
+from quorumlog.net.channels import CLIENT_OPTIONS, SERVER_OPTIONS, open_channel
 
 _METHOD: Final = "/bench.Bare/Stream"
 _START_TIMEOUT_S: Final = 20.0

@@ -16,7 +16,7 @@ import grpc
 
 from bench.servers import Servers
 from examples.local_cluster import free_address
-from quorumlog.channels import CLIENT_OPTIONS, open_blocking_channel, open_channel
+from quorumlog.net.channels import CLIENT_OPTIONS, open_blocking_channel, open_channel
 
 _MEMBERS: Final = 3
 _START_TIMEOUT_S: Final = 20.0

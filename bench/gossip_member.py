@@ -16,10 +16,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from quorumlog.addresses import parse_address
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.discovery.keyring import GossipKeys
+from quorumlog.net.addresses import parse_address
 
 _PATIENCE_S: Final = 60.0
 _NS: Final = 1e9

@@ -23,12 +23,12 @@ from quorumlog.api.callers import CALL_DETAILS
 from quorumlog.api.checked_call import CheckedCall
 from quorumlog.api.gate import Gate
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.channels import listen_at, open_channel
+from quorumlog.net.channels import listen_at, open_channel
+from quorumlog.net.tls.authority import Authority
+from quorumlog.net.tls.certificates import Certificates, NodeCertificates
 from quorumlog.permissions.policy import Policy
 from quorumlog.permissions.tokens import Token, bearer, digest_of, new_secret
 from quorumlog.tables._pb import table_pb2
-from quorumlog.tls.authority import Authority
-from quorumlog.tls.certificates import Certificates, NodeCertificates
 
 _CHECKS: Final = 20_000
 _RULES: Final = 1000

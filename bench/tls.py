@@ -15,8 +15,8 @@ from bench.partitions import process_usage
 from bench.report import Report, render
 from examples.local_cluster import LocalCluster
 from quorumlog import AsyncClient, Tls
-from quorumlog.tls.authority import Authority
-from quorumlog.tls.settings import VARIABLES
+from quorumlog.net.tls.authority import Authority
+from quorumlog.net.tls.settings import VARIABLES
 from quorumlog.types import RecordData
 
 _RECORD_BYTES: Final = 1024

@@ -15,7 +15,7 @@ import grpc
 
 from bench.etcd import EtcdCluster, etcd_cluster, etcd_version
 from bench.peers.system import ANSWER_LIMIT_S, Missing, repeat_until_done
-from quorumlog.channels import CLIENT_OPTIONS, open_channel
+from quorumlog.net.channels import CLIENT_OPTIONS, open_channel
 
 IN_FLIGHT: Final = 128
 TRANSACTION_PUTS: Final = 128

@@ -134,6 +134,7 @@ if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction_plan import Compaction
     from quorumlog.log.cleaning.retention import Retention
     from quorumlog.log.key_ring import KeyRing
+    from quorumlog.net.tls.settings import Tls
     from quorumlog.node.backup import back_up_node, restore_node
     from quorumlog.node.config import NodeConfig
     from quorumlog.node.log_import import import_logs
@@ -144,7 +145,6 @@ if TYPE_CHECKING:
     from quorumlog.replicated.in_memory import InMemoryGroup
     from quorumlog.replicated.machine import Command, Group, Machine
     from quorumlog.replicated.replicated import Replicated
-    from quorumlog.tls.settings import Tls
 
 __version__ = "0.3.0"
 
@@ -320,7 +320,7 @@ _LAZY = {
     "SyncJob": "quorumlog.client.groups.sync_queue",
     "Rule": "quorumlog.permissions.rules",
     "SubjectRule": "quorumlog.permissions.subjects",
-    "Tls": "quorumlog.tls.settings",
+    "Tls": "quorumlog.net.tls.settings",
     "TopicConfig": "quorumlog.broker.metadata.model",
     "TopicPartition": "quorumlog.client.groups.models",
     "back_up_node": "quorumlog.node.backup",

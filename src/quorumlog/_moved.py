@@ -8,6 +8,8 @@ from typing import Final
 
 MOVED: Final = {
     "system": "runtime.system",
+    "channels": "net.channels",
+    "tls": "net.tls",
 }
 """Modules and packages that the examples of a release have imported, or that had a class which was
 returned and not exported."""

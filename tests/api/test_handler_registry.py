@@ -23,9 +23,9 @@ from quorumlog.api.limits import Limits
 from quorumlog.api.log_service import LogService, add_log_service
 from quorumlog.api.peer_service import PeerService
 from quorumlog.api.proglog_service import ProglogService
-from quorumlog.channels import open_channel
 from quorumlog.errors import InvalidArgument, UnknownTopic
-from quorumlog.rpc_status import error_from_rpc
+from quorumlog.net.channels import open_channel
+from quorumlog.net.rpc_status import error_from_rpc
 from support.fake_broker import FakeBroker
 from support.grpc_servers import stop_server
 from support.requests import produce

@@ -14,11 +14,11 @@ from quorumlog.api._pb.permissions_pb2_grpc import PermissionsStub
 from quorumlog.api._pb.plain_pb2_grpc import RecordsStub
 from quorumlog.api._pb.quorumlog_pb2_grpc import AdminStub, LogStub
 from quorumlog.api.call_rules import RULES
-from quorumlog.channels import open_blocking_channel
 from quorumlog.eventstore import NewEvent
 from quorumlog.log import compression
 from quorumlog.log.key_index import reading
-from quorumlog.rpc_status import status_of
+from quorumlog.net.channels import open_blocking_channel
+from quorumlog.net.rpc_status import status_of
 from quorumlog.tables.limits import MAX_KEY_BYTES, MAX_VALUE_BYTES
 from quorumlog.testing import MemoryNode
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_MESSAGE_BYTES

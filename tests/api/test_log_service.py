@@ -25,7 +25,7 @@ from quorumlog.errors import (
 from quorumlog.log.batch import CODEC_ZSTD, iterate_batches
 from quorumlog.log.compression import compress
 from quorumlog.log.records import encode_body, encode_record, encode_sparse_body, parse_body
-from quorumlog.rpc_status import error_from_rpc
+from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.types import RecordData
 from support.fake_broker import FakeBroker
 from support.fake_context import Aborted, FakeContext

@@ -25,8 +25,8 @@ from quorumlog.errors import (
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_body
+from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.partitioning import partition_of_key
-from quorumlog.rpc_status import error_from_rpc
 from quorumlog.types import RecordData
 from support.fake_broker import FakeBroker
 from support.fake_context import Aborted, FakeContext

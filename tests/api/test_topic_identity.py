@@ -15,7 +15,7 @@ from quorumlog.api.log_service import LogService
 from quorumlog.api.proglog_service import ProglogService
 from quorumlog.broker.topic_id import TopicId, is_newer, parse_topic_id, text_of, topic_id_of
 from quorumlog.errors import NotLeader, QuorumlogError, TopicRecreated, UnknownTopic
-from quorumlog.rpc_status import error_from, error_from_rpc
+from quorumlog.net.rpc_status import error_from, error_from_rpc
 from support.fake_broker import FakeBroker
 from support.fake_context import Aborted, FakeContext
 from support.fake_peers import FakeLogCalls

@@ -23,7 +23,6 @@ from quorumlog.api.log_service import LogService, add_log_service
 from quorumlog.api.proglog_service import ProglogService
 from quorumlog.api.records_service import RecordsService, add_records_service
 from quorumlog.api.reflected_symbols import ReflectedSymbols
-from quorumlog.channels import SERVER_OPTIONS, open_channel
 from quorumlog.errors import (
     InvalidArgument,
     NotLeader,
@@ -31,7 +30,8 @@ from quorumlog.errors import (
     QuorumlogError,
     UnknownTopic,
 )
-from quorumlog.rpc_status import error_from_rpc
+from quorumlog.net.channels import SERVER_OPTIONS, open_channel
+from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.fake_broker import FakeBroker
 from support.fake_peers import FakeLogCalls

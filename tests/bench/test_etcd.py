@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from bench.etcd import EtcdClient, etcd_cluster
-from quorumlog.channels import open_channel
+from quorumlog.net.channels import open_channel
 
 _RANGE = "/etcdserverpb.KV/Range"
 

@@ -17,7 +17,7 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
-from quorumlog.rpc_status import error_from
+from quorumlog.net.rpc_status import error_from
 from support.coordinators import on_nodes
 from support.fake_cluster import FakeCluster, client_of
 from support.virtual_time import simulated

@@ -12,7 +12,7 @@ import grpc
 import pytest
 
 from examples.local_cluster import free_address
-from quorumlog.channels import (
+from quorumlog.net.channels import (
     CLIENT_OPTIONS,
     PEER_OPTIONS,
     PROBE_OPTIONS,

@@ -17,7 +17,7 @@ import pytest
 
 from examples.local_cluster import free_address
 from quorumlog.api.peers import GrpcPeers
-from quorumlog.channels import (
+from quorumlog.net.channels import (
     CLIENT_OPTIONS,
     PEER_OPTIONS,
     NodeChannel,

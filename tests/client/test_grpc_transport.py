@@ -14,7 +14,7 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.transport import LOG_SERVICE, Connection
 from quorumlog.errors import Closed, NotLeader, OutcomeUnknown, ProtocolError, Unavailable
-from quorumlog.rpc_status import status_of
+from quorumlog.net.rpc_status import status_of
 from support.grpc_servers import stop_server
 
 

@@ -10,10 +10,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from quorumlog import Node, NodeConfig, Replicated, channels
+from quorumlog import Node, NodeConfig, Replicated
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.sync import Client
 from quorumlog.errors import Closed, WrongContext
+from quorumlog.net import channels
 from quorumlog.runtime import affinity
 from support.fake_cluster import FakeCluster, client_of
 from support.fake_log import fill, filled

@@ -16,9 +16,9 @@ from quorumlog.http_api.origins import check_host, check_origin
 from quorumlog.http_api.parameters import given_in_query, parse_all, parse_body
 from quorumlog.http_api.responses import encode
 from quorumlog.http_api.routes import ROUTES
-from quorumlog.http_server.messages import Refusal
-from quorumlog.http_server.preconditions import Preconditions
 from quorumlog.log.records import encode_record
+from quorumlog.net.http_server.messages import Refusal
+from quorumlog.net.http_server.preconditions import Preconditions
 
 _RECORDS: Final = [
     b'\xef\xbb\xbf[{"key": "\\u00e9", "value": null, "headers": {"a_base64": "/w==", "b": ""}}]',

@@ -7,7 +7,6 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from fuzz.target import Target, expect, file_with
-from quorumlog.addresses import parse_address
 from quorumlog.api._pb import quorumlog_pb2
 from quorumlog.api.convert import draft_of, start_of, topic_config
 from quorumlog.api.limits import Limits
@@ -22,6 +21,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_body
+from quorumlog.net.addresses import parse_address
 from quorumlog.node.config import NodeConfig, load_config
 from quorumlog.node.identity import Identity, IdentityFile, Proposal, Seat
 from quorumlog.types import NodeId, RecordData

@@ -5,8 +5,8 @@ from typing import Final
 
 from fuzz.target import Target, expect
 from quorumlog.errors import ProtocolError
-from quorumlog.tcp_streams.framing import PREFIX_BYTES, MessageDecoder, length_prefix
-from quorumlog.tcp_streams.handshake import TOKEN_BYTES, Offer
+from quorumlog.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder, length_prefix
+from quorumlog.net.tcp_streams.handshake import TOKEN_BYTES, Offer
 from quorumlog.types import MAX_MESSAGE_BYTES
 
 

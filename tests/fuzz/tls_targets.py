@@ -9,7 +9,7 @@ from typing import Final
 
 from fuzz.target import Target, expect
 from quorumlog.errors import ConfigError
-from quorumlog.tls.pem import certificates_in, joined, key_in
+from quorumlog.net.tls.pem import certificates_in, joined, key_in
 from support.certificates import Issuer
 
 

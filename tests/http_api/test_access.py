@@ -13,7 +13,7 @@ from quorumlog.api.gate import Gate
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.http_api.routes import ROUTES
 from quorumlog.http_api.sessions import Pool
-from quorumlog.http_server.messages import Refusal, Request
+from quorumlog.net.http_server.messages import Refusal, Request
 from quorumlog.node.http_access import HttpAccess
 from quorumlog.testing.ports import reserve_port, text_of
 from support.certificates import Issuer, settings_of

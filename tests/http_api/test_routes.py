@@ -18,7 +18,7 @@ from quorumlog.client.fetch_calls import FetchCalls
 from quorumlog.client.keyed import KeyedCalls
 from quorumlog.http_api import events, limits, reading
 from quorumlog.http_api.routes import ROUTES, reads
-from quorumlog.http_server.capacity import Memory
+from quorumlog.net.http_server.capacity import Memory
 from quorumlog.runtime.time_slices import SharedTimeSlices
 from support.http_calls import Api
 from support.scrapes import node_in

@@ -17,9 +17,9 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ed25519
 from structlog.testing import capture_logs
 
-from quorumlog.http_server import server as server_module
-from quorumlog.http_server.messages import HttpLimits, Response, text_response
-from quorumlog.http_server.server import HttpServer
+from quorumlog.net.http_server import server as server_module
+from quorumlog.net.http_server.messages import HttpLimits, Response, text_response
+from quorumlog.net.http_server.server import HttpServer
 from quorumlog.runtime import time_slices
 from support.waiting import until
 

@@ -8,7 +8,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from structlog.testing import capture_logs
 
 from quorumlog import AddressInUse, ConfigError, Node, NodeConfig
-from quorumlog.channels import open_channel
+from quorumlog.net.channels import open_channel
 from quorumlog.node import http_port, main
 from quorumlog.node import node as node_module
 from quorumlog.node.server import Health

@@ -10,11 +10,11 @@ from quorumlog.api._pb import peer_pb2, peer_pb2_grpc
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api._pb.quorumlog_pb2_grpc import LogStub
 from quorumlog.broker.status.backlogs import MAX_POSITIONS
-from quorumlog.channels import open_channel
 from quorumlog.errors import Corrupt
 from quorumlog.groups import queue_state
+from quorumlog.net.channels import open_channel
+from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.node.metrics import group_lag
-from quorumlog.rpc_status import error_from_rpc
 from quorumlog.runtime import time_slices
 from quorumlog.tables._pb import table_pb2
 from support.requests import produce

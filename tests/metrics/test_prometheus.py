@@ -13,7 +13,8 @@ from urllib.parse import urlencode
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from quorumlog import AsyncClient, ClientMetrics, UnknownTopic, rpc_status
+from quorumlog import AsyncClient, ClientMetrics, UnknownTopic
+from quorumlog.net import rpc_status
 from quorumlog.node.metrics.families import CATALOG
 from quorumlog.testing.ports import reserve_port, text_of
 from support.certificates import Issuer, settings_of

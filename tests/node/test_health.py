@@ -7,7 +7,7 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 import quorumlog
-from quorumlog.channels import open_channel
+from quorumlog.net.channels import open_channel
 from quorumlog.node import node as node_module
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node

@@ -198,7 +198,7 @@ async def test_a_relay_continues_in_the_restored_cluster(site, tmp_path):
 OLD_PROGRAM = """
 import sys, grpc, quorumlog
 from quorumlog.api._pb import quorumlog_pb2 as pb, quorumlog_pb2_grpc
-from quorumlog.rpc_status import error_from_rpc
+from quorumlog.net.rpc_status import error_from_rpc
 
 assert quorumlog.__version__.startswith("0.2")
 with quorumlog.Client(sys.argv[1]) as client:

@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 
 import quorumlog
 from quorumlog import ComparisonFailed, LeaseEnded, LockLost, RevisionCompacted
-from quorumlog.channels import open_channel
 from quorumlog.client.transport import TABLES_SERVICE
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.inspection.verify import verify_log
+from quorumlog.net.channels import open_channel
 from quorumlog.node.backup import back_up_node, restore_node
 from quorumlog.node.node import Node
 from quorumlog.runtime.system import SystemClock, SystemDisk

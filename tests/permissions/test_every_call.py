@@ -11,12 +11,12 @@ from quorumlog import PermissionDenied, Rule, Unauthenticated
 from quorumlog.api._pb.quorumlog_pb2 import ProduceResponse
 from quorumlog.api.call_rules import MISSING_TOPIC, RULES, SOME_TOPIC, Callers, rule_of
 from quorumlog.api.needs import permission_of
-from quorumlog.channels import open_channel
 from quorumlog.http_api.routes import ROUTES
+from quorumlog.net.channels import open_channel
+from quorumlog.net.rpc_status import error_from, error_from_rpc
+from quorumlog.net.tcp_streams.handshake import METADATA_KEY
 from quorumlog.permissions.rules import OPERATIONS
 from quorumlog.permissions.tokens import bearer
-from quorumlog.rpc_status import error_from, error_from_rpc
-from quorumlog.tcp_streams.handshake import METADATA_KEY
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.thorough import share
 from tools.permissions_page import examples

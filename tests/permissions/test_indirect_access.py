@@ -13,9 +13,9 @@ from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api._pb.plain_pb2 import AppendRequest
 from quorumlog.api.call_rules import RULES
 from quorumlog.api.callers import CALL_DETAILS
-from quorumlog.channels import open_channel
+from quorumlog.net.channels import open_channel
+from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.permissions.tokens import bearer
-from quorumlog.rpc_status import error_from_rpc
 from quorumlog.tables._pb import table_pb2
 from quorumlog.testing import MemoryNode
 from support.certificates import Issuer, settings_of

@@ -20,8 +20,8 @@ from google.protobuf.message_factory import GetMessageClass
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.transport import Connection, MessageT
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
+from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.ports import Clock
-from quorumlog.rpc_status import error_from_rpc
 from sim.clock import SimClock
 from sim.network import SimNetwork
 from sim.pipe import Pipe

@@ -4,7 +4,7 @@ from typing import NoReturn
 
 import grpc
 
-from quorumlog.rpc_status import TrailingMetadata
+from quorumlog.net.rpc_status import TrailingMetadata
 
 
 class Aborted(grpc.RpcError):

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable
 import pytest
 
 from quorumlog.errors import QuorumlogError
-from quorumlog.rpc_status import error_from_rpc
+from quorumlog.net.rpc_status import error_from_rpc
 from support.fake_context import Aborted
 
 

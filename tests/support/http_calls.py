@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 import h11
 from jsonschema import Draft202012Validator
 
-from quorumlog.addresses import parse_address
 from quorumlog.http_api.openapi import describe
 from quorumlog.http_api.routes import ROUTES
+from quorumlog.net.addresses import parse_address
 
 
 def _closed(value: Any) -> Any:

@@ -14,7 +14,7 @@ from pathlib import Path
 import grpc
 import grpc.aio
 
-from quorumlog.channels import CLIENT_OPTIONS, NodeChannel
+from quorumlog.net.channels import CLIENT_OPTIONS, NodeChannel
 
 _PORT = 7400
 _ABSENT_S = 6.0

@@ -9,9 +9,9 @@ import subprocess
 import sys
 from http import HTTPStatus
 
-from quorumlog.http_server.messages import HttpLimits, Response
-from quorumlog.http_server.server import HttpServer
-from quorumlog.tcp_streams.connection import TcpConnection
+from quorumlog.net.http_server.messages import HttpLimits, Response
+from quorumlog.net.http_server.server import HttpServer
+from quorumlog.net.tcp_streams.connection import TcpConnection
 
 
 def set_loopback(state: str) -> None:

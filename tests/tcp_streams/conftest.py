@@ -2,7 +2,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from quorumlog.tcp_streams.listener import StreamListener
+from quorumlog.net.tcp_streams.listener import StreamListener
 from support.both_loops import pytest_asyncio_loop_factories  # noqa: F401
 
 

@@ -9,16 +9,16 @@ import grpc
 import pytest
 from structlog.testing import capture_logs
 
-from quorumlog import channels
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.duplex_handler import duplex_handler
 from quorumlog.api.status import abort
 from quorumlog.client.grpc_transport import SWITCH_AFTER_RESPONSES, GrpcConnection
 from quorumlog.doubt import had_no_effect
 from quorumlog.errors import NotLeader, QuorumlogError, Unavailable
-from quorumlog.tcp_streams import switching
-from quorumlog.tcp_streams.framing import length_prefix
-from quorumlog.tcp_streams.listener import StreamListener
+from quorumlog.net import channels
+from quorumlog.net.tcp_streams import switching
+from quorumlog.net.tcp_streams.framing import length_prefix
+from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.testing.ports import reserve_port, text_of
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.waiting import until
@@ -232,7 +232,7 @@ async def test_another_program_at_the_port_receives_no_byte(
             received.put_nowait(await reader.read())
 
     if not banner:
-        monkeypatch.setattr("quorumlog.tcp_streams.handshake.HANDSHAKE_S", 0.05)
+        monkeypatch.setattr("quorumlog.net.tcp_streams.handshake.HANDSHAKE_S", 0.05)
     with closing(await asyncio.start_server(serve, "127.0.0.1", 0)) as mock:
         route = text_of(mock.sockets[0].getsockname())
         monkeypatch.setitem(channels.routes, f"127.0.0.1:{echo.listener.port}", route)

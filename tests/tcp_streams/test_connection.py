@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 import pytest
 
 from quorumlog.errors import ProtocolError
-from quorumlog.tcp_streams.connection import MAX_UNREAD_BYTES, TcpConnection
-from quorumlog.tcp_streams.framing import MessageDecoder, length_prefix
+from quorumlog.net.tcp_streams.connection import MAX_UNREAD_BYTES, TcpConnection
+from quorumlog.net.tcp_streams.framing import MessageDecoder, length_prefix
 from support.waiting import until
 
 pytestmark = pytest.mark.both_loops

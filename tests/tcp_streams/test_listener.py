@@ -8,13 +8,13 @@ from dataclasses import replace
 import pytest
 
 from quorumlog.errors import AddressInUse, ProtocolError
-from quorumlog.tcp_streams import handshake
-from quorumlog.tcp_streams import listener as listener_module
-from quorumlog.tcp_streams.connection import TcpConnection
-from quorumlog.tcp_streams.framing import length_prefix
-from quorumlog.tcp_streams.handshake import TOKEN_BYTES, Offer
-from quorumlog.tcp_streams.listener import StreamListener
-from quorumlog.tcp_streams.switching import SwitchingStream
+from quorumlog.net.tcp_streams import handshake
+from quorumlog.net.tcp_streams import listener as listener_module
+from quorumlog.net.tcp_streams.connection import TcpConnection
+from quorumlog.net.tcp_streams.framing import length_prefix
+from quorumlog.net.tcp_streams.handshake import TOKEN_BYTES, Offer
+from quorumlog.net.tcp_streams.listener import StreamListener
+from quorumlog.net.tcp_streams.switching import SwitchingStream
 from support.waiting import until
 
 pytestmark = pytest.mark.both_loops

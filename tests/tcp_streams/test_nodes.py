@@ -11,9 +11,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from examples.local_cluster import free_address
-from quorumlog import AsyncClient, Replicated, ReplicatedConfig, channels
+from quorumlog import AsyncClient, Replicated, ReplicatedConfig
 from quorumlog.client.grpc_transport import SWITCH_AFTER_RESPONSES
 from quorumlog.errors import AddressInUse
+from quorumlog.net import channels
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
 from quorumlog.testing.ports import reserve_port, text_of
@@ -101,7 +102,7 @@ async def test_a_node_without_a_stream_port_makes_no_offer(
         monkeypatch.setitem(channels.routes, settings["advertise"], settings["listen"])
     offers = []
     monkeypatch.setattr(
-        "quorumlog.tcp_streams.switching.SwitchingStream.connect",
+        "quorumlog.net.tcp_streams.switching.SwitchingStream.connect",
         lambda stream, offered, *unused: offers.append(offered),
     )
     async with node_in(tmp_path, **settings) as node, AsyncClient(node.address) as client:

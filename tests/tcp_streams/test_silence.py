@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from quorumlog.tcp_streams.connection import TcpConnection
+from quorumlog.net.tcp_streams.connection import TcpConnection
 
 pytestmark = pytest.mark.slow
 

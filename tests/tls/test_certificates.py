@@ -12,9 +12,9 @@ from cryptography.hazmat.primitives import serialization
 from structlog.testing import capture_logs
 
 from quorumlog import AsyncClient, ConfigError, InvalidArgument, NodeConfig, Tls
-from quorumlog.tls import certificates as module
-from quorumlog.tls.certificates import Certificates, NodeCertificates
-from quorumlog.tls.session import TlsSession
+from quorumlog.net.tls import certificates as module
+from quorumlog.net.tls.certificates import Certificates, NodeCertificates
+from quorumlog.net.tls.session import TlsSession
 from support.certificates import (
     EXPIRED,
     environment_of,

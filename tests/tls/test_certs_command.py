@@ -8,7 +8,7 @@ import pytest
 
 from cli.runner import invoke
 from quorumlog import ConfigError, Tls
-from quorumlog.tls.certificates import Certificates, NodeCertificates
+from quorumlog.net.tls.certificates import Certificates, NodeCertificates
 
 
 def files(directory: Path, name: str) -> Tls:

@@ -15,13 +15,13 @@ from quorumlog.api._pb import peer_pb2
 from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.callers import caller_of
 from quorumlog.api.peer_calls import GrpcPeerCalls
-from quorumlog.channels import SERVER_OPTIONS, diagnosis_of, listen_at, open_channel
 from quorumlog.client.grpc_transport import GrpcConnector
-from quorumlog.rpc_status import error_from_rpc
+from quorumlog.net.channels import SERVER_OPTIONS, diagnosis_of, listen_at, open_channel
+from quorumlog.net.rpc_status import error_from_rpc
+from quorumlog.net.tls import shared_port
+from quorumlog.net.tls.certificates import Certificates, NodeCertificates
+from quorumlog.net.tls.settings import NODE_NAME
 from quorumlog.testing import MemoryNode
-from quorumlog.tls import shared_port
-from quorumlog.tls.certificates import Certificates, NodeCertificates
-from quorumlog.tls.settings import NODE_NAME
 from support.certificates import EXPIRED, replace_certificate, settings_of, trusting
 from support.waiting import until
 
@@ -186,7 +186,7 @@ async def test_a_node_does_not_take_a_server_without_the_name_of_nodes_for_a_nod
 ):
     """Some authorities issue certificates for clients that are valid for their hosts too."""
     calls = GrpcPeerCalls(lambda node: None, NodeCertificates(ours.node))
-    monkeypatch.setattr("quorumlog.tls.authority.NODE_NAME", "client.example")
+    monkeypatch.setattr("quorumlog.net.tls.authority.NODE_NAME", "client.example")
     async with serving_unchecked(ours.issue("both", "127.0.0.1")) as address:
         with capture_logs() as logs:
             with pytest.raises(Unavailable, match="is not that of a node"):

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from quorumlog import ConfigError, Tls
-from quorumlog.tls.certificates import Certificates, NodeCertificates, _shake_hands
-from quorumlog.tls.grpc_trial import try_as_node
-from quorumlog.tls.pem import Pem
-from quorumlog.tls.session import TlsSession
+from quorumlog.net.tls.certificates import Certificates, NodeCertificates, _shake_hands
+from quorumlog.net.tls.grpc_trial import try_as_node
+from quorumlog.net.tls.pem import Pem
+from quorumlog.net.tls.session import TlsSession
 from support.openssl import OpenSsl
 
 
@@ -169,7 +169,7 @@ def test_a_system_without_files_in_memory_keeps_no_copy_of_the_key(
     usual, files, monkeypatch, tmp_path_factory
 ):
     temporary: Path = tmp_path_factory.mktemp("temporary")
-    monkeypatch.setattr("quorumlog.tls.contexts._DESCRIPTORS", str(temporary / "no-proc"))
+    monkeypatch.setattr("quorumlog.net.tls.contexts._DESCRIPTORS", str(temporary / "no-proc"))
     monkeypatch.setattr("tempfile.tempdir", str(temporary))
     assert NodeCertificates(files(usual)).current().pem == usual
     assert not any(temporary.iterdir())

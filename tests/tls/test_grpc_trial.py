@@ -10,11 +10,11 @@ from structlog.testing import capture_logs
 
 from examples.local_cluster import free_address
 from quorumlog import AsyncClient, ConfigError, Replicated, Unavailable
+from quorumlog.net.tls import certificates as module
+from quorumlog.net.tls import grpc_trial
+from quorumlog.net.tls.authority import Authority
+from quorumlog.net.tls.certificates import Certificates, NodeCertificates
 from quorumlog.testing import MemoryNode
-from quorumlog.tls import certificates as module
-from quorumlog.tls import grpc_trial
-from quorumlog.tls.authority import Authority
-from quorumlog.tls.certificates import Certificates, NodeCertificates
 from support.certificates import EXPIRED, replace_certificate, settings_of
 from support.openssl import OpenSsl
 from support.replicated_group import Ledger

@@ -6,7 +6,7 @@ import ssl
 import pytest
 
 from quorumlog import AsyncClient, Tls, Unavailable
-from quorumlog.addresses import parse_address
+from quorumlog.net.addresses import parse_address
 from support.certificates import settings_of, trusting
 from support.openssl import OpenSsl
 from support.scrapes import node_in

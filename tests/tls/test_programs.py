@@ -9,9 +9,9 @@ from examples.local_cluster import free_address
 from quorumlog import AsyncClient, Replicated
 from quorumlog.cli.main import cli
 from quorumlog.eventsourcing import QuorumlogFactory
+from quorumlog.net.tls.certificates import NodeCertificates
 from quorumlog.node.clear_text import warn_if_exposed
 from quorumlog.testing import Cluster, MemoryNode
-from quorumlog.tls.certificates import NodeCertificates
 from support.certificates import environment_of, flags_of, settings_of
 from support.command_line import environment_for, run, serve, succeed
 from support.forked_command import run_forked

@@ -7,12 +7,12 @@ from contextlib import ExitStack, closing
 import pytest
 
 from quorumlog.errors import ProtocolError
-from quorumlog.tcp_streams import handshake
-from quorumlog.tcp_streams.framing import length_prefix
-from quorumlog.tcp_streams.handshake import Offer
-from quorumlog.tcp_streams.listener import StreamListener
-from quorumlog.tcp_streams.switching import SWITCH, SwitchingStream
-from quorumlog.tls.certificates import Certificates, NodeCertificates
+from quorumlog.net.tcp_streams import handshake
+from quorumlog.net.tcp_streams.framing import length_prefix
+from quorumlog.net.tcp_streams.handshake import Offer
+from quorumlog.net.tcp_streams.listener import StreamListener
+from quorumlog.net.tcp_streams.switching import SWITCH, SwitchingStream
+from quorumlog.net.tls.certificates import Certificates, NodeCertificates
 from support.certificates import EXPIRED, trusting
 
 pytestmark = pytest.mark.both_loops

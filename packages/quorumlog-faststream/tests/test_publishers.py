@@ -16,8 +16,8 @@ from faststream.specification import AsyncAPI
 from pydantic import BaseModel, Field, SecretStr
 
 from quorumlog import InvalidArgument, RecordTooLarge, partition_of_key
+from quorumlog.net.tls.authority import Authority
 from quorumlog.testing import MemoryNode
-from quorumlog.tls.authority import Authority
 from quorumlog_faststream import (
     QuorumlogBroker,
     QuorumlogMessage,

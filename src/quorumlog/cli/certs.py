@@ -49,7 +49,7 @@ def certs(
     to NAME.pem and NAME.key, and replaces an older one of that name. Without options, the
     certificates are `node`, for nodes on this machine, and `client`.
     """
-    from quorumlog.tls.authority import Authority, check_request
+    from quorumlog.net.tls.authority import Authority, check_request
 
     if not nodes and not clients:
         nodes, clients = ("node",), ("client",)

@@ -196,7 +196,7 @@ def new_sync_client(context: CliContext) -> "Client":
 
 def _client_settings(context: CliContext) -> dict[str, Any]:
     from quorumlog.client.client import DEFAULT_CONNECT_TIMEOUT_S
-    from quorumlog.tls.settings import tls_of
+    from quorumlog.net.tls.settings import tls_of
 
     paths = {
         "--tls-ca": context.tls_ca,

@@ -75,12 +75,12 @@ from quorumlog.groups.headers import delay_ms
 from quorumlog.groups.keys import QueueSettings
 from quorumlog.groups.pending import MAX_ATTEMPTS
 from quorumlog.log.compression import DEFAULT_LEVEL
+from quorumlog.net.tls.settings import Tls
 from quorumlog.permissions.answers import Decision, Identity
 from quorumlog.permissions.tokens import bearer, chosen_token
 from quorumlog.ports import Clock
 from quorumlog.runtime.system import PathArgument, SystemClock
 from quorumlog.runtime.tasks import Tasks
-from quorumlog.tls.settings import Tls
 from quorumlog.tracing import hooks
 from quorumlog.types import (
     Appended,

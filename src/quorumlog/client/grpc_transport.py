@@ -11,14 +11,6 @@ import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
 from quorumlog.api._pb import permissions_pb2
-from quorumlog.channels import (
-    CLIENT_OPTIONS,
-    RELOAD_WAIT_S,
-    Metadata,
-    NodeChannel,
-    other_port,
-    reader_of,
-)
 from quorumlog.client.older_nodes import CHECKED_SERVICES, lacks_call, need_of
 from quorumlog.client.transport import PERMISSIONS_SERVICE, Connection, MessageT, Stream
 from quorumlog.errors import (
@@ -30,13 +22,21 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
-from quorumlog.rpc_status import error_from_rpc, is_not_connected
+from quorumlog.net.channels import (
+    CLIENT_OPTIONS,
+    RELOAD_WAIT_S,
+    Metadata,
+    NodeChannel,
+    other_port,
+    reader_of,
+)
+from quorumlog.net.rpc_status import error_from_rpc, is_not_connected
+from quorumlog.net.tcp_streams.handshake import METADATA_KEY
+from quorumlog.net.tcp_streams.switching import SwitchingStream
+from quorumlog.net.tls.certificates import Certificates
+from quorumlog.net.tls.diagnosis import Diagnosis
+from quorumlog.net.tls.settings import Tls
 from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.tcp_streams.handshake import METADATA_KEY
-from quorumlog.tcp_streams.switching import SwitchingStream
-from quorumlog.tls.certificates import Certificates
-from quorumlog.tls.diagnosis import Diagnosis
-from quorumlog.tls.settings import Tls
 
 _log = get_logger(__name__)
 

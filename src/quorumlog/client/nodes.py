@@ -8,7 +8,6 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from quorumlog.addresses import parse_address
 from quorumlog.client.kept_streams import STREAMS, KeptStreams
 from quorumlog.client.loop_clock import LoopClock
 from quorumlog.client.metrics import Recorder
@@ -23,8 +22,9 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
+from quorumlog.net.addresses import parse_address
+from quorumlog.net.tls.diagnosis import tls_failure
 from quorumlog.runtime.affinity import Affinity
-from quorumlog.tls.diagnosis import tls_failure
 
 FIRST_ATTEMPT_TIMEOUT_S: Final = 2.5
 """Time limit of the first attempt. If the node hangs, another one usually responds."""

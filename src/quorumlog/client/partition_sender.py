@@ -35,7 +35,7 @@ from quorumlog.errors import (
     TopicRecreated,
     Unavailable,
 )
-from quorumlog.rpc_status import error_from
+from quorumlog.net.rpc_status import error_from
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.tasks import Tasks
 

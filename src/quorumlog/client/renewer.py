@@ -25,10 +25,10 @@ from pathlib import Path
 from typing import ClassVar, Final
 
 from quorumlog.client.nodes import Nodes
+from quorumlog.net.tls.settings import Tls
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import file_in_memory
-from quorumlog.tls.settings import Tls
 
 _log = get_logger(__name__)
 

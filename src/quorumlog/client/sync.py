@@ -47,10 +47,10 @@ from quorumlog.client.transport import Connector
 from quorumlog.codec import Codec
 from quorumlog.coordination.sync import Coordinator
 from quorumlog.log.compression import DEFAULT_LEVEL
+from quorumlog.net.tls.settings import Tls
 from quorumlog.permissions.answers import Decision, Identity
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.system import PathArgument
-from quorumlog.tls.settings import Tls
 from quorumlog.types import (
     Appended,
     CheckpointMove,

@@ -8,8 +8,8 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.client.topic_log import AsyncTopicLog, TopicReader
 from quorumlog.errors import Closed, WrongContext
 from quorumlog.log.key_index.selectors import Selector
+from quorumlog.net.tls.settings import Tls
 from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.tls.settings import Tls
 from quorumlog.types import (
     Appended,
     ExpectedVersions,

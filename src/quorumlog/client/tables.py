@@ -23,8 +23,8 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
+from quorumlog.net.rpc_status import error_from
 from quorumlog.ports import Clock
-from quorumlog.rpc_status import error_from
 from quorumlog.runtime.call_groups import CallGroups
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.tables._pb import table_pb2 as pb

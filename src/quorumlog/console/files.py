@@ -5,7 +5,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 
-from quorumlog.http_server.messages import Request, Response, text_response
+from quorumlog.net.http_server.messages import Request, Response, text_response
 
 PATH: Final = "/console/"
 

@@ -8,9 +8,9 @@ from typing import Final, NamedTuple
 from quorumlog.embedded import open as open_log
 from quorumlog.eventsourcing.ports import EventLog
 from quorumlog.log.cleaning.compaction_plan import Compaction
+from quorumlog.net.tls.settings import Tls
 from quorumlog.permissions.tokens import chosen_token, digest_of
 from quorumlog.runtime.system import real_path
-from quorumlog.tls.settings import Tls
 
 _IN_MEMORY: Final = ":memory:"
 _NUMBERS: Final = itertools.count()

@@ -11,7 +11,7 @@ from typing import Final
 from quorumlog.broker.topic_id import TopicId, text_of
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import ComparisonFailed
-from quorumlog.http_server.preconditions import ANY, Preconditions
+from quorumlog.net.http_server.preconditions import ANY, Preconditions
 
 _REVISION: Final = re.compile(r'"[0-9a-f]{8}-[0-9]+-([1-9][0-9]{0,17})"')
 

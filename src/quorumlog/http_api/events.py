@@ -6,7 +6,7 @@ from typing import Final
 
 from quorumlog.http_api.limits import Quota
 from quorumlog.http_api.responses import encode
-from quorumlog.http_server.messages import Exchange, Response
+from quorumlog.net.http_server.messages import Exchange, Response
 
 EVENT_STREAM: Final = "text/event-stream"
 HEARTBEAT_S: Final = 10.0

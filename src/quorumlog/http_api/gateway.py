@@ -17,8 +17,8 @@ from quorumlog.http_api.responses import encode, json_response
 from quorumlog.http_api.route import Call, Route
 from quorumlog.http_api.routes import ROUTES
 from quorumlog.http_api.sessions import Pool, Session
-from quorumlog.http_server.messages import Refusal, Request, Response
-from quorumlog.http_server.preconditions import IF_MATCH, IF_NONE_MATCH, Preconditions
+from quorumlog.net.http_server.messages import Refusal, Request, Response
+from quorumlog.net.http_server.preconditions import IF_MATCH, IF_NONE_MATCH, Preconditions
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.runtime.time_slices import SharedTimeSlices
 

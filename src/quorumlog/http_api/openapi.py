@@ -12,7 +12,7 @@ from quorumlog.http_api.parameters import RAW, Parameter
 from quorumlog.http_api.responses import BINARY, JSON
 from quorumlog.http_api.route import KEY, Route
 from quorumlog.http_api.schemas import Schema
-from quorumlog.http_server.preconditions import ETAG, IF_MATCH, IF_NONE_MATCH
+from quorumlog.net.http_server.preconditions import ETAG, IF_MATCH, IF_NONE_MATCH
 
 _ABOUT: Final = (
     "The JSON API of a node. Any node accepts any request. Integers beyond 2^53 - 1 are strings. "

@@ -6,8 +6,8 @@ Programs like curl send neither ``Origin`` nor ``Sec-Fetch-Site``, and a page ca
 from collections.abc import Collection, Mapping
 from http import HTTPStatus
 
-from quorumlog.addresses import is_ip_address
-from quorumlog.http_server.messages import Refusal
+from quorumlog.net.addresses import is_ip_address
+from quorumlog.net.http_server.messages import Refusal
 
 
 def check_origin(headers: Mapping[str, str]) -> None:

@@ -6,7 +6,7 @@ from http import HTTPStatus
 from typing import Any, Final
 
 from quorumlog.http_api.schemas import MAX_EXACT
-from quorumlog.http_server.messages import Response
+from quorumlog.net.http_server.messages import Response
 
 JSON: Final = "application/json"
 BINARY: Final = "application/octet-stream"

@@ -17,8 +17,8 @@ from quorumlog.http_api.limits import CALL_TIMEOUT_S, MAX_MEMBERS_BYTES, Quotas
 from quorumlog.http_api.parameters import ENCODING, MAX_VALUE_BYTES, Given, Parameter
 from quorumlog.http_api.schemas import Schema
 from quorumlog.http_api.sessions import Session
-from quorumlog.http_server.messages import Request
-from quorumlog.http_server.preconditions import Preconditions
+from quorumlog.net.http_server.messages import Request
+from quorumlog.net.http_server.preconditions import Preconditions
 from quorumlog.runtime.time_slices import SharedTimeSlices
 from quorumlog.types import MAX_BATCH_BYTES
 

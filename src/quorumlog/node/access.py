@@ -2,18 +2,18 @@
 
 from collections.abc import Callable
 
-from quorumlog.addresses import is_loopback, parse_address
 from quorumlog.api.callers import Credentials, NodeTokens
 from quorumlog.api.cluster_status import EXPOSED_TAG, PUBLIC_TAG
 from quorumlog.api.permissions_service import AUTH_TAG
-from quorumlog.channels import Metadata
 from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.errors import ConfigError
+from quorumlog.net.addresses import is_loopback, parse_address
+from quorumlog.net.channels import Metadata
+from quorumlog.net.tls.certificates import NodeCertificates
 from quorumlog.node.clear_text import is_exposed
 from quorumlog.node.config import NodeConfig
 from quorumlog.permissions.tokens import node_token
 from quorumlog.runtime.logger import get_logger
-from quorumlog.tls.certificates import NodeCertificates
 
 _log = get_logger(__name__)
 

@@ -1,8 +1,8 @@
 """Tells the operator if other machines can use a node without TLS."""
 
-from quorumlog.addresses import is_loopback, parse_address
+from quorumlog.net.addresses import is_loopback, parse_address
+from quorumlog.net.tls.certificates import NodeCertificates
 from quorumlog.runtime.logger import get_logger
-from quorumlog.tls.certificates import NodeCertificates
 
 _log = get_logger(__name__)
 

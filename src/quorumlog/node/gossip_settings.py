@@ -1,10 +1,10 @@
 """Derives the settings of gossip from those of the node."""
 
-from quorumlog.addresses import is_loopback, is_wildcard, parse_address
 from quorumlog.discovery.config import GossipConfig
 from quorumlog.discovery.keyring import GossipKeys
 from quorumlog.discovery.resolver import Resolver, SystemResolver
 from quorumlog.discovery.sockets import best_address
+from quorumlog.net.addresses import is_loopback, is_wildcard, parse_address
 from quorumlog.node.config import NodeConfig
 from quorumlog.runtime.logger import get_logger
 

@@ -7,12 +7,12 @@ from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.addresses import is_wildcard, listening_socket, parse_address
 from quorumlog.console import files as console
 from quorumlog.errors import AddressInUse, QuorumlogError
 from quorumlog.http_api.errors import error_response
-from quorumlog.http_server.messages import Handler, Request, Response, text_response
-from quorumlog.http_server.preconditions import Preconditions
+from quorumlog.net.addresses import is_wildcard, listening_socket, parse_address
+from quorumlog.net.http_server.messages import Handler, Request, Response, text_response
+from quorumlog.net.http_server.preconditions import Preconditions
 from quorumlog.node.config import HTTP_AUTO, HTTP_OFF, NodeConfig
 from quorumlog.node.http_access import HttpAccess
 from quorumlog.runtime.logger import get_logger

@@ -41,11 +41,13 @@ from quorumlog.errors import (
     QuorumlogError,
     StorageError,
 )
-from quorumlog.http_server.messages import HttpLimits
 from quorumlog.log.cipher import check_library
 from quorumlog.log.key_ring import KeyRing
 from quorumlog.log.log import Log, LogConfig
 from quorumlog.log.paths import parent_of
+from quorumlog.net.http_server.messages import HttpLimits
+from quorumlog.net.tcp_streams.listener import StreamListener
+from quorumlog.net.tls.certificates import NodeCertificates, outgoing
 from quorumlog.node.access import Access
 from quorumlog.node.announcement import announce, check_own_address, loss_tags
 from quorumlog.node.bootstrap import LEVEL_TAG, Bootstrap
@@ -77,8 +79,6 @@ from quorumlog.runtime.system import (
     has_free_descriptor,
 )
 from quorumlog.scalars import argument
-from quorumlog.tcp_streams.listener import StreamListener
-from quorumlog.tls.certificates import NodeCertificates, outgoing
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 if TYPE_CHECKING:
@@ -329,7 +329,7 @@ class Node:
     ) -> None:
         """Called last. So the port closes first, and never reports a stopped node as ready."""
         # Here, because a node without the port starts faster without this module.
-        from quorumlog.http_server.server import HttpServer
+        from quorumlog.net.http_server.server import HttpServer
 
         metrics = self._metrics
         context = None

@@ -2,10 +2,10 @@
 
 from collections.abc import Callable
 
-from quorumlog.addresses import is_wildcard, parse_address
 from quorumlog.api.callers import Credentials
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.transport import Connection, Connector
+from quorumlog.net.addresses import is_wildcard, parse_address
 
 
 class OwnClients:

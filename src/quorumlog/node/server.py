@@ -8,7 +8,6 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 import quorumlog
-from quorumlog.addresses import parse_address
 from quorumlog.api import permissions_service
 from quorumlog.api._pb import (
     peer_pb2,
@@ -34,11 +33,12 @@ from quorumlog.api.reflected_symbols import ReflectedSymbols
 from quorumlog.api.table_service import TABLES, TableService, add_table_service
 from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker.broker import Broker
-from quorumlog.channels import Endpoint, check_grpc, listen_at
+from quorumlog.net.addresses import parse_address
+from quorumlog.net.channels import Endpoint, check_grpc, listen_at
+from quorumlog.net.tcp_streams.listener import StreamListener
+from quorumlog.net.tls.certificates import NodeCertificates
 from quorumlog.node.config import NodeConfig
 from quorumlog.runtime.metrics import RequestMetrics
-from quorumlog.tcp_streams.listener import StreamListener
-from quorumlog.tls.certificates import NodeCertificates
 
 _READINESS: Final = (
     "",
@@ -174,7 +174,7 @@ def bind_server(
 ) -> tuple[NodeServer, str]:
     """Bind the gRPC port. Returns the server and its advertised address.
 
-    Raises as :func:`~quorumlog.channels.listen_at`.
+    Raises as :func:`~quorumlog.net.channels.listen_at`.
     """
     host, _ = parse_address("listen", config.listen)
     endpoint = listen_at(config.listen, "--listen", certificates)

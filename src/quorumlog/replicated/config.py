@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog.addresses import check_can_be_dialled, parse_address
 from quorumlog.errors import ConfigError
 from quorumlog.log.config import LogConfig, check_number, check_whole
+from quorumlog.net.addresses import check_can_be_dialled, parse_address
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.scalars import convert_fields

@@ -10,13 +10,16 @@ from math import inf
 from types import TracebackType
 from typing import Final, Self
 
-from quorumlog.addresses import parse_address
 from quorumlog.api.peer_calls import GrpcPeerCalls
 from quorumlog.api.peers import GrpcPeers
 from quorumlog.broker.reconcilers.reachability import Peer, Reachability
-from quorumlog.channels import check_grpc, listen_at
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.errors import ConfigError, NodeRemoved, QuorumlogError, Unavailable
+from quorumlog.net.addresses import parse_address
+from quorumlog.net.channels import check_grpc, listen_at
+from quorumlog.net.tcp_streams.listener import StreamListener
+from quorumlog.net.tls.certificates import NodeCertificates, outgoing
+from quorumlog.net.tls.settings import Tls, check_mode
 from quorumlog.node.bootstrap import Bootstrap
 from quorumlog.node.clear_text import warn_if_exposed
 from quorumlog.node.identity import Seat
@@ -44,9 +47,6 @@ from quorumlog.runtime.system import (
     absolute_path,
     has_free_descriptor,
 )
-from quorumlog.tcp_streams.listener import StreamListener
-from quorumlog.tls.certificates import NodeCertificates, outgoing
-from quorumlog.tls.settings import Tls, check_mode
 from quorumlog.types import GroupId, Index, NodeId
 
 _log = get_logger(__name__)

@@ -15,8 +15,8 @@ from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.status.backlogs import Backlog, Position
 from quorumlog.broker.status.led_groups import LedGroup
 from quorumlog.broker.status.replica_states import NodeReport
-from quorumlog.channels import Endpoint
 from quorumlog.errors import IdentityError, Unavailable, WrongCluster
+from quorumlog.net.channels import Endpoint
 from quorumlog.node.bootstrap import Bootstrap
 from quorumlog.replicated.config import name_of
 from quorumlog.types import GroupId, NodeId

@@ -291,7 +291,7 @@ def _partition_at(
     import grpc
 
     from quorumlog.api._pb import quorumlog_pb2, quorumlog_pb2_grpc
-    from quorumlog.channels import open_blocking_channel
+    from quorumlog.net.channels import open_blocking_channel
 
     with open_blocking_channel(node.address, node.tls) as channel:
         try:

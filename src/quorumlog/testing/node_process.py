@@ -4,9 +4,9 @@ import asyncio
 import contextlib
 import socket
 
-from quorumlog import channels
 from quorumlog.discovery import sockets
 from quorumlog.errors import QuorumlogError
+from quorumlog.net import channels
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.main import run
 from quorumlog.node.node import Node

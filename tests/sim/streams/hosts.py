@@ -14,7 +14,7 @@ from unittest.mock import patch
 import grpc
 
 from quorumlog.api.peers import GrpcPeers
-from quorumlog.tcp_streams.listener import StreamListener
+from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.types import NodeId
 from sim.process import PROCESS, Process
 from sim.streams.calls import SimCall, SimContext

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 from quorumlog.api.peer_link import PeerLink
 from quorumlog.errors import Unavailable
-from quorumlog.tcp_streams.connection import TcpConnection
-from quorumlog.tcp_streams.framing import PREFIX_BYTES, MessageDecoder
-from quorumlog.tcp_streams.listener import StreamListener
-from quorumlog.tcp_streams.switching import SWITCH, SwitchingStream
+from quorumlog.net.tcp_streams.connection import TcpConnection
+from quorumlog.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder
+from quorumlog.net.tcp_streams.listener import StreamListener
+from quorumlog.net.tcp_streams.switching import SWITCH, SwitchingStream
 from sim.mutant import Mutant
 from sim.streams.scenario import ROOMY, Scenario
 

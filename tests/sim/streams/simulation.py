@@ -17,7 +17,7 @@ from unittest.mock import patch
 
 from quorumlog.api import peer_link
 from quorumlog.api.frames import HEAD_SIZE
-from quorumlog.tcp_streams import connection
+from quorumlog.net.tcp_streams import connection
 from sim.campaign import SeedFailed
 from sim.history import Violation
 from sim.isolation import captured_logs, garbage_collector_disabled

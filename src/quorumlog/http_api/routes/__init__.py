@@ -7,7 +7,7 @@ from quorumlog.http_api.openapi import describe
 from quorumlog.http_api.responses import encode, json_response
 from quorumlog.http_api.route import Call, Route, route
 from quorumlog.http_api.routes import appends, cluster, groups, keys, reads, tables, topics
-from quorumlog.http_server.messages import Response
+from quorumlog.net.http_server.messages import Response
 
 
 @route("GET", "/v1/openapi.json", needs=(), returns={"type": "object"})

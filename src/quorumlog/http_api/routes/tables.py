@@ -39,9 +39,9 @@ from quorumlog.http_api.schemas import (
     object_of,
 )
 from quorumlog.http_api.topic_lists import table_names
-from quorumlog.http_server.messages import Response
-from quorumlog.http_server.preconditions import ETAG
 from quorumlog.names import is_internal_table
+from quorumlog.net.http_server.messages import Response
+from quorumlog.net.http_server.preconditions import ETAG
 from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.limits import MAX_TTL_MS
 

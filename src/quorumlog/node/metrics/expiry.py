@@ -4,12 +4,12 @@ import math
 from collections import defaultdict
 from collections.abc import Collection
 
+from quorumlog.net.tls.certificates import NodeCertificates
 from quorumlog.node.metrics import families as f
 from quorumlog.permissions.tokens import Token, lifetime_of
 from quorumlog.runtime.lifetimes import Lifetime, in_use
 from quorumlog.runtime.metrics import Samples
 from quorumlog.runtime.time_slices import TimeSlices
-from quorumlog.tls.certificates import NodeCertificates
 
 
 def add_certificates(samples: Samples, certificates: NodeCertificates, now_s: float) -> None:

@@ -11,6 +11,7 @@ from quorumlog.broker.controller import Controller
 from quorumlog.broker.reconcilers.gossip_view import without_removed
 from quorumlog.broker.tables import NodeTables
 from quorumlog.discovery.gossip import Gossip
+from quorumlog.net.tls.certificates import NodeCertificates
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.checkpoint_lag import CheckpointLagMetrics
@@ -26,11 +27,10 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.metrics import Samples
 from quorumlog.runtime.system import descriptor_limit
 from quorumlog.runtime.time_slices import TimeSlices
-from quorumlog.tls.certificates import NodeCertificates
 from quorumlog.types import METADATA_GROUP
 
 if TYPE_CHECKING:
-    from quorumlog.http_server.server import HttpServer
+    from quorumlog.net.http_server.server import HttpServer
 
 
 class NodeMetrics:

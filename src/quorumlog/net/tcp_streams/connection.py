@@ -9,10 +9,10 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from quorumlog.errors import ProtocolError
+from quorumlog.net.silence import SilenceWatch
+from quorumlog.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder, length_prefix
+from quorumlog.net.tls.session import TlsSession
 from quorumlog.runtime.tasks import Wakeup
-from quorumlog.silence import SilenceWatch
-from quorumlog.tcp_streams.framing import PREFIX_BYTES, MessageDecoder, length_prefix
-from quorumlog.tls.session import TlsSession
 
 MAX_UNREAD_BYTES: Final = 1024 * 1024
 """The connection stops reading while more than this waits for :meth:`TcpConnection.receive`."""

@@ -9,8 +9,8 @@ import contextlib
 import socket
 from typing import Final
 
+from quorumlog.net.tls.session import begins_tls
 from quorumlog.runtime.tasks import Tasks
-from quorumlog.tls.session import begins_tls
 
 INNER_HOST: Final = "127.0.0.1"
 

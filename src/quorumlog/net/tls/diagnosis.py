@@ -11,9 +11,9 @@ import ssl
 import time
 from typing import Final
 
-from quorumlog.addresses import is_ip_address, parse_address
 from quorumlog.errors import Unavailable
-from quorumlog.tls.certificates import Certificates, problem_of
+from quorumlog.net.addresses import is_ip_address, parse_address
+from quorumlog.net.tls.certificates import Certificates, problem_of
 
 _TIMEOUT_S: Final = 1.0
 _TRIAL_S: Final = 3.0

@@ -15,13 +15,13 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from quorumlog.addresses import is_ip_address, listening_socket, parse_address
 from quorumlog.errors import AddressInUse, WrongContext
+from quorumlog.net.addresses import is_ip_address, listening_socket, parse_address
+from quorumlog.net.tls.certificates import Certificates, NodeCertificates
+from quorumlog.net.tls.diagnosis import Diagnosis
+from quorumlog.net.tls.settings import Tls
+from quorumlog.net.tls.shared_port import INNER_HOST, SharedPort
 from quorumlog.runtime.affinity import at_fork
-from quorumlog.tls.certificates import Certificates, NodeCertificates
-from quorumlog.tls.diagnosis import Diagnosis
-from quorumlog.tls.settings import Tls
-from quorumlog.tls.shared_port import INNER_HOST, SharedPort
 from quorumlog.types import MAX_MESSAGE_BYTES
 
 Options = tuple[tuple[str, int], ...]

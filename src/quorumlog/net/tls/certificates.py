@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from quorumlog.errors import ConfigError, Unavailable
+from quorumlog.net.tls.contexts import Loaded, load, new_context, use_key_pair
+from quorumlog.net.tls.grpc_trial import try_as_client, try_as_node
+from quorumlog.net.tls.pem import Pem
+from quorumlog.net.tls.session import TlsSession
+from quorumlog.net.tls.settings import NODE_NAME, Tls
 from quorumlog.runtime.lifetimes import Lifetime, in_use
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.tls.contexts import Loaded, load, new_context, use_key_pair
-from quorumlog.tls.grpc_trial import try_as_client, try_as_node
-from quorumlog.tls.pem import Pem
-from quorumlog.tls.session import TlsSession
-from quorumlog.tls.settings import NODE_NAME, Tls
 
 WATCH_INTERVAL_S: Final = 5.0
 

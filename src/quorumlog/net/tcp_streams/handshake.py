@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.errors import ProtocolError
-from quorumlog.tcp_streams.connection import TcpConnection
-from quorumlog.tls.certificates import Certificates
+from quorumlog.net.tcp_streams.connection import TcpConnection
+from quorumlog.net.tls.certificates import Certificates
 from quorumlog.types import MAX_MESSAGE_BYTES
 
 METADATA_KEY: Final = "quorumlog-tcp"

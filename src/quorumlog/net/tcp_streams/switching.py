@@ -12,12 +12,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from typing import Final
 
-from quorumlog.addresses import parse_address
 from quorumlog.errors import ProtocolError, Unavailable
+from quorumlog.net.addresses import parse_address
+from quorumlog.net.tcp_streams.connection import TcpConnection
+from quorumlog.net.tcp_streams.handshake import Offer, connect
+from quorumlog.net.tls.certificates import Certificates
 from quorumlog.runtime.tasks import Tasks
-from quorumlog.tcp_streams.connection import TcpConnection
-from quorumlog.tcp_streams.handshake import Offer, connect
-from quorumlog.tls.certificates import Certificates
 from quorumlog.types import MAX_MESSAGE_BYTES
 
 SWITCH: Final = b"\x00"

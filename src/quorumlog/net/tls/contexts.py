@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorumlog.errors import ConfigError
+from quorumlog.net.tls.pem import Certificate, Pem, authorities_of, certificates_in, joined, key_in
+from quorumlog.net.tls.settings import Tls
 from quorumlog.runtime.system import file_in_memory
-from quorumlog.tls.pem import Certificate, Pem, authorities_of, certificates_in, joined, key_in
-from quorumlog.tls.settings import Tls
 
 _DESCRIPTORS: Final = "/proc/self/fd"
 

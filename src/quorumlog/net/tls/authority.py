@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import Final
 
 from quorumlog.errors import ConfigError
+from quorumlog.net.tls.grpc_trial import try_as_node
+from quorumlog.net.tls.pem import Pem, certificates_in, joined, key_in
+from quorumlog.net.tls.settings import NODE_NAME, Tls
 from quorumlog.runtime.system import sync_descriptor
-from quorumlog.tls.grpc_trial import try_as_node
-from quorumlog.tls.pem import Pem, certificates_in, joined, key_in
-from quorumlog.tls.settings import NODE_NAME, Tls
 
 try:
     from cryptography import x509

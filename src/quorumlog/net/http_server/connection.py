@@ -12,9 +12,9 @@ from urllib.parse import quote_from_bytes
 
 import h11
 
-from quorumlog.http_server.capacity import Memory
-from quorumlog.http_server.heads import parse_head
-from quorumlog.http_server.messages import (
+from quorumlog.net.http_server.capacity import Memory
+from quorumlog.net.http_server.heads import parse_head
+from quorumlog.net.http_server.messages import (
     Handler,
     HttpLimits,
     Refusal,
@@ -22,8 +22,8 @@ from quorumlog.http_server.messages import (
     Response,
     text_response,
 )
+from quorumlog.net.silence import SilenceWatch
 from quorumlog.runtime.time_slices import SharedTimeSlices
-from quorumlog.silence import SilenceWatch
 
 _PART_BYTES: Final = 64 * 1024
 _LINGER_S: Final = 1.0
@@ -63,7 +63,7 @@ class _Protocol(asyncio.StreamReaderProtocol):
 
 
 class Connection:
-    """Implements :class:`~quorumlog.http_server.messages.Exchange` for its present request.
+    """Implements :class:`~quorumlog.net.http_server.messages.Exchange` for its present request.
 
     Attributes:
         waiting_since_s: since when it waits for its caller to send or to receive, by the clock of

@@ -8,9 +8,9 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
 
-from quorumlog.http_server.capacity import Memory, evict_slowest
-from quorumlog.http_server.connection import Connection, Services
-from quorumlog.http_server.messages import (
+from quorumlog.net.http_server.capacity import Memory, evict_slowest
+from quorumlog.net.http_server.connection import Connection, Services
+from quorumlog.net.http_server.messages import (
     Handler,
     HttpLimits,
     Refusal,

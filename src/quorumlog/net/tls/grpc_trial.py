@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import grpc
 
-from quorumlog.tls.pem import Pem
+from quorumlog.net.tls.pem import Pem
 
 _TIMEOUT_S: Final = 30.0
 _GRACE_S: Final = 1.0

@@ -6,7 +6,7 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import Protocol
 
-from quorumlog.http_server.messages import HttpLimits, Refusal
+from quorumlog.net.http_server.messages import HttpLimits, Refusal
 
 
 class Holder(Protocol):

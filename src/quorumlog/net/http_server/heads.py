@@ -6,7 +6,7 @@ from typing import Final
 
 import h11
 
-from quorumlog.http_server.messages import Refusal
+from quorumlog.net.http_server.messages import Refusal
 
 _ABSOLUTE: Final = re.compile(r"(https?)://([^/?]*)(.*)", re.IGNORECASE)
 _HOST: Final = re.compile(r"(\[[\w:.%~-]+\]|[\w.~%!$&'()*+,;=-]*)(:[0-9]*)?", re.ASCII)

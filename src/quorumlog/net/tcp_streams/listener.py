@@ -9,14 +9,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog.addresses import listening_socket, parse_address
 from quorumlog.errors import AddressInUse, ProtocolError
+from quorumlog.net.addresses import listening_socket, parse_address
+from quorumlog.net.tcp_streams.connection import TcpConnection
+from quorumlog.net.tcp_streams.handshake import ACCEPTED, HANDSHAKE_S, TOKEN_BYTES, Offer
+from quorumlog.net.tcp_streams.switching import SwitchingStream
+from quorumlog.net.tls.certificates import NodeCertificates
+from quorumlog.net.tls.session import TlsSession, begins_tls
 from quorumlog.runtime.tasks import Tasks
-from quorumlog.tcp_streams.connection import TcpConnection
-from quorumlog.tcp_streams.handshake import ACCEPTED, HANDSHAKE_S, TOKEN_BYTES, Offer
-from quorumlog.tcp_streams.switching import SwitchingStream
-from quorumlog.tls.certificates import NodeCertificates
-from quorumlog.tls.session import TlsSession, begins_tls
 from quorumlog.types import MAX_MESSAGE_BYTES
 
 MAX_HANDSHAKES: Final = 64

@@ -1,0 +1,1 @@
+"""Connections: addresses, channels of gRPC, streams on TCP, the HTTP server and TLS."""
