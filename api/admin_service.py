@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
 from typing import Final
 
-from quorumlog.api._pb import quorumlog_pb2
 from quorumlog.api.cluster_changes import ClusterChanges, known_node
 from quorumlog.api.cluster_status import (
     EXPOSED_TAG,
@@ -37,10 +36,11 @@ from quorumlog.broker.reconcilers.gossip_view import RUNNING, claims_of
 from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.reconcilers.safety import check_reassignments, names_of
 from quorumlog.broker.status.stopping import check_stop
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable
 from quorumlog.net.rpc_status import clip
 from quorumlog.ports import Member
+from quorumlog.protocol._pb import quorumlog_pb2
+from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import PAGE_BYTES, GroupId, NodeId
 

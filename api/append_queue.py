@@ -5,9 +5,9 @@ from typing import Final
 
 from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.broker.port import ProduceAck
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.batch import Draft
+from quorumlog.protocol.topic_id import TopicId
 
 _BATCH_BYTES: Final = 1024 * 1024
 """Maximum size of a batch, unless a single record is larger."""

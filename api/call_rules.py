@@ -8,8 +8,6 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Final
 
-from quorumlog.groups.keys import DEAD
-from quorumlog.names import QUEUE_TABLE, dead_letter_topic, is_internal_table
 from quorumlog.permissions.rules import (
     CLUSTER,
     CREATE,
@@ -22,6 +20,8 @@ from quorumlog.permissions.rules import (
     TOPIC,
     WRITE,
 )
+from quorumlog.protocol.group_keys import DEAD
+from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic, is_internal_table
 from quorumlog.types import DEFAULT_TOPIC
 
 Need = tuple[str, str, str]

@@ -3,7 +3,6 @@
 from collections.abc import Iterable
 from typing import Final
 
-from quorumlog.api._pb import quorumlog_pb2, quorumlog_pb2_grpc
 from quorumlog.api.convert import settings_message, topic_message
 from quorumlog.api.metadata_commands import apply_command
 from quorumlog.api.status import CallContext, aborting
@@ -30,6 +29,7 @@ from quorumlog.broker.reconcilers.safety import (
     voters_without,
 )
 from quorumlog.errors import InvalidArgument, NotFound, UnsafeChange
+from quorumlog.protocol._pb import quorumlog_pb2, quorumlog_pb2_grpc
 from quorumlog.types import METADATA_GROUP, NodeId
 
 _NEWS_TIMEOUT_S: Final = 1.0

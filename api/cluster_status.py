@@ -4,7 +4,6 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
-from quorumlog.api._pb import quorumlog_pb2
 from quorumlog.broker.metadata.growth import count_active, replicas_due
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
@@ -15,6 +14,7 @@ from quorumlog.broker.status.replica_states import (
     ReplicaStates,
     ReplicaView,
 )
+from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 EXPOSED_TAG: Final = "exposed"

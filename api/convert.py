@@ -5,7 +5,6 @@ from dataclasses import asdict
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.api._pb import quorumlog_pb2
 from quorumlog.api.limits import Limits
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.model import ClusterSettings, NodeInfo, Topic
@@ -19,7 +18,6 @@ from quorumlog.broker.port import (
     Start,
 )
 from quorumlog.broker.reconcilers.replacement_plan import Replacement
-from quorumlog.broker.topic_id import topic_id_of
 from quorumlog.errors import (
     CodecUnavailable,
     ConditionFailed,
@@ -31,6 +29,8 @@ from quorumlog.log._pb.record_pb2 import Header, Record
 from quorumlog.log.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.records import check_records
 from quorumlog.net.rpc_status import clip, metadata_of, on_wire
+from quorumlog.protocol._pb import quorumlog_pb2
+from quorumlog.protocol.topic_id import topic_id_of
 from quorumlog.types import (
     ABSENT,
     PRESENT,

@@ -11,10 +11,7 @@ from functools import partial
 from itertools import cycle
 from typing import Any, Final, Protocol, TypeVar
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.port import At, BrokerPort, Earliest, Fetch, Latest, ProduceAck, Start
-from quorumlog.broker.topic_id import TopicId
-from quorumlog.doubt import Doubt
 from quorumlog.errors import (
     LogFenced,
     NotLeader,
@@ -25,6 +22,9 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.batch import Draft
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.tasks import shielded
 
 RETRY_BUDGET_S: Final = 10.0

@@ -16,7 +16,6 @@ from typing import Any, Final, Protocol
 import grpc
 from google.protobuf.message_factory import GetMessageClass
 
-from quorumlog.api._pb import quorumlog_pb2, quorumlog_pb2_grpc
 from quorumlog.api.call_rules import rule_of
 from quorumlog.api.checked_call import CheckedCall
 from quorumlog.api.convert import (
@@ -40,8 +39,6 @@ from quorumlog.api.tail_stream import TailStream
 from quorumlog.api.write_attempts import in_its_epoch
 from quorumlog.broker.port import At, BrokerPort
 from quorumlog.broker.port import Fetch as Fetched
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
-from quorumlog.doubt import had_no_effect
 from quorumlog.errors import (
     ConditionFailed,
     InvalidArgument,
@@ -53,7 +50,10 @@ from quorumlog.errors import (
     UnknownTopic,
     WrongExpectedOffset,
 )
-from quorumlog.leader_epochs import Admission, MayBeForgotten
+from quorumlog.protocol._pb import quorumlog_pb2, quorumlog_pb2_grpc
+from quorumlog.protocol.doubt import had_no_effect
+from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.runtime.tasks import shielded
 from quorumlog.runtime.turn_cache import TurnCache

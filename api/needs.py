@@ -3,7 +3,6 @@
 from quorumlog.api.call_rules import MISSING_TOPIC, NODES_KEY, SOME_TOPIC, STORED, Need
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import PermissionDenied, Unauthenticated, UnknownTopic
-from quorumlog.names import GROUP_TABLE, IDS_TABLE, QUEUE_TABLE
 from quorumlog.permissions.rules import (
     ANONYMOUS,
     CLUSTER,
@@ -16,6 +15,7 @@ from quorumlog.permissions.rules import (
     TOPIC,
     WRITE,
 )
+from quorumlog.protocol.names import GROUP_TABLE, IDS_TABLE, QUEUE_TABLE
 
 HOW_TO_AUTHENTICATE = (
     "pass a token (QUORUMLOG_TOKEN, `token=` in Python, or the header `Authorization: Bearer`)"

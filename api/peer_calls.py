@@ -10,13 +10,6 @@ import grpc
 from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
-from quorumlog.api._pb import (
-    peer_pb2,
-    peer_pb2_grpc,
-    permissions_pb2_grpc,
-    quorumlog_pb2,
-    quorumlog_pb2_grpc,
-)
 from quorumlog.api.peer_messages import (
     introduction_of,
     led_groups_of,
@@ -48,6 +41,13 @@ from quorumlog.net.channels import (
 from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.net.tls.certificates import Certificates
 from quorumlog.net.tls.diagnosis import Diagnosis
+from quorumlog.protocol._pb import (
+    peer_pb2,
+    peer_pb2_grpc,
+    permissions_pb2_grpc,
+    quorumlog_pb2,
+    quorumlog_pb2_grpc,
+)
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.types import GroupId, NodeId

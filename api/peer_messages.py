@@ -4,7 +4,6 @@ replacements."""
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from quorumlog.api._pb import peer_pb2
 from quorumlog.broker.peer_calls import Introduction, Unreachable
 from quorumlog.broker.reconcilers.replacement_plan import Replacement, Stage
 from quorumlog.broker.status.led_groups import LedGroup
@@ -16,6 +15,7 @@ from quorumlog.broker.status.replica_states import (
     ReplicaView,
 )
 from quorumlog.errors import ProtocolError
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.types import GroupId, NodeId
 
 

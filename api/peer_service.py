@@ -3,7 +3,6 @@
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Protocol
 
-from quorumlog.api._pb import peer_pb2, peer_pb2_grpc, quorumlog_pb2
 from quorumlog.api.peer_messages import (
     introduction_message,
     led_groups_reply,
@@ -17,6 +16,7 @@ from quorumlog.broker.status.backlogs import MAX_POSITIONS, Backlog, Position
 from quorumlog.broker.status.led_groups import LedGroup
 from quorumlog.broker.status.replica_states import NodeReport
 from quorumlog.errors import InvalidArgument, OutcomeUnknown
+from quorumlog.protocol._pb import peer_pb2, peer_pb2_grpc, quorumlog_pb2
 from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.types import GroupId
 

@@ -17,7 +17,6 @@ from typing import Any
 import grpc
 from google.protobuf.message import DecodeError
 
-from quorumlog.api._pb import peer_pb2
 from quorumlog.api.callers import caller_of
 from quorumlog.api.frames import FORMAT
 from quorumlog.api.peer_link import MessageHandler, PeerLink
@@ -34,6 +33,7 @@ from quorumlog.net.channels import Metadata, open_channel, other_port, reader_of
 from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tcp_streams.switching import SwitchingStream
 from quorumlog.net.tls.certificates import Certificates
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.types import Buffer, GroupId, NodeId
 

@@ -8,8 +8,6 @@ from itertools import accumulate
 from operator import attrgetter
 from typing import Any, Final
 
-from quorumlog.api._pb import permissions_pb2 as pb
-from quorumlog.api._pb import permissions_pb2_grpc
 from quorumlog.api.callers import credentials_of
 from quorumlog.api.gate import Gate
 from quorumlog.api.metadata_commands import apply_command
@@ -25,6 +23,8 @@ from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable, Unsaf
 from quorumlog.permissions.answers import Identity
 from quorumlog.permissions.rules import ANONYMOUS, NODE, check_principal, check_question
 from quorumlog.permissions.tokens import MAX_TTL_S
+from quorumlog.protocol._pb import permissions_pb2 as pb
+from quorumlog.protocol._pb import permissions_pb2_grpc
 from quorumlog.types import PAGE_BYTES
 
 SERVICE: Final = pb.DESCRIPTOR.services_by_name["Permissions"].full_name

@@ -8,9 +8,9 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.wire_fields import fields_in
 from quorumlog.errors import InvalidArgument
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import MAX_PACKED_REQUESTS
 
 UNCOUNTED_BYTES: Final = 256 * 1024

@@ -11,14 +11,14 @@ from itertools import chain
 from time import perf_counter
 from typing import Final
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.convert import draft_of, fill_response
 from quorumlog.api.limits import Limits
 from quorumlog.api.pipeline import Answer, ProducePipeline, Submission
 from quorumlog.api.produce_request import bad_pack
 from quorumlog.broker.port import BrokerPort, ProduceAck
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import QuorumlogError
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.types import MAX_PACKED_REQUESTS
 

@@ -13,7 +13,6 @@ from functools import partial
 from time import perf_counter
 from typing import Final, NoReturn
 
-from quorumlog.api._pb import proglog_pb2, proglog_pb2_grpc, quorumlog_pb2
 from quorumlog.api.admin_service import create_topic
 from quorumlog.api.append_queue import AppendQueue
 from quorumlog.api.leader_relay import LeaderRelay
@@ -24,7 +23,6 @@ from quorumlog.api.status import CallContext, abort
 from quorumlog.api.topic_reader import records_of
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.port import BrokerPort, Fetch, ProduceAck
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.errors import (
     NotLeader,
     OffsetOutOfRange,
@@ -34,6 +32,8 @@ from quorumlog.errors import (
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_record
+from quorumlog.protocol._pb import proglog_pb2, proglog_pb2_grpc, quorumlog_pb2
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.types import DEFAULT_TOPIC, RecordData
 

@@ -9,8 +9,6 @@ from typing import Final
 
 import grpc
 
-from quorumlog.api._pb import plain_pb2 as pb
-from quorumlog.api._pb import plain_pb2_grpc
 from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.limits import Limits
 from quorumlog.api.log_service import Handlers
@@ -21,7 +19,9 @@ from quorumlog.broker.port import BrokerPort, ProduceAck
 from quorumlog.errors import InvalidArgument, OutcomeUnknown, QuorumlogError
 from quorumlog.log.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.records import encode_record
-from quorumlog.partitioning import partition_of_key
+from quorumlog.protocol._pb import plain_pb2 as pb
+from quorumlog.protocol._pb import plain_pb2_grpc
+from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.types import MAX_BATCH_BYTES, RecordData
 
 RECORDS_SERVICE: Final = pb.DESCRIPTOR.services_by_name["Records"].full_name

@@ -9,15 +9,15 @@ from collections.abc import AsyncGenerator, AsyncIterable
 from contextlib import aclosing, suppress
 from typing import Final
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.limits import Limits
 from quorumlog.broker.partition.selections import Selections
 from quorumlog.broker.port import BrokerPort
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import InvalidArgument, NotLeader
 from quorumlog.log.batch import BatchHeader, iterate_batches, join_batches
 from quorumlog.log.compression import first_batches
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.tasks import Wakeup
 
 MAX_SELECTORS: Final = 100_000

@@ -7,9 +7,9 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.fetch_message import FetchMessage
 from quorumlog.errors import InvalidArgument, QuorumlogError
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.tasks import Wakeup
 from quorumlog.types import MAX_PACKED_BYTES, MAX_SUBSCRIPTIONS
 

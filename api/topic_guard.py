@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.metadata_commands import apply_command
 from quorumlog.api.table_service import TableService
@@ -18,7 +17,6 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.levels import LEVEL_0_3, too_low
 from quorumlog.broker.metadata.model import COMPACT, UNSET, Topic, TopicConfig
 from quorumlog.broker.port import BrokerPort, Earliest, Latest
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import (
     InvalidArgument,
     NotFound,
@@ -32,6 +30,8 @@ from quorumlog.errors import (
 from quorumlog.eventstore.translation import is_of_a_store
 from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import TopicId
 from quorumlog.tables.rows import decode_rows
 
 _FORCE: Final = "To do it nevertheless, use --force, or force=True in Python"

@@ -5,14 +5,14 @@ from collections.abc import AsyncGenerator, Iterator
 from itertools import chain
 from typing import Final
 
-from quorumlog.api._pb import plain_pb2 as pb
 from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.limits import Limits
 from quorumlog.broker.port import At, BrokerPort, Earliest, Fetch, Latest, Since, Start
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import InvalidArgument, PartitionOutOfRange
 from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.records import decode_records
+from quorumlog.protocol._pb import plain_pb2 as pb
+from quorumlog.protocol.topic_id import TopicId
 from quorumlog.types import Record
 
 _MESSAGE_BYTES: Final = 1024 * 1024

@@ -4,9 +4,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 from quorumlog.broker.port import BrokerPort
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import NotLeader
-from quorumlog.leader_epochs import RELEASE, Admission
+from quorumlog.protocol.leader_epochs import RELEASE, Admission
+from quorumlog.protocol.topic_id import TopicId
 
 R = TypeVar("R")
 

@@ -14,7 +14,7 @@ from bench.figures import Figure, Scale, latency_percentiles, percent
 from bench.partitions import process_usage
 from examples.local_cluster import LocalCluster, NodeProcess
 from quorumlog import AsyncClient, Producer
-from quorumlog.api._pb import quorumlog_pb2 as pb
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.system import raise_descriptor_limit
 
 _CONSUMERS: Final = 1000

@@ -8,10 +8,10 @@ from typing import Final
 from bench.figures import Figure, Scale, latency_percentiles, percentile, ratio
 from examples.local_cluster import LocalCluster, NodeProcess
 from quorumlog import AsyncClient
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.transport import ADMIN_SERVICE
 from quorumlog.errors import QuorumlogError
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
 
 _REPLICAS: Final = 3

@@ -17,16 +17,16 @@ from bench.figures import Figure, Scale
 from bench.partitions import process_usage
 from examples.local_cluster import LocalCluster, NodeProcess, free_address
 from quorumlog import AsyncClient, RecordData
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.pipeline import Submission, observe_durations
 from quorumlog.broker.partition.traffic import Traffic
-from quorumlog.broker.topic_id import first_group_of, parse_topic_id
 from quorumlog.errors import Unavailable
-from quorumlog.groups.keys import POSITION, Source
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_record
-from quorumlog.names import GROUP_TABLE
 from quorumlog.net.channels import CLIENT_OPTIONS, open_channel
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.group_keys import POSITION, Source
+from quorumlog.protocol.names import GROUP_TABLE
+from quorumlog.protocol.topic_id import first_group_of, parse_topic_id
 from quorumlog.runtime.metrics import Histogram
 
 _REQUESTS_S: Final = 20_000

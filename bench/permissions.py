@@ -17,7 +17,6 @@ import grpc
 
 from bench.figures import Figure, Scale, in_turns
 from quorumlog import Rule, Tls
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.call_rules import rule_of
 from quorumlog.api.callers import CALL_DETAILS
 from quorumlog.api.checked_call import CheckedCall
@@ -28,7 +27,8 @@ from quorumlog.net.tls.authority import Authority
 from quorumlog.net.tls.certificates import Certificates, NodeCertificates
 from quorumlog.permissions.policy import Policy
 from quorumlog.permissions.tokens import Token, bearer, digest_of, new_secret
-from quorumlog.tables._pb import table_pb2
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol._pb import table_pb2
 
 _CHECKS: Final = 20_000
 _RULES: Final = 1000

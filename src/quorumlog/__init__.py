@@ -93,7 +93,7 @@ from quorumlog.errors import (
     WrongExpectedVersion,
     WrongKey,
 )
-from quorumlog.partitioning import partition_of_key
+from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.types import (
     ABSENT,
     PRESENT,
@@ -130,7 +130,6 @@ if TYPE_CHECKING:
     from quorumlog.eventstore.aio import AsyncEventStore
     from quorumlog.eventstore.opening import open_event_store, open_event_store_async
     from quorumlog.eventstore.store import EventStore
-    from quorumlog.groups.headers import deliver_after, deliver_at
     from quorumlog.log.cleaning.compaction_plan import Compaction
     from quorumlog.log.cleaning.retention import Retention
     from quorumlog.log.key_ring import KeyRing
@@ -141,6 +140,7 @@ if TYPE_CHECKING:
     from quorumlog.node.node import Node
     from quorumlog.permissions.rules import Rule
     from quorumlog.permissions.subjects import SubjectRule
+    from quorumlog.protocol.job_headers import deliver_after, deliver_at
     from quorumlog.replicated.config import ReplicatedConfig
     from quorumlog.replicated.in_memory import InMemoryGroup
     from quorumlog.replicated.machine import Command, Group, Machine
@@ -325,8 +325,8 @@ _LAZY = {
     "TopicPartition": "quorumlog.client.groups.models",
     "back_up_node": "quorumlog.node.backup",
     "backup": "quorumlog.embedded.backup",
-    "deliver_after": "quorumlog.groups.headers",
-    "deliver_at": "quorumlog.groups.headers",
+    "deliver_after": "quorumlog.protocol.job_headers",
+    "deliver_at": "quorumlog.protocol.job_headers",
     "follow": "quorumlog.embedded.following",
     "import_logs": "quorumlog.node.log_import",
     "open": "quorumlog.embedded",

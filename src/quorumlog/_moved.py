@@ -10,6 +10,9 @@ MOVED: Final = {
     "system": "runtime.system",
     "channels": "net.channels",
     "tls": "net.tls",
+    "api._pb": "protocol._pb",
+    "tables._pb.table_pb2": "protocol._pb.table_pb2",
+    "groups.headers": "protocol.job_headers",
 }
 """Modules and packages that the examples of a release have imported, or that had a class which was
 returned and not exported."""

@@ -3,7 +3,6 @@ import asyncio
 import pytest
 
 from quorumlog.api import metadata_commands
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.admin_service import AdminService
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.peer_calls import Unreachable
@@ -19,6 +18,7 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.ports import Member, MemberState
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import GroupId, NodeId
 from support.fake_broker import FakeBroker
 from support.fake_context import FakeContext

@@ -2,7 +2,6 @@
 
 import pytest
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.admin_service import AdminService
 from quorumlog.api.peer_messages import replacements_of, replacements_reply
 from quorumlog.broker._pb import metadata_pb2
@@ -12,6 +11,7 @@ from quorumlog.broker.reconcilers.replacement_plan import Replacement, Stage
 from quorumlog.broker.status.led_groups import LedGroup
 from quorumlog.errors import InvalidArgument, NotFound, ProtocolError, UnsafeChange
 from quorumlog.ports import MemberState
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import METADATA_GROUP, NodeId
 from support.fake_broker import FakeBroker
 from support.fake_context import FakeContext

@@ -2,8 +2,6 @@
 
 import pytest
 
-from quorumlog.api._pb import plain_pb2, proglog_pb2
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.limits import Limits
 from quorumlog.api.log_service import LogService
@@ -11,6 +9,8 @@ from quorumlog.api.proglog_service import ProglogService
 from quorumlog.api.records_service import RecordsService
 from quorumlog.client.consumed import batches_from
 from quorumlog.errors import OffsetOutOfRange
+from quorumlog.protocol._pb import plain_pb2, proglog_pb2
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import DEFAULT_TOPIC
 from support.fake_broker import FakeBroker
 from support.fake_context import FakeContext

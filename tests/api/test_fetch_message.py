@@ -1,12 +1,12 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.fetch_message import FetchMessage
 from quorumlog.api.log_service import LOG_SERVICE, LogService, add_log_service
 from quorumlog.api.produce_request import parse_request
 from quorumlog.broker.port import Fetch
 from quorumlog.log.batch import MAX_GAP, Draft, Kind, iterate_batches, join_batches
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
 offsets = st.one_of(st.integers(0, 300), st.integers(0, (1 << 64) - 1))
 

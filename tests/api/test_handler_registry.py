@@ -9,14 +9,6 @@ import pytest
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from structlog.testing import capture_logs
 
-from quorumlog.api._pb import (
-    peer_pb2,
-    peer_pb2_grpc,
-    proglog_pb2,
-    proglog_pb2_grpc,
-    quorumlog_pb2,
-    quorumlog_pb2_grpc,
-)
 from quorumlog.api.admin_service import AdminService
 from quorumlog.api.handler_registry import HandlerRegistry
 from quorumlog.api.limits import Limits
@@ -26,6 +18,14 @@ from quorumlog.api.proglog_service import ProglogService
 from quorumlog.errors import InvalidArgument, UnknownTopic
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc
+from quorumlog.protocol._pb import (
+    peer_pb2,
+    peer_pb2_grpc,
+    proglog_pb2,
+    proglog_pb2_grpc,
+    quorumlog_pb2,
+    quorumlog_pb2_grpc,
+)
 from support.fake_broker import FakeBroker
 from support.grpc_servers import stop_server
 from support.requests import produce

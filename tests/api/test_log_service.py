@@ -4,7 +4,6 @@ from collections.abc import AsyncIterator
 import pytest
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.convert import draft_of
 from quorumlog.api.limits import Limits
 from quorumlog.api.log_service import LogService
@@ -26,6 +25,7 @@ from quorumlog.log.batch import CODEC_ZSTD, iterate_batches
 from quorumlog.log.compression import compress
 from quorumlog.log.records import encode_body, encode_record, encode_sparse_body, parse_body
 from quorumlog.net.rpc_status import error_from_rpc
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
 from support.fake_broker import FakeBroker
 from support.fake_context import Aborted, FakeContext

@@ -7,7 +7,6 @@ from typing import Any, cast
 import grpc
 import pytest
 
-from quorumlog.api._pb import peer_pb2, peer_pb2_grpc
 from quorumlog.api.peer_calls import GrpcPeerCalls
 from quorumlog.api.peer_service import PeerPort, PeerService
 from quorumlog.api.status import CallContext, abort
@@ -20,6 +19,7 @@ from quorumlog.errors import (
     QuorumlogError,
     Unavailable,
 )
+from quorumlog.protocol._pb import peer_pb2, peer_pb2_grpc
 from quorumlog.types import GroupId, NodeId
 from support.grpc_servers import stop_server
 

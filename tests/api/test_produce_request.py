@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorumlog.api import produce_request
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.produce_request import UNCOUNTED_BYTES, parse_request
 from quorumlog.errors import InvalidArgument
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import MAX_PACKED_REQUESTS
 from support.requests import produce
 

@@ -6,13 +6,13 @@ from collections.abc import AsyncIterator
 import pytest
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.limits import Limits
 from quorumlog.api.log_service import LogService
 from quorumlog.api.produce_stream import ProduceStream
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.batch import CODEC_ZSTD
 from quorumlog.log.compression import compress
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.types import MAX_MESSAGE_BYTES, MAX_PACKED_REQUESTS
 from support.fake_broker import FakeBroker

@@ -8,13 +8,13 @@ import pytest
 from google.rpc.error_details_pb2 import LocalizedMessage
 from google.rpc.status_pb2 import Status
 
-from quorumlog.api._pb import proglog_pb2 as pb
 from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.limits import Limits
 from quorumlog.api.proglog_service import ProglogService
 from quorumlog.errors import OffsetOutOfRange, RecordTooLarge, Unavailable
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_body
+from quorumlog.protocol._pb import proglog_pb2 as pb
 from quorumlog.types import RecordData
 from support.fake_broker import FakeBroker
 from support.fake_context import Aborted, FakeContext

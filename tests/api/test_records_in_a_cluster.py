@@ -9,8 +9,8 @@ from typing import TypeVar
 import pytest
 from google.protobuf.message import Message
 
-from quorumlog.api._pb import plain_pb2 as pb
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
+from quorumlog.protocol._pb import plain_pb2 as pb
 from sim.process import Process
 from support.moving_cluster import RECORDS, TOPIC, MovingCluster
 

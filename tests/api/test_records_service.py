@@ -7,7 +7,6 @@ import grpc
 import pytest
 
 from quorumlog.api import leader_relay
-from quorumlog.api._pb import plain_pb2 as pb
 from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.limits import Limits
 from quorumlog.api.records_service import RecordsService
@@ -26,7 +25,8 @@ from quorumlog.errors import (
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_body
 from quorumlog.net.rpc_status import error_from_rpc
-from quorumlog.partitioning import partition_of_key
+from quorumlog.protocol._pb import plain_pb2 as pb
+from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.types import RecordData
 from support.fake_broker import FakeBroker
 from support.fake_context import Aborted, FakeContext

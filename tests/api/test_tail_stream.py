@@ -7,9 +7,9 @@ from itertools import product
 import pytest
 
 from quorumlog.api import tail_stream
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.log_service import LogService
 from quorumlog.errors import InvalidArgument
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import MAX_PACKED_BYTES
 from support.fake_context import FakeContext
 from support.handler_calls import failure, settle

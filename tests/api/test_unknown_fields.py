@@ -7,12 +7,11 @@ import pytest
 from google.protobuf.descriptor import Descriptor
 
 from quorumlog import AsyncClient, NodeTooOld, __version__
-from quorumlog.api._pb import peer_pb2, permissions_pb2, plain_pb2
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.unknown_fields import FIRST_HINT, MAX_FIELDS, decode_known
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc
-from quorumlog.tables._pb import table_pb2
+from quorumlog.protocol._pb import peer_pb2, permissions_pb2, plain_pb2, table_pb2
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
 METHODS = [
     method

@@ -7,14 +7,6 @@ from typing import Any
 import grpc
 import pytest
 
-from quorumlog.api._pb import (
-    plain_pb2,
-    plain_pb2_grpc,
-    proglog_pb2,
-    proglog_pb2_grpc,
-    quorumlog_pb2,
-    quorumlog_pb2_grpc,
-)
 from quorumlog.api.admin_service import AdminService
 from quorumlog.api.handler_registry import HandlerRegistry
 from quorumlog.api.leader_relay import LeaderRelay
@@ -32,6 +24,14 @@ from quorumlog.errors import (
 )
 from quorumlog.net.channels import SERVER_OPTIONS, open_channel
 from quorumlog.net.rpc_status import error_from_rpc
+from quorumlog.protocol._pb import (
+    plain_pb2,
+    plain_pb2_grpc,
+    proglog_pb2,
+    proglog_pb2_grpc,
+    quorumlog_pb2,
+    quorumlog_pb2_grpc,
+)
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.fake_broker import FakeBroker
 from support.fake_peers import FakeLogCalls

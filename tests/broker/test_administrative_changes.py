@@ -22,7 +22,7 @@ from quorumlog import (
 from quorumlog.broker.metadata.proposer import MetadataProposer
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.eventstore import NewEvent
-from quorumlog.names import LOCKS_TABLE, OUTBOX_TABLE
+from quorumlog.protocol.names import LOCKS_TABLE, OUTBOX_TABLE
 from support.coordinators import in_cluster, new_client, on_nodes
 from support.group_members import Reader, drain, fill, letters, records_of, send
 from support.waiting import until

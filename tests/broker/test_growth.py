@@ -15,7 +15,7 @@ from quorumlog.broker.reconcilers.gossip_view import INELIGIBLE_TAG
 from quorumlog.broker.reconcilers.growth import MAX_MOVING, WAITING_S, GrowthReconciler
 from quorumlog.broker.reconcilers.replacement import STALLED_S
 from quorumlog.broker.status.led_groups import LedGroups
-from quorumlog.names import LOCKS_TABLE, dead_letter_topic
+from quorumlog.protocol.names import LOCKS_TABLE, dead_letter_topic
 from quorumlog.types import GroupId, NodeId
 from support.metadata_leader import MetadataLeader, wait
 

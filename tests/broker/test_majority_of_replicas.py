@@ -5,17 +5,17 @@ import errno
 
 import pytest
 
-from quorumlog.api._pb.quorumlog_pb2 import (
-    AssignReplicasRequest,
-    Topic,
-    TransferLeadershipRequest,
-    TransferLeadershipResponse,
-)
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.reconcilers.reassignment import MAX_CATCHING_UP
 from quorumlog.errors import LogFenced, UnsafeChange
 from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.records import encode_body
+from quorumlog.protocol._pb.quorumlog_pb2 import (
+    AssignReplicasRequest,
+    Topic,
+    TransferLeadershipRequest,
+    TransferLeadershipResponse,
+)
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId, RecordData
 from sim.machines import address_of
 from sim.node import DATA_DIRECTORY

@@ -9,9 +9,9 @@ import pytest
 from quorumlog.client.client import AsyncClient
 from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import RevisionCompacted
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
-from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.clock import TICK_MS
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.server import TableServer

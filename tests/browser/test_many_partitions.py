@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 from playwright.sync_api import expect
 
-from quorumlog.partitioning import partition_of_key
+from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.testing import Cluster
 from quorumlog.types import RecordData
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from cli.runner import invoke
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.errors import UnsafeChange
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from support.fake_cluster import FakeCluster
 
 

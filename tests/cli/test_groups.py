@@ -18,7 +18,7 @@ from quorumlog import Client, deliver_after
 from quorumlog.cli.main import run
 from quorumlog.cli.work import work
 from quorumlog.client.groups import joining, worker
-from quorumlog.groups.keys import QueueSettings
+from quorumlog.protocol.group_keys import QueueSettings
 from quorumlog.testing import Cluster
 from support.waiting import wait_for
 

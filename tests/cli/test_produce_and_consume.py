@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from cli.runner import Outcome, invoke
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.cli import consume as consume_module
 from quorumlog.cli import produce as produce_module
 from quorumlog.errors import InvalidBatch
 from quorumlog.log.batch import CODEC_ZSTD
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
 from support.fake_cluster import FakeCluster
 from support.fake_log import fill, filled

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from cli.runner import invoke
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.metadata.model import TopicConfig
 from quorumlog.errors import InvalidArgument
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from support.fake_cluster import FakeCluster
 
 

@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 
 from quorumlog import TopicConfig
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import (
     InvalidArgument,
@@ -18,6 +17,7 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.net.rpc_status import error_from
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from support.coordinators import on_nodes
 from support.fake_cluster import FakeCluster, client_of
 from support.virtual_time import simulated

@@ -16,7 +16,7 @@ from quorumlog import (
 )
 from quorumlog.client.deduplication import table_of_ids
 from quorumlog.client.producer import LAYOUT_AGE_S
-from quorumlog.names import check_topic_name
+from quorumlog.protocol.names import check_topic_name
 from quorumlog.testing import memory_client
 from sim.process import Process
 from support.moving_cluster import MovingCluster

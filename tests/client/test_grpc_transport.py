@@ -8,13 +8,13 @@ import grpc
 import grpc.aio
 import pytest
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.api._pb import quorumlog_pb2_grpc as pb_grpc
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.transport import LOG_SERVICE, Connection
 from quorumlog.errors import Closed, NotLeader, OutcomeUnknown, ProtocolError, Unavailable
 from quorumlog.net.rpc_status import status_of
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol._pb import quorumlog_pb2_grpc as pb_grpc
 from support.grpc_servers import stop_server
 
 

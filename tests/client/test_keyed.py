@@ -4,7 +4,7 @@ import pytest
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.partitioning import partition_of_key
+from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.testing import Cluster
 from quorumlog.types import RecordData, RecordLike
 from support.fake_cluster import FakeCluster, client_of

@@ -26,12 +26,13 @@ from quorumlog import (
 from quorumlog.api import write_attempts
 from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.client.transport import TABLES_SERVICE
-from quorumlog.doubt import EPOCH_AGE_S
 from quorumlog.eventstore import NewEvent
-from quorumlog.leader_epochs import LeaderEpochs
-from quorumlog.names import QUEUE_TABLE
-from quorumlog.tables import limits, state
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol import table_limits as limits
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.doubt import EPOCH_AGE_S
+from quorumlog.protocol.leader_epochs import LeaderEpochs
+from quorumlog.protocol.names import QUEUE_TABLE
+from quorumlog.tables import state
 from quorumlog.tables.replica import TableReplica
 from sim.process import Process
 from sim.rpc import Session

@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from quorumlog.broker.topic_id import text_of
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.consumer import LAYOUT_CHECK_S
 from quorumlog.errors import (
@@ -18,6 +17,7 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
+from quorumlog.protocol.topic_id import text_of
 from support.fake_cluster import FakeCluster, client_of
 from support.virtual_time import run, simulated
 

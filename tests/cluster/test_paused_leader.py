@@ -2,10 +2,10 @@
 
 import asyncio
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.transport import LOG_SERVICE, Connection
 from quorumlog.errors import QuorumlogError
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.testing import Cluster, ClusterNode
 
 TOPIC = "t"

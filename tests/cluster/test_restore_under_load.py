@@ -10,8 +10,8 @@ import pytest
 
 from examples.local_cluster import LocalCluster, NodeProcess, free_address
 from quorumlog import AsyncClient
-from quorumlog.tables._pb import table_pb2 as pb
-from quorumlog.tables.limits import ALL_TRANSACTIONS
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
 from support.command_line import succeed
 from support.faults.group_programs import COPIERS, INPUTS, ORDERED
 from support.faults.group_traffic import GroupTraffic, records_of

@@ -3,7 +3,7 @@ from collections.abc import Iterator
 import pytest
 
 import quorumlog
-from quorumlog.names import LOCKS_TABLE
+from quorumlog.protocol.names import LOCKS_TABLE
 from quorumlog.testing import Cluster
 
 

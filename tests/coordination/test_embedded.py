@@ -30,8 +30,8 @@ from quorumlog import (
 )
 from quorumlog.coordination import embedded
 from quorumlog.embedded import opening
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.tables._pb import table_pb2 as pb
 from sim.disk import SimDisk
 from support.coordinators import queue_length, use_virtual_time
 from support.virtual_time import simulated

@@ -19,10 +19,10 @@ from quorumlog import (
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.tables import NodeTables
 from quorumlog.client.transport import TABLES_SERVICE
-from quorumlog.names import LOCKS_TABLE
 from quorumlog.node.backup import back_up_node, restore_node
 from quorumlog.node.config import NodeConfig
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.names import LOCKS_TABLE
 from quorumlog.tables.courier import Courier
 from sim.process import Process
 from support.coordinators import in_cluster, new_client, on_nodes

@@ -9,7 +9,7 @@ import pytest
 
 import quorumlog
 from quorumlog import Closed, LeaseEnded, LockBusy, LockLost, Unavailable, WrongContext
-from quorumlog.names import LOCKS_TABLE
+from quorumlog.protocol.names import LOCKS_TABLE
 from support.coordinators import (
     against,
     dead_holder,

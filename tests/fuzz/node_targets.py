@@ -7,7 +7,6 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from fuzz.target import Target, expect, file_with
-from quorumlog.api._pb import quorumlog_pb2
 from quorumlog.api.convert import draft_of, start_of, topic_config
 from quorumlog.api.limits import Limits
 from quorumlog.errors import (
@@ -24,6 +23,7 @@ from quorumlog.log.records import encode_body
 from quorumlog.net.addresses import parse_address
 from quorumlog.node.config import NodeConfig, load_config
 from quorumlog.node.identity import Identity, IdentityFile, Proposal, Seat
+from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.types import NodeId, RecordData
 from sim.disk import SimDisk
 

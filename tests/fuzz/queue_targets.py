@@ -4,10 +4,10 @@ from typing import Final
 
 from fuzz.target import Target, expect
 from quorumlog.errors import InvalidArgument
-from quorumlog.groups import keys
-from quorumlog.groups.keys import Death, Member, Owner, QueueSettings, Source
 from quorumlog.groups.pending import WAS_LOST, Pending, decode_chunk, encode_chunk
 from quorumlog.groups.queue_state import QueueState
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import Death, Member, Owner, QueueSettings, Source
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.state import TableState
 

@@ -14,8 +14,9 @@ from quorumlog.errors import (
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import parse_body
-from quorumlog.tables import commands, limits
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol import table_limits as limits
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.tables import commands
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.rows import decode_rows
 from quorumlog.tables.state import TableState

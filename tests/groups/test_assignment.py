@@ -6,8 +6,8 @@ import pytest
 
 from quorumlog import AssignmentLost, InvalidArgument, TopicRecreated, Unavailable, UnknownTopic
 from quorumlog.client.groups import member
-from quorumlog.groups import keys
-from quorumlog.names import GROUP_TABLE
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.names import GROUP_TABLE
 from sim.clock import SimClock
 from support.coordinators import new_client, on_nodes
 from support.group_members import Reader, fail_leader, fill, in_process, positions, send

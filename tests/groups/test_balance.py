@@ -5,12 +5,12 @@ from collections import Counter
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from quorumlog.groups import keys
 from quorumlog.groups.assignor import needed_writes
 from quorumlog.groups.balance import balanced
 from quorumlog.groups.control import rows_of
-from quorumlog.groups.keys import GIVES, OWNS, Member, Owner, Source
 from quorumlog.groups.ports import Layout
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import GIVES, OWNS, Member, Owner, Source
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.state import TableState
 from support.thorough import times

@@ -10,12 +10,13 @@ import pytest
 
 from quorumlog import deliver_after
 from quorumlog.broker.tables import NodeTables
-from quorumlog.groups import keys, queue_state
-from quorumlog.groups.keys import QueueSettings, Source
+from quorumlog.groups import queue_state
 from quorumlog.groups.pending import CHUNK, IS_SCHEDULED, Content, Pending, encode_states
 from quorumlog.groups.queue_state import QueueState, unfinished_limit
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import QueueSettings, Source
+from quorumlog.protocol.table_limits import MAX_TABLE_BYTES
 from quorumlog.tables.changes import Changes
-from quorumlog.tables.limits import MAX_TABLE_BYTES
 from quorumlog.tables.state import TableState, size_of
 from quorumlog.types import RecordData
 from support.coordinators import on_nodes

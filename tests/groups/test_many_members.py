@@ -8,7 +8,7 @@ import pytest
 
 from quorumlog import OffsetOutOfRange
 from quorumlog.client.groups.joining import GroupServices
-from quorumlog.groups import keys
+from quorumlog.protocol import group_keys as keys
 from quorumlog.tables import events
 from support.coordinators import dead_holder, on_nodes
 from support.group_members import Reader, fill, positions

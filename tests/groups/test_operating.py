@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from quorumlog import InvalidArgument, PartitionOutOfRange, UnknownGroup, UnsafeChange
-from quorumlog.groups import keys
-from quorumlog.groups.keys import Death, Member, Owner
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import Death, Member, Owner
 from support.coordinators import dead_holder, on_nodes
 from support.group_members import Reader, drain, fill, letters, positions, send, take
 from support.waiting import until

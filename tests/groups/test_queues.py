@@ -17,7 +17,7 @@ from quorumlog import (
 )
 from quorumlog.groups import queue_state
 from quorumlog.log.batch import Draft
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.types import RecordData
 from sim.clock import SimClock
 from sim.rpc import SimConnection

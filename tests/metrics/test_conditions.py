@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 import yaml
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.client import problems as of_cluster
 from quorumlog.errors import Unavailable
 from quorumlog.node.metrics import conditions, problems
@@ -19,6 +18,7 @@ from quorumlog.node.metrics.history import History
 from quorumlog.node.metrics.problems import ProblemWatch
 from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.permissions.tokens import Token
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.metrics import OTHER, Histogram, Samples
 from quorumlog.runtime.system import SystemClock
 from quorumlog.runtime.time_slices import TimeSlices

@@ -6,17 +6,16 @@ import grpc
 import pytest
 
 from quorumlog import AsyncClient, InvalidArgument, LeaseEnded, UnknownTopic
-from quorumlog.api._pb import peer_pb2, peer_pb2_grpc
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.api._pb.quorumlog_pb2_grpc import LogStub
 from quorumlog.broker.status.backlogs import MAX_POSITIONS
 from quorumlog.errors import Corrupt
 from quorumlog.groups import queue_state
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.node.metrics import group_lag
+from quorumlog.protocol._pb import peer_pb2, peer_pb2_grpc, table_pb2
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol._pb.quorumlog_pb2_grpc import LogStub
 from quorumlog.runtime import time_slices
-from quorumlog.tables._pb import table_pb2
 from support.requests import produce
 from support.scrapes import node_in, scrape, scrape_until, three_nodes
 from support.waiting import until

@@ -24,8 +24,8 @@ from quorumlog.groups import queue_state
 from quorumlog.net.tls import certificates
 from quorumlog.node import node as node_module
 from quorumlog.node.metrics import checkpoint_lag, files, problems
+from quorumlog.protocol import table_limits as limits
 from quorumlog.runtime.system import SystemClock, SystemDisk
-from quorumlog.tables import limits
 from quorumlog.types import METADATA_GROUP
 from sim.disk import SimDisk
 from support.certificates import Issuer, replace_certificate, settings_of

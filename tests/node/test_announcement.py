@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 import structlog
 
-from quorumlog.api._pb import peer_pb2
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.errors import DuplicateNode, NodeRemoved, Unavailable, WrongCluster
 from quorumlog.node.announcement import announce, check_own_address
 from quorumlog.node.identity import Seat
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.types import NodeId
 from sim.loop import SimLoop
 from sim.membership import StaticMembership

@@ -10,11 +10,11 @@ from unittest.mock import AsyncMock, patch
 import pytest
 from structlog.testing import capture_logs
 
-from quorumlog.api._pb import peer_pb2
 from quorumlog.errors import Unavailable
 from quorumlog.node.bootstrap import Bootstrap
 from quorumlog.node.identity import Identity, Proposal, Seat
 from quorumlog.ports import Member, MemberState
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.types import NodeId
 from support.thorough import times
 from support.virtual_time import run, simulated

@@ -17,8 +17,8 @@ from quorumlog.log.inspection.verify import verify_log
 from quorumlog.net.channels import open_channel
 from quorumlog.node.backup import back_up_node, restore_node
 from quorumlog.node.node import Node
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.runtime.system import SystemClock, SystemDisk
-from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.restoring import NUMBERS_PER_MS, LostTime
 from support.local_nodes import client_of, config_in, until_alive
 from support.waiting import until

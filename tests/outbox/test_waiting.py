@@ -12,7 +12,7 @@ from quorumlog import AsyncClient, PermissionDenied, Rule, Unavailable
 from quorumlog.broker.tables import NodeTables
 from quorumlog.coordination import AsyncTransaction
 from quorumlog.eventstore import NewEvent
-from quorumlog.partitioning import partition_of_key
+from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.testing import MemoryNode
 from support.permissions import token_for, token_settings, turn_on
 from support.waiting import until

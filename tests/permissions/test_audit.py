@@ -9,10 +9,10 @@ from structlog.testing import capture_logs
 
 from quorumlog import AsyncClient, ConfigError, PermissionDenied, TopicExists
 from quorumlog.api import audit
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.audit import MAX_DENIALS, MAX_DENIALS_OF_ONE, AuditLog
 from quorumlog.permissions.answers import Identity
 from quorumlog.permissions.tokens import digest_of
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.testing import MemoryNode
 from support.permissions import token_for, token_settings, turn_on
 

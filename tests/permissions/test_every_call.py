@@ -8,7 +8,6 @@ from google.protobuf import descriptor_pool
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from quorumlog import PermissionDenied, Rule, Unauthenticated
-from quorumlog.api._pb.quorumlog_pb2 import ProduceResponse
 from quorumlog.api.call_rules import MISSING_TOPIC, RULES, SOME_TOPIC, Callers, rule_of
 from quorumlog.api.needs import permission_of
 from quorumlog.http_api.routes import ROUTES
@@ -17,6 +16,7 @@ from quorumlog.net.rpc_status import error_from, error_from_rpc
 from quorumlog.net.tcp_streams.handshake import METADATA_KEY
 from quorumlog.permissions.rules import OPERATIONS
 from quorumlog.permissions.tokens import bearer
+from quorumlog.protocol._pb.quorumlog_pb2 import ProduceResponse
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.thorough import share
 from tools.permissions_page import examples

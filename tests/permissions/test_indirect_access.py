@@ -9,14 +9,14 @@ import pytest
 
 from quorumlog import AsyncClient, InvalidArgument, PermissionDenied, Rule, SubjectRule
 from quorumlog.api import gate as gates
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.api._pb.plain_pb2 import AppendRequest
 from quorumlog.api.call_rules import RULES
 from quorumlog.api.callers import CALL_DETAILS
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.permissions.tokens import bearer
-from quorumlog.tables._pb import table_pb2
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol._pb import table_pb2
+from quorumlog.protocol._pb.plain_pb2 import AppendRequest
 from quorumlog.testing import MemoryNode
 from support.certificates import Issuer, settings_of
 from support.http_calls import Api

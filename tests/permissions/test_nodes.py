@@ -25,12 +25,12 @@ from quorumlog import (
     Unavailable,
     UnsafeChange,
 )
-from quorumlog.api._pb import plain_pb2, plain_pb2_grpc
 from quorumlog.api.callers import Credentials, NodeTokens, credentials_of_http
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.permissions.tokens import bearer, node_token
+from quorumlog.protocol._pb import plain_pb2, plain_pb2_grpc
 from quorumlog.testing import MemoryNode
 from support.certificates import Issuer, settings_of
 from support.permissions import token_for, token_settings, turn_on, write_gossip_keys

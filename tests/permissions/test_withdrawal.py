@@ -8,13 +8,13 @@ from structlog.testing import capture_logs
 
 from quorumlog import AsyncClient, PermissionDenied, Rule, Unauthenticated, Unavailable
 from quorumlog.api import gate as gates
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.api._pb.plain_pb2 import ReadRequest
 from quorumlog.api.call_rules import RULES
 from quorumlog.eventstore import NewEvent
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.permissions.tokens import bearer
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol._pb.plain_pb2 import ReadRequest
 from quorumlog.testing import MemoryNode
 from support.permissions import token_for, token_settings, turn_on
 from support.thorough import share

@@ -12,7 +12,6 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.broker.partition.producers import Duplicate, PendingProducers, ProducerTable
 from quorumlog.broker.port import ProduceAck
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.client.consumer import Consumer
 from quorumlog.client.producer import Producer
 from quorumlog.client.routes import Routes
@@ -23,6 +22,7 @@ from quorumlog.log.flusher import Flusher
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.log import Log
 from quorumlog.log.writer import SegmentWriter
+from quorumlog.protocol.topic_id import TopicId
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.core import follower as follower_module
 from quorumlog.replication.core import raft as core_module

@@ -8,10 +8,10 @@ from quorumlog.api.table_service import TableService
 from quorumlog.broker.tables import NodeTables
 from quorumlog.coordination import leases
 from quorumlog.coordination.locks import AsyncHeldLock
-from quorumlog.doubt import KnownEpochs
 from quorumlog.errors import QuorumlogError, RevisionCompacted
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.doubt import KnownEpochs
 from quorumlog.tables import commands
-from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.clock import TableClock
 from quorumlog.tables.events import Events

@@ -8,10 +8,11 @@ from unittest.mock import patch
 
 from quorumlog.client.groups.member import Member
 from quorumlog.coordination.transactions import TransactionBuilder
-from quorumlog.groups import assignor, dead_letters, keys, reading
+from quorumlog.groups import assignor, dead_letters, reading
 from quorumlog.groups.delayed import Delayed
 from quorumlog.groups.queue_server import QueueServer
 from quorumlog.groups.queue_state import Lane, QueueState
+from quorumlog.protocol import group_keys as keys
 from quorumlog.tables.replica import TableReplica
 from sim.groups.workload import with_members
 from sim.mutant import Mutant

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.doubt import Doubt, KnownEpochs
 from quorumlog.log.key_index.appends import KeyedAppends
+from quorumlog.protocol.doubt import Doubt, KnownEpochs
 from sim.mutant import Mutant
 from sim.swarm import Swarm
 

@@ -10,10 +10,10 @@ from quorumlog.broker.partition.leader import ClientStateHandler
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.producers import ProducerTable
 from quorumlog.broker.partition.start_command import StartCommand
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.log import state_snapshot
 from quorumlog.log.batch import BatchHeader, Draft, Kind
 from quorumlog.log.log import Log
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
 from quorumlog.replication.trimmer import Trimmer

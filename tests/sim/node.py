@@ -11,7 +11,6 @@ from typing import Any
 
 from google.protobuf.message_factory import GetMessageClass
 
-from quorumlog.api._pb import peer_pb2, plain_pb2, quorumlog_pb2
 from quorumlog.api.admin_service import AdminService
 from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.limits import Limits
@@ -33,6 +32,7 @@ from quorumlog.broker.status.led_groups import LedGroup
 from quorumlog.broker.status.replica_states import NodeReport
 from quorumlog.errors import NotLeader, QuorumlogError, StorageError
 from quorumlog.log.config import LogConfig
+from quorumlog.protocol._pb import peer_pb2, plain_pb2, quorumlog_pb2
 from quorumlog.replication import saved_state
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members

@@ -5,13 +5,13 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
-from quorumlog.api._pb import peer_pb2
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.metadata.events import Change, PartitionAdded, PartitionChanged
 from quorumlog.broker.metadata.model import MembershipStatus
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.batch import Batch, Kind
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.core.members import Members
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 from sim.history import GroupHistory, Violation

@@ -12,8 +12,8 @@ import pytest
 import quorumlog
 from quorumlog import coordination
 from quorumlog.coordination import embedded
-from quorumlog.names import LOCKS_TABLE
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.names import LOCKS_TABLE
 from sim.clock import SimClock
 from sim.process import Process
 from sim.worker import SimWorker, WorkerSpeed

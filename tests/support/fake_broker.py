@@ -45,7 +45,6 @@ from quorumlog.broker.status.replica_states import (
     ReplicaStates,
     ReplicaView,
 )
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.errors import (
     NotLeader,
     OffsetOutOfRange,
@@ -53,10 +52,11 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedOffset,
 )
-from quorumlog.leader_epochs import Admission, LeaderEpochs
 from quorumlog.log.batch import Batch, Draft, Kind, join_batches
 from quorumlog.log.records import decode_records
 from quorumlog.ports import Member, MemberState
+from quorumlog.protocol.leader_epochs import Admission, LeaderEpochs
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import (
     METADATA_GROUP,

@@ -14,9 +14,7 @@ from typing import Any, Generic
 
 from google.protobuf.message import Message
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.partition.client_state_commands import SetCheckpoint
-from quorumlog.broker.topic_id import TopicId, is_newer, text_of, topic_id_of
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.transport import Connection, MessageT, Stream
 from quorumlog.errors import (
@@ -33,6 +31,8 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.log.records import check_records
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import TopicId, is_newer, text_of, topic_id_of
 from quorumlog.types import MAX_RECORD_BYTES, Offset
 from support.fake_log import FakePartition
 

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field, replace
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.partition.client_state import ClientState
 from quorumlog.errors import (
     DuplicateSequence,
@@ -26,6 +25,7 @@ from quorumlog.log.records import (
     encode_sparse_body,
     iterate_keyed,
 )
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, Record, RecordData
 
 REMEMBERED_BATCHES = 5

@@ -3,10 +3,10 @@
 import copy
 from typing import Any
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.log_service import LogService
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.net.rpc_status import error_from_rpc
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import NodeId
 from support.fake_broker import FakeBroker
 from support.fake_context import Aborted, FakeContext

@@ -10,7 +10,6 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.api._pb import peer_pb2
 from quorumlog.api.limits import Limits
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.metadata.commands import raise_for
@@ -23,6 +22,7 @@ from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.config import LogConfig
 from quorumlog.log.records import encode_body
 from quorumlog.ports import Member, MemberState
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members

@@ -2,10 +2,10 @@
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.fetch_message import FetchMessage
 from quorumlog.log.batch import iterate_batches
 from quorumlog.log.records import decode_records, encode_body
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
 
 

@@ -7,8 +7,8 @@ from typing import Any
 
 from quorumlog.errors import NotLeader, QuorumlogError
 from quorumlog.log.batch import Batch, Draft
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.replication.watermark import Watermark
-from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.rows import StoredRow
 from quorumlog.tables.server import TableServer
 from quorumlog.tables.state import TableState

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from quorumlog.errors import LeaseEnded, LockLost, StaleFencingToken
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.tables import commands, containers
-from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.clock import deadline_ms
 from quorumlog.tables.lock_queue import LockQueue

@@ -13,7 +13,7 @@ import pytest
 import quorumlog
 from quorumlog.coordination import Entry
 from quorumlog.errors import StaleFencingToken, Unavailable
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol._pb import table_pb2 as pb
 from support.coordinators import dead_holder, on_nodes, use_virtual_time
 from support.group_members import Reader, drain, fill, letters, send
 from support.table_logs import grant, put

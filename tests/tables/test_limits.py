@@ -6,8 +6,9 @@ import pytest
 
 from quorumlog.errors import InvalidArgument, Overloaded, TableFull
 from quorumlog.log.batch import MAX_BODY_BYTES
-from quorumlog.tables import limits, server
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol import table_limits as limits
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.tables import server
 from support.table_logs import ListLog, grant, put, server_of, transaction
 from support.virtual_time import simulated
 

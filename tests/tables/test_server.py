@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorumlog.errors import DiskFull, NotLeader, OutcomeUnknown, Unavailable
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.tables.events import Events
 from quorumlog.tables.lock_queue import LockQueue
 from support.table_logs import ListLog, StuckTargets, grant, put, server_of, transaction

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from quorumlog.errors import NotLeader, OutcomeUnknown
 from quorumlog.log.batch import Draft
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.tables.server import TableServer
 from sim.clock import SimClock
 from support.virtual_time import simulated

@@ -9,16 +9,16 @@ import grpc
 import pytest
 from structlog.testing import capture_logs
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.duplex_handler import duplex_handler
 from quorumlog.api.status import abort
 from quorumlog.client.grpc_transport import SWITCH_AFTER_RESPONSES, GrpcConnection
-from quorumlog.doubt import had_no_effect
 from quorumlog.errors import NotLeader, QuorumlogError, Unavailable
 from quorumlog.net import channels
 from quorumlog.net.tcp_streams import switching
 from quorumlog.net.tcp_streams.framing import length_prefix
 from quorumlog.net.tcp_streams.listener import StreamListener
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.doubt import had_no_effect
 from quorumlog.testing.ports import reserve_port, text_of
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.waiting import until

@@ -11,8 +11,6 @@ from structlog.testing import capture_logs
 
 from examples.local_cluster import free_address
 from quorumlog import AsyncClient, PermissionDenied, Tls, Unavailable
-from quorumlog.api._pb import peer_pb2
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.api.callers import caller_of
 from quorumlog.api.peer_calls import GrpcPeerCalls
 from quorumlog.client.grpc_transport import GrpcConnector
@@ -21,6 +19,8 @@ from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.net.tls import shared_port
 from quorumlog.net.tls.certificates import Certificates, NodeCertificates
 from quorumlog.net.tls.settings import NODE_NAME
+from quorumlog.protocol._pb import peer_pb2
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.testing import MemoryNode
 from support.certificates import EXPIRED, replace_certificate, settings_of, trusting
 from support.waiting import until

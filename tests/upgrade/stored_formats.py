@@ -10,9 +10,9 @@ from contextlib import suppress
 
 from quorumlog.broker.partition import client_state, client_state_commands, start_command
 from quorumlog.errors import ProtocolError
-from quorumlog.groups import keys
 from quorumlog.log.batch import Kind
 from quorumlog.log.key_index import truncation
+from quorumlog.protocol import group_keys as keys
 from quorumlog.tables import rows
 from quorumlog.tables._pb import stored_pb2
 

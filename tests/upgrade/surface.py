@@ -33,14 +33,11 @@ _PACKAGES = (
     ".testing",
     ".tracing",
 )
-_PROTOCOLS = (
-    "api._pb.permissions_pb2",
-    "api._pb.plain_pb2",
-    "api._pb.proglog_pb2",
-    "api._pb.quorumlog_pb2",
-    "log._pb.record_pb2",
-    "tables._pb.table_pb2",
-)
+_PROTOCOLS = [
+    f"{package}._pb.{name}_pb2"
+    for name in ("permissions", "plain", "proglog", "quorumlog", "record", "table")
+    for package in ("protocol", "api", "log", "tables")
+]
 _ALSO_RETURNED = {
     "CompactionReport": "quorumlog.log.cleaning.compaction",
     "Permissions": "quorumlog.client.permissions",

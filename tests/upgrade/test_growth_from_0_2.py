@@ -4,7 +4,7 @@ import pytest
 
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import Client
-from quorumlog.names import LOCKS_TABLE
+from quorumlog.protocol.names import LOCKS_TABLE
 from support.waiting import wait_for
 from upgrade.release import RELEASE_0_2, source_of
 

@@ -16,7 +16,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 
 from quorumlog.api.unknown_fields import FIRST_HINT
 from quorumlog.client.older_nodes import CALLS, CHECKED_SERVICES, FIELDS
-from quorumlog.groups import keys
+from quorumlog.protocol import group_keys as keys
 from upgrade.release import RELEASES, source_of
 
 _NO_TOPIC_IDS = (

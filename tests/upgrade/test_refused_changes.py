@@ -11,11 +11,11 @@ import pytest
 
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import AsyncClient, Client, __version__
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.api._pb.quorumlog_pb2_grpc import AdminStub
 from quorumlog.cli.main import run
 from quorumlog.eventstore import NewEvent
 from quorumlog.net.channels import open_channel
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol._pb.quorumlog_pb2_grpc import AdminStub
 from support.http_calls import Api
 from support.scrapes import node_in
 from support.waiting import wait_for

@@ -37,7 +37,6 @@ from quorumlog.broker.reconcilers.safety import names_of
 from quorumlog.broker.status.led_groups import LedGroups
 from quorumlog.broker.status.replica_states import ReplicaStates
 from quorumlog.broker.tables import NodeTables
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.errors import (
     Corrupt,
     InvalidArgument,
@@ -48,9 +47,10 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedOffset,
 )
-from quorumlog.leader_epochs import Admission, LeaderEpochs
 from quorumlog.log.batch import Draft
 from quorumlog.ports import Membership, MemberState
+from quorumlog.protocol.leader_epochs import Admission, LeaderEpochs
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.tasks import shielded

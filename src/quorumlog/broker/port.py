@@ -16,11 +16,11 @@ from quorumlog.broker.peer_calls import Unreachable
 from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.status.led_groups import LedGroups
 from quorumlog.broker.status.replica_states import ReplicaStates
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
-from quorumlog.leader_epochs import Admission, LeaderEpochs
 from quorumlog.log.batch import Draft
 from quorumlog.log.fast_dataclass import fast_dataclass
 from quorumlog.ports import Member
+from quorumlog.protocol.leader_epochs import Admission, LeaderEpochs
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.types import (
     Buffer,
     CheckpointMove,

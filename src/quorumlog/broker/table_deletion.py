@@ -13,9 +13,9 @@ from typing import Final
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.partition.table_log import PartitionTableLog
 from quorumlog.errors import NotFound, QuorumlogError, UnsafeChange
-from quorumlog.groups import keys
 from quorumlog.groups.control import rows_of
-from quorumlog.names import GROUP_TABLE, OUTBOX_TABLE, QUEUE_TABLE
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.names import GROUP_TABLE, OUTBOX_TABLE, QUEUE_TABLE
 from quorumlog.tables.replica import TableReplica
 from quorumlog.types import GroupId
 

@@ -12,20 +12,20 @@ from quorumlog.broker.partition.leader import Lead, LedPartition
 from quorumlog.broker.partition.table_log import PartitionTableLog
 from quorumlog.broker.port import Fetch, Latest, ProduceAck, Since, Start
 from quorumlog.broker.reconcilers.loop import ReconcileLoop
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, first_group_of, topic_id_of
 from quorumlog.errors import InvalidArgument, NotLeader, Unavailable
 from quorumlog.groups.assignor import Assignor
-from quorumlog.groups.keys import Source
 from quorumlog.groups.ports import Layout
 from quorumlog.groups.position_check import PositionCheck
 from quorumlog.groups.queue_server import QueueServer
 from quorumlog.log.batch import Draft
-from quorumlog.names import GROUP_TABLE, QUEUE_TABLE, is_internal_table
 from quorumlog.ports import Clock, ClockReading
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, is_internal_table
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, first_group_of, topic_id_of
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.tasks import shielded
 from quorumlog.tables._pb import stored_pb2 as stored
-from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.clock import Writers
 from quorumlog.tables.server import TableServer
 from quorumlog.types import Buffer, CheckpointMove, GroupId, NodeId

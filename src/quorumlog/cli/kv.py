@@ -272,7 +272,7 @@ def history(context: CliContext, table: str, key: str, count: int | None) -> Non
 
 def _value(argument: str | None) -> bytes:
     """Return the bytes of ``argument``, or those of stdin."""
-    from quorumlog.tables.limits import MAX_VALUE_BYTES
+    from quorumlog.protocol.table_limits import MAX_VALUE_BYTES
 
     if argument is not None:
         return os.fsencode(argument)

@@ -21,7 +21,7 @@ from quorumlog.cli.connect import (
 )
 from quorumlog.cli.output import escaped, print_error, print_json, print_table
 from quorumlog.errors import LockBusy, LockLost, NotFound, OutcomeUnknown, Unavailable
-from quorumlog.names import LOCKS_TABLE
+from quorumlog.protocol.names import LOCKS_TABLE
 from quorumlog.runtime.system import require_posix
 
 if TYPE_CHECKING:

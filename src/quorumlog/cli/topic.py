@@ -16,7 +16,7 @@ from quorumlog.cli.connect import (
 )
 from quorumlog.cli.output import byte_size, plural, print_json, print_table
 from quorumlog.client.exact_offsets import with_exact_offsets
-from quorumlog.names import is_internal_table
+from quorumlog.protocol.names import is_internal_table
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient

@@ -7,12 +7,12 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.client.models import RecordMetadata, RunMetadata
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.batch import CODEC_NONE, MAX_RECORDS_PER_BATCH
 from quorumlog.log.compression import decompress, shrink
 from quorumlog.log.records import position_of_record
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
 DEFAULT_BATCH_BYTES: Final = 1024 * 1024
 """Maximum size of a batch, unless a single record is larger."""

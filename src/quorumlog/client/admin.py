@@ -9,9 +9,7 @@ from dataclasses import asdict
 from functools import partial
 from typing import Final, TypeVar
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.metadata.model import TopicConfig
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.client.arguments import checked_offset, checks_arguments, count_of
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.models import (
@@ -27,7 +25,6 @@ from quorumlog.client.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
 from quorumlog.client.problems import status_of
 from quorumlog.client.routes import Routes
 from quorumlog.client.transport import ADMIN_SERVICE
-from quorumlog.doubt import Doubt
 from quorumlog.errors import (
     InvalidArgument,
     OutcomeUnknown,
@@ -36,6 +33,9 @@ from quorumlog.errors import (
     TopicRecreated,
     UnknownTopic,
 )
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.topic_id import TopicId
 
 T = TypeVar("T")
 

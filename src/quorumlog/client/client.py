@@ -8,7 +8,6 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.client.accumulator import DEFAULT_BATCH_BYTES, ProducerIdentity
 from quorumlog.client.admin import AdminClient
 from quorumlog.client.arguments import checks_arguments, start_message
@@ -71,14 +70,15 @@ from quorumlog.coordination.arguments import number
 from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import InvalidArgument
-from quorumlog.groups.headers import delay_ms
-from quorumlog.groups.keys import QueueSettings
 from quorumlog.groups.pending import MAX_ATTEMPTS
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.net.tls.settings import Tls
 from quorumlog.permissions.answers import Decision, Identity
 from quorumlog.permissions.tokens import bearer, chosen_token
 from quorumlog.ports import Clock
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.group_keys import QueueSettings
+from quorumlog.protocol.job_headers import delay_ms
 from quorumlog.runtime.system import PathArgument, SystemClock
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.tracing import hooks

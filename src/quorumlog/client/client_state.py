@@ -6,13 +6,13 @@ import uuid
 import warnings
 from collections.abc import Iterable, Mapping
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import InvalidArgument
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.scalars import argument
 
 

@@ -7,8 +7,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.accumulator import ProducerIdentity
 from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.client_state import token_field
@@ -18,7 +16,6 @@ from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.models import RecordMetadata
 from quorumlog.client.routes import Routes
 from quorumlog.client.transport import LOG_SERVICE
-from quorumlog.doubt import Doubt
 from quorumlog.errors import (
     InvalidArgument,
     OutcomeUnknown,
@@ -29,6 +26,9 @@ from quorumlog.errors import (
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_parts
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.types import RecordLike
 
 _IDENTITY_S: Final = 60.0

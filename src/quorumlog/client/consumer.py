@@ -7,8 +7,6 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Final, Generic
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.broker.topic_id import ANY_TOPIC, text_of
 from quorumlog.client.arguments import checks_arguments, names_offset, start_message
 from quorumlog.client.client_state import ClientStateCalls, Committer, checked_token
 from quorumlog.client.consumed import BatchCursor, ConsumedBatch
@@ -26,6 +24,8 @@ from quorumlog.errors import (
     QuorumlogError,
     TopicRecreated,
 )
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import ANY_TOPIC, text_of
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.tracing import hooks
 from quorumlog.types import MAX_MESSAGE_BYTES, Start, V

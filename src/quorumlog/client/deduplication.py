@@ -8,16 +8,16 @@ import hashlib
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from quorumlog.broker.topic_id import TopicId, first_group_of
 from quorumlog.client.encoding import encode_within_limit
 from quorumlog.client.tables import ClusterTable, TableCalls
 from quorumlog.coordination import arguments
 from quorumlog.coordination.coordinator import AsyncTable
-from quorumlog.doubt import Doubt
 from quorumlog.errors import ComparisonFailed, InvalidArgument, NotFound, RecordTooLarge
 from quorumlog.log.records import encode_record, record_data
-from quorumlog.names import IDS_TABLE, MAX_NAME_CHARACTERS, check_topic_name
-from quorumlog.tables.limits import MAX_COMMAND_BYTES, MAX_OPERATIONS, MAX_TTL_MS
+from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.names import IDS_TABLE, MAX_NAME_CHARACTERS, check_topic_name
+from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES, MAX_OPERATIONS, MAX_TTL_MS
+from quorumlog.protocol.topic_id import TopicId, first_group_of
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordData, RecordLike
 

@@ -4,8 +4,6 @@
 import asyncio
 from typing import Final, NamedTuple
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.arguments import count_of, names_offset, start_message
 from quorumlog.client.consumed import ConsumedBatch, batches_from, has_records
 from quorumlog.client.leader_calls import LeaderCalls
@@ -15,6 +13,8 @@ from quorumlog.client.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.log.batch import Batch
 from quorumlog.log.compression import first_batches
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.types import Start
 
 _LONGEST_WAIT_S: Final = 3600.0

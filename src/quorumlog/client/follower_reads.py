@@ -11,13 +11,13 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.client.fetch_calls import FetchCalls, Page
 from quorumlog.client.nodes import attempt_limit_s
 from quorumlog.client.reader import ReaderServices
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import NotLeader, OffsetOutOfRange, QuorumlogError
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import TopicId
 
 CONFIRM_S: Final = 5.0
 """When a follower has had no new records for this time, the leader is asked for them."""

@@ -10,7 +10,6 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
-from quorumlog.api._pb import permissions_pb2
 from quorumlog.client.older_nodes import CHECKED_SERVICES, lacks_call, need_of
 from quorumlog.client.transport import PERMISSIONS_SERVICE, Connection, MessageT, Stream
 from quorumlog.errors import (
@@ -36,6 +35,7 @@ from quorumlog.net.tcp_streams.switching import SwitchingStream
 from quorumlog.net.tls.certificates import Certificates
 from quorumlog.net.tls.diagnosis import Diagnosis
 from quorumlog.net.tls.settings import Tls
+from quorumlog.protocol._pb import permissions_pb2
 from quorumlog.runtime.logger import error_text, get_logger
 
 _log = get_logger(__name__)

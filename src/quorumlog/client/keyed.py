@@ -9,8 +9,6 @@ from functools import partial
 from itertools import starmap
 from typing import Final, NamedTuple, TypeVar
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.client_state import token_field
 from quorumlog.client.encoding import encode_within_limit
@@ -19,7 +17,6 @@ from quorumlog.client.producer import LAYOUT_AGE_S
 from quorumlog.client.routes import Routes, TopicLayout
 from quorumlog.client.shared_writes import SharedWrites
 from quorumlog.client.transport import LOG_SERVICE, MessageT
-from quorumlog.doubt import Doubt, unconfirmed_refusal
 from quorumlog.errors import (
     ConditionFailed,
     DiskFull,
@@ -33,13 +30,16 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedOffset,
 )
-from quorumlog.leader_epochs import forgotten_outcome
 from quorumlog.log._pb.record_pb2 import Record
 from quorumlog.log.batch import Draft
 from quorumlog.log.key_index.reading import versioned_record
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.log.records import encode_body, record_data
-from quorumlog.partitioning import partition_of_key
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal
+from quorumlog.protocol.leader_epochs import forgotten_outcome
+from quorumlog.protocol.partitioning import partition_of_key
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.types import (
     MAX_GROUPED_APPENDS,
     PAGE_BYTES,

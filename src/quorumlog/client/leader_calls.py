@@ -9,14 +9,14 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.client.loop_clock import LoopClock
 from quorumlog.client.nodes import Nodes, attempt_limit_s
 from quorumlog.client.retry import Backoff, can_retry, gave_up, unserved
 from quorumlog.client.routes import Routes, TopicLayout
 from quorumlog.client.transport import MessageT
-from quorumlog.doubt import Doubt, KnownEpochs
 from quorumlog.errors import NotFound, NotLeader, QuorumlogError, TopicRecreated, UnknownTopic
+from quorumlog.protocol.doubt import Doubt, KnownEpochs
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 
 T = TypeVar("T")
 

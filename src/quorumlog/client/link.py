@@ -4,11 +4,11 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.nodes import Nodes
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import Closed, QuorumlogError, Unavailable
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.tasks import Tasks, Wakeup
 from quorumlog.types import MAX_PACKED_BYTES, MAX_PACKED_REQUESTS
 

@@ -4,9 +4,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, Generic, NamedTuple
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.metadata.model import RestoreInfo, TopicConfig
-from quorumlog.broker.topic_id import TopicId, text_of
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import TopicId, text_of
 from quorumlog.types import Offset, V, reduced_record
 
 

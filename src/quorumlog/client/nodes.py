@@ -13,7 +13,6 @@ from quorumlog.client.loop_clock import LoopClock
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.retry import Backoff, can_retry, gave_up
 from quorumlog.client.transport import Connection, Connector, MessageT
-from quorumlog.doubt import Doubt
 from quorumlog.errors import (
     Closed,
     InvalidArgument,
@@ -24,6 +23,7 @@ from quorumlog.errors import (
 )
 from quorumlog.net.addresses import parse_address
 from quorumlog.net.tls.diagnosis import tls_failure
+from quorumlog.protocol.doubt import Doubt
 from quorumlog.runtime.affinity import Affinity
 
 FIRST_ATTEMPT_TIMEOUT_S: Final = 2.5

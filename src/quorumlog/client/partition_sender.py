@@ -10,8 +10,6 @@ from dataclasses import dataclass
 from time import perf_counter
 from typing import Final, Protocol
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.accumulator import OpenBatch, ProducerIdentity, SealedBatch
 from quorumlog.client.batch_queue import BatchQueue
 from quorumlog.client.leader_calls import LeaderCalls
@@ -21,7 +19,6 @@ from quorumlog.client.models import RecordMetadata, RunMetadata
 from quorumlog.client.retry import Backoff, can_retry
 from quorumlog.client.routes import Routes, TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
-from quorumlog.doubt import had_no_effect
 from quorumlog.errors import (
     Closed,
     DuplicateSequence,
@@ -36,6 +33,9 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.net.rpc_status import error_from
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.doubt import had_no_effect
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.tasks import Tasks
 

@@ -8,7 +8,7 @@ large and partitions even.
 
 import random
 
-from quorumlog.partitioning import partition_of_key as partition_of_key
+from quorumlog.protocol.partitioning import partition_of_key as partition_of_key
 
 
 class StickyPartitioner:

@@ -10,7 +10,6 @@ from functools import partial
 from types import TracebackType
 from typing import Final, Generic
 
-from quorumlog.broker.topic_id import TopicId, is_newer, parse_topic_id
 from quorumlog.client.accumulator import DEFAULT_BATCH_BYTES
 from quorumlog.client.arguments import whole_number
 from quorumlog.client.client_state import checked_token
@@ -38,6 +37,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.records import encode_fields
+from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id
 from quorumlog.runtime.tasks import shielded
 from quorumlog.scalars import argument
 from quorumlog.types import MAX_BATCH_BYTES, RecordLike, V

@@ -12,8 +12,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.client.consumed import batches_from, has_records
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.nodes import Nodes
@@ -30,6 +28,8 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.batch import Batch
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.types import MAX_PACKED_BYTES

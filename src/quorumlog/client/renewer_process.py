@@ -15,14 +15,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.renewer import MEMORY_BYTES, MEMORY_DESCRIPTOR
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.leases import RENEW_AFTER
 from quorumlog.errors import QuorumlogError
 from quorumlog.net.tls.settings import Tls
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.topic_id import TopicId
 
 _BUSY: Final = 0.02
 """The share of one processor. It is low, because the machine may be overloaded."""

@@ -16,16 +16,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.broker.topic_id import (
-    ANY_TOPIC,
-    TopicId,
-    changed_id,
-    is_newer,
-    is_of_cluster,
-    parse_topic_id,
-    topic_id_of,
-)
 from quorumlog.client.nodes import Nodes
 from quorumlog.client.retry import can_retry, is_from_leader
 from quorumlog.client.transport import ADMIN_SERVICE
@@ -37,6 +27,16 @@ from quorumlog.errors import (
     TopicRecreated,
     Unavailable,
     UnknownTopic,
+)
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import (
+    ANY_TOPIC,
+    TopicId,
+    changed_id,
+    is_newer,
+    is_of_cluster,
+    parse_topic_id,
+    topic_id_of,
 )
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Tasks, shielded

@@ -14,8 +14,6 @@ from itertools import islice, takewhile
 from typing import Final
 from weakref import WeakValueDictionary
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.client.consumer import DEFAULT_FETCH_BYTES
 from quorumlog.client.fetch_calls import FetchCalls, Page, fetch_request
 from quorumlog.client.follower_reads import FollowerReads
@@ -27,6 +25,8 @@ from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError
 from quorumlog.log.batch import Batch, Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.tasks import Tasks, Wakeup
 from quorumlog.types import VersionedRecord
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Generic, TypeVar
 
-from quorumlog.doubt import Doubt
+from quorumlog.protocol.doubt import Doubt
 from quorumlog.runtime.call_groups import CallGroups
 
 K = TypeVar("K", bound=Hashable)

@@ -7,7 +7,6 @@ from copy import copy
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar, cast
 
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
 from quorumlog.client.producer import LAYOUT_AGE_S
@@ -15,7 +14,6 @@ from quorumlog.client.renewer import Renewals, Renewer
 from quorumlog.client.routes import Routes
 from quorumlog.client.shared_writes import SharedWrites
 from quorumlog.client.transport import TABLES_SERVICE, MessageT
-from quorumlog.doubt import Doubt, unconfirmed_refusal
 from quorumlog.errors import (
     InvalidArgument,
     OutcomeUnknown,
@@ -25,11 +23,13 @@ from quorumlog.errors import (
 )
 from quorumlog.net.rpc_status import error_from
 from quorumlog.ports import Clock
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal
+from quorumlog.protocol.table_limits import MAX_OPERATIONS, MAX_VALUE_BYTES, check_command
+from quorumlog.protocol.table_results import is_refusal
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.call_groups import CallGroups
 from quorumlog.runtime.tasks import Tasks
-from quorumlog.tables._pb import table_pb2 as pb
-from quorumlog.tables.limits import MAX_OPERATIONS, MAX_VALUE_BYTES, check_command
-from quorumlog.tables.results import is_refusal
 
 T = TypeVar("T")
 

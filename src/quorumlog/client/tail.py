@@ -15,10 +15,10 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.client.nodes import Nodes
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.tasks import Tasks, Wakeup
 from quorumlog.types import MAX_SUBSCRIPTIONS
 

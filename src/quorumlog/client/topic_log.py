@@ -8,9 +8,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.metadata.model import COMPACT
-from quorumlog.broker.topic_id import parse_topic_id
 from quorumlog.client.client_state import checked_token
 from quorumlog.client.consumer import DEFAULT_FETCH_BYTES
 from quorumlog.client.fetch_calls import Page, fetch_request
@@ -20,6 +18,8 @@ from quorumlog.client.selection_feed import PARTITION, Slot
 from quorumlog.errors import Closed, InvalidArgument, UnknownTopic
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.selectors import Selector, selected
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_id import parse_topic_id
 from quorumlog.types import (
     Appended,
     ExpectedVersions,

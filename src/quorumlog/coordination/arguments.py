@@ -11,9 +11,9 @@ from typing import Any, Generic, NamedTuple, Protocol
 from quorumlog.codec import Codec, encoded
 from quorumlog.coordination.models import Change, Entry, V
 from quorumlog.errors import InvalidArgument, UndecodableValue
+from quorumlog.protocol import table_limits as limits
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.scalars import real_number
-from quorumlog.tables import limits
-from quorumlog.tables._pb import table_pb2 as pb
 
 
 class HasId(Protocol):

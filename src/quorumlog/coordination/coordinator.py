@@ -16,9 +16,9 @@ from quorumlog.coordination.ports import TablePort
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.coordination.watches import AsyncWatch
 from quorumlog.errors import ComparisonFailed, InvalidArgument, InvariantViolation
-from quorumlog.names import LOCKS_TABLE, check_topic_name
-from quorumlog.tables import limits
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol import table_limits as limits
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.names import LOCKS_TABLE, check_topic_name
 
 DEFAULT_TTL_S: Final = 10.0
 

@@ -13,9 +13,9 @@ from quorumlog.coordination.models import Holder
 from quorumlog.coordination.ports import TablePort
 from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import LockLost, OutcomeUnknown, Unavailable
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.runtime import callables
 from quorumlog.runtime.logger import get_logger
-from quorumlog.tables._pb import table_pb2 as pb
 
 T = TypeVar("T")
 

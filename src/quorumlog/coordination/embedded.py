@@ -17,7 +17,6 @@ from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.embedded_log import EmbeddedTableLog
 from quorumlog.coordination.ports import TablePort
 from quorumlog.coordination.sync import Coordinator
-from quorumlog.doubt import Doubt
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.opening import lock_directory, typed_errors
 from quorumlog.embedded.opening import open as open_log
@@ -25,14 +24,15 @@ from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, Unavailabl
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.config import FSYNC_ALWAYS, LogConfig
 from quorumlog.ports import Lock
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.table_limits import MIN_COMPACTION_LAG_MS, SEGMENT_BYTES
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, ThreadWorker, real_path
 from quorumlog.runtime.tasks import Tasks
-from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.commands import TOKENS_PER_TABLE
-from quorumlog.tables.limits import MIN_COMPACTION_LAG_MS, SEGMENT_BYTES
 from quorumlog.tables.server import TableServer
 
 T = TypeVar("T")

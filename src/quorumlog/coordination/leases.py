@@ -8,9 +8,9 @@ from typing import Any, ClassVar, Final, Self, TypeVar
 
 from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import Closed, LeaseEnded, NotFound, QuorumlogError, Unavailable, WrongContext
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.runtime import callables
 from quorumlog.runtime.logger import get_logger
-from quorumlog.tables._pb import table_pb2 as pb
 
 _log = get_logger(__name__)
 

@@ -11,8 +11,8 @@ from quorumlog.coordination.ports import TablePort
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import LeaseEnded, LockBusy, LockLost, WrongContext
-from quorumlog.tables import limits
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol import table_limits as limits
+from quorumlog.protocol._pb import table_pb2 as pb
 
 
 class AsyncHeldLock(AsyncLease):

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, Protocol, TypeVar
 
-from quorumlog.doubt import Doubt
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.doubt import Doubt
 
 T = TypeVar("T")
 

@@ -8,7 +8,6 @@ from quorumlog.coordination import arguments
 from quorumlog.coordination.arguments import HasId, Values
 from quorumlog.coordination.models import Committed, V
 from quorumlog.coordination.ports import TablePort
-from quorumlog.doubt import Doubt
 from quorumlog.errors import (
     ComparisonFailed,
     FailedComparison,
@@ -17,11 +16,12 @@ from quorumlog.errors import (
     QuorumlogError,
 )
 from quorumlog.log.records import encode_fields
-from quorumlog.partitioning import partition_of_key
+from quorumlog.protocol import table_limits as limits
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.tables import limits
 from quorumlog.tables._pb import stored_pb2 as stored
-from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tracing import hooks
 
 W = TypeVar("W")

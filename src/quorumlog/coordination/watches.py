@@ -9,7 +9,7 @@ from quorumlog.coordination.arguments import Values
 from quorumlog.coordination.models import Change, V
 from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import UndecodableValue, WrongContext
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol._pb import table_pb2 as pb
 
 HOLD_S: Final = 5.0
 """The leader holds a call that waits for at most this time. Then the client sends another one."""

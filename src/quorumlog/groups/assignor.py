@@ -11,13 +11,13 @@ from functools import cache, partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from quorumlog.groups import keys
 from quorumlog.groups.balance import balanced
 from quorumlog.groups.control import IDLE_S, control, rows_of
-from quorumlog.groups.keys import GIVES, OWNS, Member, Owner, Source
 from quorumlog.groups.ports import Layout, Topics
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import GIVES, OWNS, Member, Owner, Source
+from quorumlog.protocol.table_limits import MAX_OPERATIONS, MAX_TTL_MS
 from quorumlog.tables.clock import deadline_ms
-from quorumlog.tables.limits import MAX_OPERATIONS, MAX_TTL_MS
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.state import TableState
 

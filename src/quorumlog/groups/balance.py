@@ -3,7 +3,7 @@
 import heapq
 from collections.abc import Collection, Mapping, Sequence
 
-from quorumlog.groups.keys import Source
+from quorumlog.protocol.group_keys import Source
 
 
 def balanced(

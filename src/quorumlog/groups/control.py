@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 
 from quorumlog.errors import Closed, InvariantViolation, QuorumlogError, Unavailable
-from quorumlog.groups import keys
+from quorumlog.protocol import group_keys as keys
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tables.replica import TableReplica

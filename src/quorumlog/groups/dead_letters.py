@@ -3,14 +3,15 @@
 from typing import Final
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
-from quorumlog.groups import headers, keys
 from quorumlog.groups.control import IDLE_S, POLL_S, control, rows_of
-from quorumlog.groups.keys import Death, Source
 from quorumlog.groups.pending import Content
 from quorumlog.groups.ports import Topics
 from quorumlog.groups.reading import Rereader, warn_of_deletion
-from quorumlog.names import QUEUE_TABLE, dead_letter_topic
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol import job_headers as headers
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.group_keys import Death, Source
+from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic
 from quorumlog.tables.commands import write_parts
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.rows import Row

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from itertools import starmap
 from typing import Final, NamedTuple
 
-from quorumlog.groups.keys import Source
+from quorumlog.protocol.group_keys import Source
 
 CHUNK: Final = 64
 IS_SCHEDULED: Final = 1

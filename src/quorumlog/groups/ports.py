@@ -2,7 +2,7 @@
 
 from typing import NamedTuple, Protocol
 
-from quorumlog.groups.keys import Source
+from quorumlog.protocol.group_keys import Source
 from quorumlog.tables.ports import Targets
 from quorumlog.types import Buffer
 

@@ -11,12 +11,12 @@ a position beyond the end moves by itself. If the partition has passed it again,
 from typing import Final
 
 from quorumlog.errors import NotFound, Unavailable
-from quorumlog.groups import keys
 from quorumlog.groups.control import IDLE_S, POLL_S, control, rows_of
-from quorumlog.groups.keys import Source
 from quorumlog.groups.ports import Topics
 from quorumlog.groups.rewinding import rewinding_writes
-from quorumlog.names import QUEUE_TABLE
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.names import QUEUE_TABLE
 from quorumlog.runtime.logger import get_logger
 from quorumlog.tables.replica import TableReplica
 

@@ -8,21 +8,21 @@ from itertools import islice
 from typing import Final, TypeVar
 
 from quorumlog.errors import InvalidArgument, LeaseEnded, Unavailable, UnknownTopic
-from quorumlog.groups import keys
 from quorumlog.groups.control import IDLE_S, POLL_S, control, rows_of, value_of
 from quorumlog.groups.dead_letters import DeadLetters
-from quorumlog.groups.keys import MAX_REASON_BYTES, QueueSettings, Source
 from quorumlog.groups.pending import WAS_LOST, Pending
 from quorumlog.groups.ports import Topics
 from quorumlog.groups.position_check import PositionCheck
 from quorumlog.groups.queue_state import QueueState, unfinished_limit
 from quorumlog.groups.reading import LaneReader, Rereader, warn_of_deletion
-from quorumlog.names import QUEUE_TABLE, dead_letter_topic
 from quorumlog.ports import Clock
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol import table_limits as limits
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.group_keys import MAX_REASON_BYTES, QueueSettings, Source
+from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.tables import limits
-from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.commands import keep_time
 from quorumlog.tables.replica import TableReplica

@@ -11,11 +11,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog.groups import keys
 from quorumlog.groups.control import rows_in_pages, value_of
 from quorumlog.groups.delayed import Delayed, Times, clock_of
 from quorumlog.groups.key_order import KeyOrder
-from quorumlog.groups.keys import Death, QueueSettings, Source
 from quorumlog.groups.pending import (
     CHUNK,
     DUE_MS,
@@ -36,8 +34,10 @@ from quorumlog.groups.pending import (
     state_of,
     states_in,
 )
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import Death, QueueSettings, Source
+from quorumlog.protocol.table_limits import MAX_TABLE_BYTES
 from quorumlog.tables.changes import Changes
-from quorumlog.tables.limits import MAX_TABLE_BYTES
 from quorumlog.tables.state import TableState
 
 MAX_UNFINISHED: Final = 2_000_000

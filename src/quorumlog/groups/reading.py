@@ -8,8 +8,6 @@ from typing import Final
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError, Unavailable
-from quorumlog.groups import headers
-from quorumlog.groups.keys import Source, number_of
 from quorumlog.groups.pending import IS_SCHEDULED, Content, Pending
 from quorumlog.groups.ports import Topics
 from quorumlog.groups.queue_state import Lane
@@ -17,6 +15,8 @@ from quorumlog.log._pb.record_pb2 import Record
 from quorumlog.log.batch import Batch, Kind, iterate_batches
 from quorumlog.log.compression import first_batches
 from quorumlog.log.records import parse_records
+from quorumlog.protocol import job_headers as headers
+from quorumlog.protocol.group_keys import Source, number_of
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.types import Buffer

@@ -5,10 +5,10 @@ Each begins with the id of its topic, because its place means nothing in a later
 
 from typing import Final, NamedTuple
 
-from quorumlog.broker.topic_id import TopicId, parse_topic_id, text_of
 from quorumlog.http_api.limits import MAX_READ_PARTITIONS
 from quorumlog.http_api.parameters import PARTITION_NUMBER, Kind, integer
 from quorumlog.http_api.schemas import STRING
+from quorumlog.protocol.topic_id import TopicId, parse_topic_id, text_of
 
 _ALL: Final = b"_all"
 _NUMBER: Final = integer(0)

@@ -8,10 +8,10 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from quorumlog.broker.topic_id import TopicId, text_of
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import ComparisonFailed
 from quorumlog.net.http_server.preconditions import ANY, Preconditions
+from quorumlog.protocol.topic_id import TopicId, text_of
 
 _REVISION: Final = re.compile(r'"[0-9a-f]{8}-[0-9]+-([1-9][0-9]{0,17})"')
 

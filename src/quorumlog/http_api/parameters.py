@@ -11,7 +11,7 @@ from quorumlog.client.starts import start_of
 from quorumlog.errors import InvalidArgument
 from quorumlog.http_api.json_input import documents
 from quorumlog.http_api.schemas import BOOLEAN, MAX_EXACT, STRING, WIDE_INTEGER, Schema
-from quorumlog.names import MAX_NAME_CHARACTERS, check_name
+from quorumlog.protocol.names import MAX_NAME_CHARACTERS, check_name
 from quorumlog.types import Start
 
 T = TypeVar("T")

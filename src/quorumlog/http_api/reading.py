@@ -9,7 +9,6 @@ from collections.abc import AsyncGenerator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple, Self
 
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.fetch_calls import Page, fetch_request
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import InvalidArgument, OffsetOutOfRange
@@ -19,6 +18,7 @@ from quorumlog.http_api.parameters import TOPIC, BeforeEnd
 from quorumlog.http_api.route import Call
 from quorumlog.log.batch import CODEC_NONE
 from quorumlog.log.records import decode_records
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.types import MAX_BATCH_BYTES, Start
 
 Place = Start | BeforeEnd

@@ -8,7 +8,6 @@ from functools import cached_property
 from typing import Any, Final, TypeVar, cast
 from urllib.parse import unquote_to_bytes
 
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.documents import BytesMember, Document, as_base64, text_or_base64
 from quorumlog.client.routes import TopicLayout
@@ -19,6 +18,7 @@ from quorumlog.http_api.schemas import Schema
 from quorumlog.http_api.sessions import Session
 from quorumlog.net.http_server.messages import Request
 from quorumlog.net.http_server.preconditions import Preconditions
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.time_slices import SharedTimeSlices
 from quorumlog.types import MAX_BATCH_BYTES
 

@@ -9,10 +9,10 @@ from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from typing import Final, Generic, TypeVar
 
-from quorumlog.broker.topic_id import TopicId, text_of
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.producer import Producer
 from quorumlog.http_api.limits import CALL_TIMEOUT_S
+from quorumlog.protocol.topic_id import TopicId, text_of
 
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")

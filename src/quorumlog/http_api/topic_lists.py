@@ -1,9 +1,9 @@
 """Lists topics. ``list_topics`` of a client would convert all partitions without a pause."""
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.client.admin import topic_messages
 from quorumlog.http_api.limits import CALL_TIMEOUT_S
 from quorumlog.http_api.route import Call
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
 
 async def all_topics(call: Call) -> list[pb.Topic]:

@@ -5,13 +5,13 @@ import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from quorumlog.api._pb import peer_pb2
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.gossip_view import INELIGIBLE_TAG
 from quorumlog.errors import DuplicateNode, NodeRemoved, QuorumlogError, Unavailable, WrongCluster
 from quorumlog.node.bootstrap import Calls
 from quorumlog.node.identity import Seat
 from quorumlog.ports import Membership, MemberState
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId

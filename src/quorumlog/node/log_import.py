@@ -34,9 +34,9 @@ from quorumlog.log.mark import MarkPages
 from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.paths import KEY_INDEX_NAME, LOCK_NAME, first_indexes_of, segment_name
 from quorumlog.log.state_snapshot import LogOrigin
-from quorumlog.names import check_topic_name
 from quorumlog.node.new_cluster import NewCluster
 from quorumlog.ports import Clock, Disk
+from quorumlog.protocol.names import check_topic_name
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.types import Buffer, GroupId, Index, NodeId, Offset, Term
 

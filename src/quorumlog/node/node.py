@@ -17,7 +17,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 import quorumlog
-from quorumlog.api._pb import peer_pb2
 from quorumlog.api.audit import AuditLog
 from quorumlog.api.callers import Credentials
 from quorumlog.api.gate import Gate
@@ -64,6 +63,7 @@ from quorumlog.node.scrubbing import Scrubbing
 from quorumlog.node.server import Health, bind_server, load_certificates
 from quorumlog.node.storage import hold_directory, unusable
 from quorumlog.ports import Disk, Member, Worker
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members

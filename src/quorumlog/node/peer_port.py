@@ -4,7 +4,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
-from quorumlog.api._pb import peer_pb2, quorumlog_pb2
 from quorumlog.api.peers import GrpcPeers
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.levels import Level, level_text, parse_level, release_of
@@ -18,6 +17,7 @@ from quorumlog.broker.status.backlogs import backlogs_here
 from quorumlog.errors import Unavailable, UnsafeChange, WrongCluster
 from quorumlog.node.bootstrap import Bootstrap
 from quorumlog.ports import Membership
+from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.replication.host import GroupHost
 from quorumlog.types import NodeId
 

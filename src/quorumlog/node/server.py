@@ -9,16 +9,6 @@ from grpc_reflection.v1alpha import reflection
 
 import quorumlog
 from quorumlog.api import permissions_service
-from quorumlog.api._pb import (
-    peer_pb2,
-    peer_pb2_grpc,
-    permissions_pb2_grpc,
-    plain_pb2,
-    proglog_pb2,
-    proglog_pb2_grpc,
-    quorumlog_pb2,
-    quorumlog_pb2_grpc,
-)
 from quorumlog.api.admin_service import AdminService, AskProblems
 from quorumlog.api.gate import Gate
 from quorumlog.api.handler_registry import HandlerRegistry
@@ -38,6 +28,16 @@ from quorumlog.net.channels import Endpoint, check_grpc, listen_at
 from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tls.certificates import NodeCertificates
 from quorumlog.node.config import NodeConfig
+from quorumlog.protocol._pb import (
+    peer_pb2,
+    peer_pb2_grpc,
+    permissions_pb2_grpc,
+    plain_pb2,
+    proglog_pb2,
+    proglog_pb2_grpc,
+    quorumlog_pb2,
+    quorumlog_pb2_grpc,
+)
 from quorumlog.runtime.metrics import RequestMetrics
 
 _READINESS: Final = (

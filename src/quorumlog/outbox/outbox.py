@@ -13,10 +13,10 @@ from quorumlog.codec import Codec, encoded
 from quorumlog.coordination import arguments
 from quorumlog.errors import InvalidArgument, RecordTooLarge
 from quorumlog.log.records import encode_record
-from quorumlog.names import MAX_NAME_CHARACTERS, check_topic_name
 from quorumlog.outbox import by_id
+from quorumlog.protocol.names import MAX_NAME_CHARACTERS, check_topic_name
+from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES
 from quorumlog.scalars import argument
-from quorumlog.tables.limits import MAX_COMMAND_BYTES
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordData
 

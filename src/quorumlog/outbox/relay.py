@@ -14,14 +14,14 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.coordination import arguments
 from quorumlog.coordination.coordinator import DEFAULT_TTL_S
 from quorumlog.errors import Closed, InvalidArgument, LockLost, QuorumlogError, WrongContext
-from quorumlog.names import OUTBOX_TABLE
 from quorumlog.outbox.database import Database, describe
 from quorumlog.outbox.outbox import Outbox
 from quorumlog.outbox.rows import Rows
 from quorumlog.outbox.work import Work
+from quorumlog.protocol.names import OUTBOX_TABLE
+from quorumlog.protocol.table_limits import MIN_LEASE_TTL_MS
 from quorumlog.runtime.logger import get_logger
 from quorumlog.scalars import argument
-from quorumlog.tables.limits import MIN_LEASE_TTL_MS
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine

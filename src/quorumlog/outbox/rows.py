@@ -11,8 +11,8 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 from quorumlog.outbox import by_id
 from quorumlog.outbox.database import Database
 from quorumlog.outbox.outbox import Outbox
+from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES
 from quorumlog.runtime.sql_drivers import sqlstate
-from quorumlog.tables.limits import MAX_COMMAND_BYTES
 
 _LISTED_ROWS: Final = 10_000
 """A search passes all failed rows. So one search serves many batches."""

@@ -15,11 +15,11 @@ from quorumlog.errors import (
     QuorumlogError,
 )
 from quorumlog.outbox.by_id import chunks
-from quorumlog.partitioning import partition_of_key
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.partitioning import partition_of_key
+from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Tasks
-from quorumlog.tables._pb import table_pb2 as pb
-from quorumlog.tables.limits import ALL_TRANSACTIONS
 
 _log = get_logger(__name__)
 

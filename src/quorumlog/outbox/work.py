@@ -22,11 +22,11 @@ from typing import Final
 from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import ComparisonFailed, InvalidArgument, QuorumlogError, RecordTooLarge
-from quorumlog.names import check_topic_name
 from quorumlog.outbox.database import failure
 from quorumlog.outbox.outbox import decoded_headers
 from quorumlog.outbox.rows import Row, RowId, Rows
 from quorumlog.outbox.waiting import CHECK_S, REJECTIONS, Waiting, delay_of
+from quorumlog.protocol.names import check_topic_name
 from quorumlog.runtime.logger import get_logger
 from quorumlog.tracing import hooks
 

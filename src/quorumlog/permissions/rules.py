@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.errors import InvalidArgument
-from quorumlog.names import MAX_NAME_CHARACTERS, dead_letter_topic
+from quorumlog.protocol.names import MAX_NAME_CHARACTERS, dead_letter_topic
 
 DESCRIBE: Final = "describe"
 READ: Final = "read"

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.errors import ConfigError, InvalidArgument
-from quorumlog.names import check_name
 from quorumlog.permissions.rules import check_principal
+from quorumlog.protocol.names import check_name
 from quorumlog.runtime.lifetimes import Lifetime
 
 VARIABLE: Final = "QUORUMLOG_TOKEN"

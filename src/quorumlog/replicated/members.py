@@ -5,10 +5,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final
 
-from quorumlog.api._pb import peer_pb2
 from quorumlog.errors import InvalidArgument, NotLeader, QuorumlogError, Unavailable
 from quorumlog.node.bootstrap import Calls
 from quorumlog.ports import Member, MemberState
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.replicated.config import name_of
 from quorumlog.replicated.messages import MEMBERS
 from quorumlog.replication.core.members import Members

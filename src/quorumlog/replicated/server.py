@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import grpc
 
-from quorumlog.api._pb import peer_pb2, peer_pb2_grpc, quorumlog_pb2
 from quorumlog.api.handler_registry import HandlerRegistry
 from quorumlog.api.peer_service import PeerPort, PeerService
 from quorumlog.api.peers import GrpcPeers
@@ -18,6 +17,7 @@ from quorumlog.broker.status.replica_states import NodeReport
 from quorumlog.errors import IdentityError, Unavailable, WrongCluster
 from quorumlog.net.channels import Endpoint
 from quorumlog.node.bootstrap import Bootstrap
+from quorumlog.protocol._pb import peer_pb2, peer_pb2_grpc, quorumlog_pb2
 from quorumlog.replicated.config import name_of
 from quorumlog.types import GroupId, NodeId
 

@@ -16,9 +16,9 @@ from quorumlog.errors import (
     StaleFencingToken,
     TableFull,
 )
-from quorumlog.tables import limits
+from quorumlog.protocol import table_limits as limits
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.tables._pb import stored_pb2 as stored
-from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.clock import TICK_MS, deadline_ms
 from quorumlog.tables.rows import (

@@ -8,10 +8,10 @@ from itertools import islice
 from typing import Final
 
 from quorumlog.errors import QuorumlogError
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.table_limits import ALL_TRANSACTIONS, MAX_OPERATIONS, MAX_RECORDS
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.tables._pb import table_pb2 as pb
-from quorumlog.tables.limits import ALL_TRANSACTIONS, MAX_OPERATIONS, MAX_RECORDS
 from quorumlog.tables.ports import Targets
 
 _log = get_logger(__name__)

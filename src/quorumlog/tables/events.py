@@ -7,7 +7,7 @@ from typing import Final
 
 from quorumlog.errors import InvalidArgument, RevisionCompacted
 from quorumlog.log.batch import Batch
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.tables.ports import TableLog
 from quorumlog.tables.replica import CHUNK_BYTES
 from quorumlog.tables.rows import OWN, StoredRow, decode_rows

@@ -21,13 +21,14 @@ from quorumlog.errors import (
     TableFull,
     Unavailable,
 )
-from quorumlog.leader_epochs import Admission, MayBeForgotten, forgotten_outcome
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.ports import Clock
+from quorumlog.protocol import table_limits as limits
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten, forgotten_outcome
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
-from quorumlog.tables import commands, limits
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.tables import commands
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.clock import FIRST_TICK_MS, ONE_WRITER, Writers
 from quorumlog.tables.containers import Recent

@@ -4,7 +4,7 @@ import asyncio
 from copy import copy
 
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
-from quorumlog.tables import limits
+from quorumlog.protocol import table_limits as limits
 from quorumlog.tables.events import Events
 from quorumlog.tables.ports import TableLog
 

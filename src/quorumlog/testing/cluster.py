@@ -21,9 +21,9 @@ from quorumlog.testing.ports import reserve_port, text_of
 from quorumlog.testing.processes import Process, fork_server, remove_at_end
 
 if TYPE_CHECKING:
-    from quorumlog.api._pb import quorumlog_pb2
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.sync import Client
+    from quorumlog.protocol._pb import quorumlog_pb2
 
 _SETTINGS: Final[dict[str, Any]] = {
     "disk_reserve_bytes": 0,
@@ -290,8 +290,8 @@ def _partition_at(
     """Ask ``node`` about a partition. None: it does not know it, or does not respond."""
     import grpc
 
-    from quorumlog.api._pb import quorumlog_pb2, quorumlog_pb2_grpc
     from quorumlog.net.channels import open_blocking_channel
+    from quorumlog.protocol._pb import quorumlog_pb2, quorumlog_pb2_grpc
 
     with open_blocking_channel(node.address, node.tls) as channel:
         try:

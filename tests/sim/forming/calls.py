@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from quorumlog.api._pb import peer_pb2
 from quorumlog.errors import QuorumlogError
+from quorumlog.protocol._pb import peer_pb2
 from sim.forming.scenario import Scenario
 from sim.process import Process
 from sim.rpc import RpcFabric

@@ -13,7 +13,6 @@ from typing import Any, Final
 
 import grpc
 
-from quorumlog.api._pb import peer_pb2
 from quorumlog.api.peer_service import PeerService
 from quorumlog.api.peers import GrpcPeers
 from quorumlog.broker.reconcilers.replacement_plan import Replacement
@@ -23,6 +22,7 @@ from quorumlog.node.bootstrap import Bootstrap
 from quorumlog.node.identity import Identity, Seat
 from quorumlog.node.storage import DataDirectory
 from quorumlog.ports import Member, Membership, MemberState
+from quorumlog.protocol._pb import peer_pb2
 from quorumlog.types import NodeId
 from sim.disk import SimDisk, SimulatedCrash
 from sim.forming.calls import SimCalls

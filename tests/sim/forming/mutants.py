@@ -7,12 +7,12 @@ from dataclasses import asdict, replace
 from typing import Any, Final
 from unittest.mock import patch
 
-from quorumlog.api._pb import peer_pb2
 from quorumlog.discovery.seeds import SeedFinder
 from quorumlog.errors import QuorumlogError
 from quorumlog.node import announcement
 from quorumlog.node.bootstrap import Accepted, Bootstrap, NoSeeds
 from quorumlog.node.identity import Identity, IdentityFile, Proposal, Seat
+from quorumlog.protocol._pb import peer_pb2
 from sim.forming.scenario import Scenario
 from sim.mutant import Mutant
 

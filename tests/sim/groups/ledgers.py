@@ -5,8 +5,9 @@ from typing import Any
 
 from quorumlog.client.groups.consumer import GroupConsumer
 from quorumlog.client.groups.jobs import Job
-from quorumlog.groups import keys, queue_state
+from quorumlog.groups import queue_state
 from quorumlog.groups.pending import Pending
+from quorumlog.protocol import group_keys as keys
 from quorumlog.tables.rows import StoredRow
 from sim.coordination.ledger import Ledger
 from sim.history import GroupHistory, Violation

@@ -17,7 +17,7 @@ from quorumlog.client.groups.queue import Queue
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.retry import can_retry
 from quorumlog.errors import AssignmentLost, LeaseEnded, QuorumlogError
-from quorumlog.names import GROUP_TABLE, QUEUE_TABLE
+from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
 from support.history.groups import value_at
 from support.history.tables import Contradiction
 

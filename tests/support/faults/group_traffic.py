@@ -22,9 +22,9 @@ from typing import Any, Final
 
 from quorumlog import AsyncClient
 from quorumlog.errors import Unavailable, UnknownGroup
-from quorumlog.groups import keys
-from quorumlog.tables._pb import table_pb2 as pb
-from quorumlog.tables.limits import ALL_TRANSACTIONS
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
 from support.faults.group_programs import (
     CONSUMER_GROUPS,
     COPIERS,

@@ -13,8 +13,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from quorumlog.client.groups.models import GroupInfo
-from quorumlog.groups import keys
 from quorumlog.groups.pending import Pending, decode_chunk
+from quorumlog.protocol import group_keys as keys
 from support.history.tables import Contradiction
 
 Place = tuple[int, int]

@@ -7,7 +7,7 @@ from faststream.exceptions import HandlerException
 from faststream.message import StreamMessage, decode_message
 
 from quorumlog import ConsumedRecord
-from quorumlog.groups.headers import delay_ms
+from quorumlog.protocol.job_headers import delay_ms
 from quorumlog.runtime.logger import text_of
 from quorumlog.scalars import argument
 from quorumlog_faststream.sources import Delivery

@@ -13,7 +13,7 @@ from faststream.response.response import BatchPublishCommand
 
 from quorumlog import NotFound, Producer, QuorumlogError, RecordData
 from quorumlog.client.models import RecordMetadata
-from quorumlog.groups.headers import DELAY_MS, DELIVER_AT_MS, deliver_after
+from quorumlog.protocol.job_headers import DELAY_MS, DELIVER_AT_MS, deliver_after
 from quorumlog_faststream import message
 from quorumlog_faststream.config import QuorumlogConfig
 from quorumlog_faststream.losses import check_nothing_is_lost

@@ -18,7 +18,7 @@ from faststream.exceptions import IncorrectState, SetupError
 from faststream.message import StreamMessage
 
 from quorumlog import QuorumlogError
-from quorumlog.groups.headers import delay_ms
+from quorumlog.protocol.job_headers import delay_ms
 from quorumlog.runtime.logger import text_of
 from quorumlog.scalars import argument
 from quorumlog_faststream import handlers, message

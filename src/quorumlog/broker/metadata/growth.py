@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo, PartitionInfo, Topic
-from quorumlog.names import DEAD_LETTERS, is_internal_table
+from quorumlog.protocol.names import DEAD_LETTERS, is_internal_table
 
 DEFAULT_REPLICAS: Final = 3
 

@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.cleaning.retention import Retention
-from quorumlog.tables import limits
+from quorumlog.protocol import table_limits as limits
 from quorumlog.types import GroupId, NodeId
 
 FSYNC_MODES: Final = ("always", "interval")

@@ -48,7 +48,6 @@ from quorumlog.broker.metadata.placement import (
 )
 from quorumlog.broker.metadata.snapshot import Contents
 from quorumlog.broker.metadata.tables import NodeTable, PartitionTable
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId, changed_id, is_newer, text_of, topic_id_of
 from quorumlog.errors import (
     InvalidArgument,
     InvariantViolation,
@@ -62,6 +61,14 @@ from quorumlog.errors import (
     UnsafeChange,
 )
 from quorumlog.permissions.policy import Policy
+from quorumlog.protocol.topic_id import (
+    ANY_TOPIC,
+    TopicId,
+    changed_id,
+    is_newer,
+    text_of,
+    topic_id_of,
+)
 from quorumlog.types import GroupId, NodeId
 
 

@@ -9,7 +9,6 @@ from typing import Final
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
 from quorumlog.broker.partition.leader import ClientStateHandler, Lead, LedPartition
 from quorumlog.broker.port import KeyedAck, KeyPage, ProduceAck, RecordPage
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.errors import (
     ConditionFailed,
     InvalidArgument,
@@ -19,11 +18,12 @@ from quorumlog.errors import (
     RecordIdReused,
     WrongExpectedOffset,
 )
-from quorumlog.leader_epochs import Admission
 from quorumlog.log.batch import Draft
 from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId
 from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.key_index.reading import batch_at, earlier_versions
+from quorumlog.protocol.leader_epochs import Admission
+from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import CheckpointMove, ExpectedVersions, GroupId
 

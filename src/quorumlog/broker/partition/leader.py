@@ -20,7 +20,6 @@ from quorumlog.broker.partition.client_state_commands import (
 )
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.port import CheckpointAck
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.errors import (
     FailedOffset,
     InvalidArgument,
@@ -31,6 +30,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import CheckpointMove, GroupId, Offset

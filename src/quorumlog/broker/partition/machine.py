@@ -20,9 +20,9 @@ from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.partition.traffic import Traffic
 from quorumlog.broker.port import ProduceAck
 from quorumlog.errors import InvariantViolation, ProtocolError
-from quorumlog.leader_epochs import LeaderEpochs
 from quorumlog.log.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.log.key_index.truncation import truncation_of
+from quorumlog.protocol.leader_epochs import LeaderEpochs
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
 from quorumlog.types import Index, Offset
 

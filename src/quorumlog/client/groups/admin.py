@@ -5,7 +5,6 @@ from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import suppress
 from typing import Final, Literal, NamedTuple
 
-from quorumlog.broker.topic_id import first_group_of, text_of
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consumed import ConsumedBatch
 from quorumlog.client.groups.jobs import original
@@ -35,13 +34,15 @@ from quorumlog.errors import (
     UnknownGroup,
     UnsafeChange,
 )
-from quorumlog.groups import headers, keys
-from quorumlog.groups.keys import Source
 from quorumlog.groups.progress import Progress
-from quorumlog.names import GROUP_TABLE, QUEUE_TABLE, dead_letter_topic
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol import job_headers as headers
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, dead_letter_topic
+from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
+from quorumlog.protocol.topic_id import first_group_of, text_of
 from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.tables._pb import table_pb2 as pb
-from quorumlog.tables.limits import ALL_TRANSACTIONS
 from quorumlog.types import Start
 
 Kind = Literal["consumer", "queue"]

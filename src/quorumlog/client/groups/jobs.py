@@ -10,9 +10,9 @@ from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
 from quorumlog.coordination import arguments
 from quorumlog.errors import InvalidArgument
-from quorumlog.groups import headers
-from quorumlog.groups.keys import MAX_REASON_BYTES, number_of
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol import job_headers as headers
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.group_keys import MAX_REASON_BYTES, number_of
 from quorumlog.types import NO_HEADERS, Offset, V
 
 

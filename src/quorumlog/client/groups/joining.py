@@ -8,7 +8,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from quorumlog.broker.topic_id import TopicId, first_group_of, text_of
 from quorumlog.client.fetch_calls import FetchCalls
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.metrics import Recorder
@@ -31,9 +30,10 @@ from quorumlog.errors import (
     RevisionCompacted,
     UnknownTopic,
 )
-from quorumlog.groups import keys
-from quorumlog.groups.keys import Member, Source
-from quorumlog.names import check_name
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import Member, Source
+from quorumlog.protocol.names import check_name
+from quorumlog.protocol.topic_id import TopicId, first_group_of, text_of
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Start
 

@@ -12,7 +12,6 @@ from itertools import islice
 from math import inf
 from typing import Any, Final, Generic, Literal, NamedTuple
 
-from quorumlog.broker.topic_id import first_group_of, text_of
 from quorumlog.client.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.groups import joining
 from quorumlog.client.groups.joining import (
@@ -44,9 +43,10 @@ from quorumlog.errors import (
     TopicRecreated,
     UndecodableValue,
 )
-from quorumlog.groups import keys
-from quorumlog.groups.keys import GIVES, OWNS, Owner, Source
-from quorumlog.names import GROUP_TABLE, QUEUE_TABLE
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import GIVES, OWNS, Owner, Source
+from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
+from quorumlog.protocol.topic_id import first_group_of, text_of
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.tracing import hooks
 from quorumlog.types import Start, V

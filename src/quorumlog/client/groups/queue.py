@@ -31,9 +31,14 @@ from quorumlog.errors import (
     PermissionDenied,
     QuorumlogError,
 )
-from quorumlog.groups import keys
-from quorumlog.groups.keys import QueueSettings
-from quorumlog.names import GROUP_TABLE, MAX_NAME_CHARACTERS, QUEUE_TABLE, dead_letter_topic
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import QueueSettings
+from quorumlog.protocol.names import (
+    GROUP_TABLE,
+    MAX_NAME_CHARACTERS,
+    QUEUE_TABLE,
+    dead_letter_topic,
+)
 from quorumlog.runtime import callables
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Start, V

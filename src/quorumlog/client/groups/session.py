@@ -13,11 +13,11 @@ from quorumlog.client.tables import ClusterTable
 from quorumlog.client.transport import MessageT
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.watches import HOLD_S
-from quorumlog.doubt import Doubt
 from quorumlog.errors import AssignmentLost, OutcomeUnknown, QuorumlogError
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.table_limits import MAX_OPERATIONS
 from quorumlog.runtime.tasks import Tasks
-from quorumlog.tables._pb import table_pb2 as pb
-from quorumlog.tables.limits import MAX_OPERATIONS
 
 _RATE_S: Final = 0.2
 """A member asks in advance for as many records as it has settled in this time. So slow handlers

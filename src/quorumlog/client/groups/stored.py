@@ -6,9 +6,9 @@ from typing import Final, Self
 from quorumlog.client.groups.models import GroupMember
 from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.models import Entry
-from quorumlog.groups import keys
-from quorumlog.groups.keys import Member, Owner, Source
 from quorumlog.groups.progress import Progress
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import Member, Owner, Source
 
 _PAGE_KEYS: Final = 1000
 """A page takes some milliseconds. The JSON API does this work in the event loop of a node."""

@@ -13,7 +13,7 @@ from quorumlog.client.groups.jobs import J, Reject, rejected, released
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.coordination import arguments
 from quorumlog.errors import ConfigError, UndecodableValue
-from quorumlog.groups.headers import delay_ms
+from quorumlog.protocol.job_headers import delay_ms
 from quorumlog.runtime import affinity
 from quorumlog.runtime.logger import error_text, get_logger, text_of
 from quorumlog.runtime.metrics import Histogram

@@ -5,7 +5,6 @@ import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from quorumlog.broker.topic_id import TopicId
 from quorumlog.client.documents import Document, last_offsets_document
 from quorumlog.client.models import RunMetadata
 from quorumlog.errors import (
@@ -30,6 +29,7 @@ from quorumlog.http_api.parameters import (
 from quorumlog.http_api.responses import BINARY, JSON
 from quorumlog.http_api.route import Call, route
 from quorumlog.http_api.schemas import INTEGER, STRING, array_of, map_of, nullable, object_of
+from quorumlog.protocol.topic_id import TopicId
 from quorumlog.types import RecordData
 
 NDJSON: Final = "application/x-ndjson"

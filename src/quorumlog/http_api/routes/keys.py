@@ -2,7 +2,6 @@
 
 from typing import Final
 
-from quorumlog.broker.topic_id import ANY_TOPIC, text_of
 from quorumlog.client.documents import record_document
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.http_api import schemas
@@ -34,7 +33,8 @@ from quorumlog.http_api.schemas import (
     object_of,
 )
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.partitioning import partition_of_key
+from quorumlog.protocol.partitioning import partition_of_key
+from quorumlog.protocol.topic_id import ANY_TOPIC, text_of
 from quorumlog.types import KeyState, RecordData
 
 

@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterator
 from contextlib import aclosing
 from typing import Final, NoReturn
 
-from quorumlog.broker.topic_id import text_of
 from quorumlog.client.documents import Document, record_document
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import InvalidArgument, NotFound, OffsetOutOfRange
@@ -41,6 +40,7 @@ from quorumlog.http_api.schemas import (
     extended,
     object_of,
 )
+from quorumlog.protocol.topic_id import text_of
 
 SEARCH_BYTES: Final = 16 * 1024 * 1024
 SEARCH_S: Final = 1.0

@@ -4,7 +4,6 @@ from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from typing import Final, NoReturn, cast
 
-from quorumlog.broker.topic_id import ANY_TOPIC, TopicId
 from quorumlog.client.documents import change_document, entry_document
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination import AsyncTable, Change, Holder
@@ -39,11 +38,12 @@ from quorumlog.http_api.schemas import (
     object_of,
 )
 from quorumlog.http_api.topic_lists import table_names
-from quorumlog.names import is_internal_table
 from quorumlog.net.http_server.messages import Response
 from quorumlog.net.http_server.preconditions import ETAG
-from quorumlog.tables._pb import table_pb2 as pb
-from quorumlog.tables.limits import MAX_TTL_MS
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.names import is_internal_table
+from quorumlog.protocol.table_limits import MAX_TTL_MS
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 
 _PATH: Final = "/v1/tables/{table}/keys/{key}"
 _TABLE: Final = required("table", NAME, "The name of the table.")

@@ -27,17 +27,17 @@ from quorumlog.broker.partition.client_state_commands import (
 )
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.start_command import StartCommand
-from quorumlog.broker.topic_id import TopicId, first_group_of, topic_id_of
-from quorumlog.groups import keys
-from quorumlog.groups.keys import Source
 from quorumlog.log.batch import SPARSE, Batch, BatchHeader, Kind
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.log import Log
-from quorumlog.names import GROUP_TABLE, QUEUE_TABLE
 from quorumlog.node.backup.cut import UNKNOWN, Outline, Place, Reference
 from quorumlog.node.backup.selection import Copy
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
+from quorumlog.protocol.topic_id import TopicId, first_group_of, topic_id_of
 from quorumlog.tables._pb import stored_pb2 as stored
-from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.rows import DELIVERED, PARTS, RESTORED, decode_rows, number_in
 from quorumlog.types import GroupId
 

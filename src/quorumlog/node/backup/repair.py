@@ -29,8 +29,8 @@ from quorumlog.node.backup.cut import UNKNOWN, Outline, Place, cut
 from quorumlog.node.backup.history import History, Moment, sender_of_part
 from quorumlog.node.backup.selection import Backups
 from quorumlog.ports import Disk
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.tables._pb import stored_pb2 as stored
-from quorumlog.tables._pb import table_pb2 as pb
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.rows import PARTS, decode_rows, number_in, numbered
 from quorumlog.tables.state import TableState

@@ -15,10 +15,10 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.status.backlogs import END, MAX_POSITIONS, Backlog, Position, backlogs_here
 from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import QuorumlogError
-from quorumlog.groups.keys import Source
 from quorumlog.groups.progress import GroupProgress, Progress, read_progress
-from quorumlog.names import GROUP_TABLE, QUEUE_TABLE, dead_letter_topic
 from quorumlog.node.metrics import families as f
+from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, dead_letter_topic
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.metrics import OTHER, Samples
 from quorumlog.runtime.time_slices import TimeSlices

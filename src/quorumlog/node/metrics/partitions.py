@@ -12,8 +12,8 @@ from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.traffic import Traffic
 from quorumlog.broker.status.replica_states import ReplicaState, seen_by_leader
 from quorumlog.broker.tables import NodeTables
-from quorumlog.names import LOCKS_TABLE, is_internal_table
 from quorumlog.node.metrics import families as f
+from quorumlog.protocol.names import LOCKS_TABLE, is_internal_table
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.metrics import NameLimit, Samples

@@ -4,13 +4,13 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NoReturn
 
-from quorumlog.api._pb import quorumlog_pb2 as pb
 from quorumlog.broker.status.survey import RECENT_S
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.node.metrics.conditions import OVER_TIME, NodeFacts, problems_of
 from quorumlog.node.metrics.history import INTERVAL_S, History
 from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.ports import Clock
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import Samples
 from quorumlog.runtime.tasks import Tasks

@@ -22,22 +22,22 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
-from quorumlog.tables._pb import table_pb2 as quorumlog_dot_tables_dot___pb_dot_table__pb2
+from quorumlog.protocol._pb import table_pb2 as quorumlog_dot_protocol_dot___pb_dot_table__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!quorumlog/tables/_pb/stored.proto\x12\x1aquorumlog.tables.stored.v1\x1a quorumlog/tables/_pb/table.proto\"\xc6\x01\n\x06Header\x12\x0f\n\x07time_ms\x18\x01 \x01(\x04\x12\x0e\n\x06number\x18\x02 \x01(\r\x12\x18\n\x10\x63reated_revision\x18\x03 \x01(\x04\x12\x10\n\x08previous\x18\x04 \x01(\x04\x12\r\n\x05lease\x18\x05 \x01(\x04\x12\x15\n\rexpires_at_ms\x18\x06 \x01(\x04\x12\x15\n\rfencing_token\x18\x07 \x01(\x04\x12\x12\n\nrequest_id\x18\x08 \x01(\x0c\x12\x0f\n\x07\x65xpired\x18\t \x01(\x08\x12\r\n\x05stamp\x18\x0f \x01(\x0c\"a\n\x05Lease\x12\x0e\n\x06ttl_ms\x18\x01 \x01(\x04\x12\x0c\n\x04lock\x18\x02 \x01(\t\x12\x13\n\x0bmax_holders\x18\x03 \x01(\r\x12\r\n\x05value\x18\x04 \x01(\t\x12\x16\n\x0evalue_revision\x18\x05 \x01(\x04\"1\n\x05Parts\x12(\n\x05parts\x18\x01 \x03(\x0b\x32\x19.quorumlog.tables.v1.Part\"7\n\x07Records\x12,\n\x07records\x18\x01 \x03(\x0b\x32\x1b.quorumlog.tables.v1.Recordb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!quorumlog/tables/_pb/stored.proto\x12\x1aquorumlog.tables.stored.v1\x1a\"quorumlog/protocol/_pb/table.proto\"\xc6\x01\n\x06Header\x12\x0f\n\x07time_ms\x18\x01 \x01(\x04\x12\x0e\n\x06number\x18\x02 \x01(\r\x12\x18\n\x10\x63reated_revision\x18\x03 \x01(\x04\x12\x10\n\x08previous\x18\x04 \x01(\x04\x12\r\n\x05lease\x18\x05 \x01(\x04\x12\x15\n\rexpires_at_ms\x18\x06 \x01(\x04\x12\x15\n\rfencing_token\x18\x07 \x01(\x04\x12\x12\n\nrequest_id\x18\x08 \x01(\x0c\x12\x0f\n\x07\x65xpired\x18\t \x01(\x08\x12\r\n\x05stamp\x18\x0f \x01(\x0c\"a\n\x05Lease\x12\x0e\n\x06ttl_ms\x18\x01 \x01(\x04\x12\x0c\n\x04lock\x18\x02 \x01(\t\x12\x13\n\x0bmax_holders\x18\x03 \x01(\r\x12\r\n\x05value\x18\x04 \x01(\t\x12\x16\n\x0evalue_revision\x18\x05 \x01(\x04\"1\n\x05Parts\x12(\n\x05parts\x18\x01 \x03(\x0b\x32\x19.quorumlog.tables.v1.Part\"7\n\x07Records\x12,\n\x07records\x18\x01 \x03(\x0b\x32\x1b.quorumlog.tables.v1.Recordb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'quorumlog.tables._pb.stored_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_HEADER']._serialized_start=100
-  _globals['_HEADER']._serialized_end=298
-  _globals['_LEASE']._serialized_start=300
-  _globals['_LEASE']._serialized_end=397
-  _globals['_PARTS']._serialized_start=399
-  _globals['_PARTS']._serialized_end=448
-  _globals['_RECORDS']._serialized_start=450
-  _globals['_RECORDS']._serialized_end=505
+  _globals['_HEADER']._serialized_start=102
+  _globals['_HEADER']._serialized_end=300
+  _globals['_LEASE']._serialized_start=302
+  _globals['_LEASE']._serialized_end=399
+  _globals['_PARTS']._serialized_start=401
+  _globals['_PARTS']._serialized_end=450
+  _globals['_RECORDS']._serialized_start=452
+  _globals['_RECORDS']._serialized_end=507
 # @@protoc_insertion_point(module_scope)

@@ -129,7 +129,8 @@ class _Epoch(NamedTuple):
 class KnownEpochs:
     """The leader epoch of each partition that a caller writes to.
 
-    An attempt names an epoch, and is valid only in that one (:mod:`quorumlog.leader_epochs`).
+    An attempt names an epoch, and is valid only in that one
+    (:mod:`quorumlog.protocol.leader_epochs`).
     """
 
     def __init__(self) -> None:

@@ -3,7 +3,7 @@
 import grpc
 import warnings
 
-from quorumlog.api._pb import plain_pb2 as quorumlog_dot_api_dot___pb_dot_plain__pb2
+from quorumlog.protocol._pb import plain_pb2 as quorumlog_dot_protocol_dot___pb_dot_plain__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
 GRPC_VERSION = grpc.__version__
@@ -18,7 +18,7 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + ' but the generated code in quorumlog/api/_pb/plain_pb2_grpc.py depends on'
+        + ' but the generated code in quorumlog/protocol/_pb/plain_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
@@ -36,18 +36,18 @@ class RecordsStub(object):
         """
         self.Append = channel.unary_unary(
                 '/quorumlog.v1.Records/Append',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_plain__pb2.AppendRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_plain__pb2.AppendResponse.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_plain__pb2.AppendRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_plain__pb2.AppendResponse.FromString,
                 _registered_method=True)
         self.Read = channel.unary_stream(
                 '/quorumlog.v1.Records/Read',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_plain__pb2.ReadRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_plain__pb2.ReadResponse.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_plain__pb2.ReadRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_plain__pb2.ReadResponse.FromString,
                 _registered_method=True)
         self.NewProducer = channel.unary_unary(
                 '/quorumlog.v1.Records/NewProducer',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_plain__pb2.NewProducerRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_plain__pb2.NewProducerResponse.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_plain__pb2.NewProducerRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_plain__pb2.NewProducerResponse.FromString,
                 _registered_method=True)
 
 
@@ -77,18 +77,18 @@ def add_RecordsServicer_to_server(servicer, server):
     rpc_method_handlers = {
             'Append': grpc.unary_unary_rpc_method_handler(
                     servicer.Append,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_plain__pb2.AppendRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_plain__pb2.AppendResponse.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_plain__pb2.AppendRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_plain__pb2.AppendResponse.SerializeToString,
             ),
             'Read': grpc.unary_stream_rpc_method_handler(
                     servicer.Read,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_plain__pb2.ReadRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_plain__pb2.ReadResponse.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_plain__pb2.ReadRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_plain__pb2.ReadResponse.SerializeToString,
             ),
             'NewProducer': grpc.unary_unary_rpc_method_handler(
                     servicer.NewProducer,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_plain__pb2.NewProducerRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_plain__pb2.NewProducerResponse.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_plain__pb2.NewProducerRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_plain__pb2.NewProducerResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -116,8 +116,8 @@ class Records(object):
             request,
             target,
             '/quorumlog.v1.Records/Append',
-            quorumlog_dot_api_dot___pb_dot_plain__pb2.AppendRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_plain__pb2.AppendResponse.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_plain__pb2.AppendRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_plain__pb2.AppendResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -143,8 +143,8 @@ class Records(object):
             request,
             target,
             '/quorumlog.v1.Records/Read',
-            quorumlog_dot_api_dot___pb_dot_plain__pb2.ReadRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_plain__pb2.ReadResponse.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_plain__pb2.ReadRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_plain__pb2.ReadResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -170,8 +170,8 @@ class Records(object):
             request,
             target,
             '/quorumlog.v1.Records/NewProducer',
-            quorumlog_dot_api_dot___pb_dot_plain__pb2.NewProducerRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_plain__pb2.NewProducerResponse.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_plain__pb2.NewProducerRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_plain__pb2.NewProducerResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -3,7 +3,7 @@
 A leader epoch is a Raft term, or a part of one. An attempt names an epoch, and is carried out only
 in that one. So when an epoch has ended, each of its attempts is in the log or never will be.
 Each caller has epochs of its own. Otherwise one that ends them often would keep a distant one from
-ever naming the current epoch. :mod:`quorumlog.doubt` has the side of the caller.
+ever naming the current epoch. :mod:`quorumlog.protocol.doubt` has the side of the caller.
 """
 
 from typing import Final, NamedTuple

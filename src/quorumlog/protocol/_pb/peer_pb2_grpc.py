@@ -3,7 +3,7 @@
 import grpc
 import warnings
 
-from quorumlog.api._pb import peer_pb2 as quorumlog_dot_api_dot___pb_dot_peer__pb2
+from quorumlog.protocol._pb import peer_pb2 as quorumlog_dot_protocol_dot___pb_dot_peer__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
 GRPC_VERSION = grpc.__version__
@@ -18,7 +18,7 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + ' but the generated code in quorumlog/api/_pb/peer_pb2_grpc.py depends on'
+        + ' but the generated code in quorumlog/protocol/_pb/peer_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
@@ -36,73 +36,73 @@ class PeerStub(object):
         """
         self.Announce = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/Announce',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.Hello.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.HelloReply.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.Hello.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.HelloReply.FromString,
                 _registered_method=True)
         self.BootstrapPrepare = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/BootstrapPrepare',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapProposal.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapProposal.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
                 _registered_method=True)
         self.BootstrapDecide = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/BootstrapDecide',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapProposal.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapProposal.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
                 _registered_method=True)
         self.BootstrapAbort = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/BootstrapAbort',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapProposal.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapProposal.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
                 _registered_method=True)
         self.BootstrapStatus = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/BootstrapStatus',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapQuery.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapQuery.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
                 _registered_method=True)
         self.Join = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/Join',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.JoinRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.JoinReply.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.JoinRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.JoinReply.FromString,
                 _registered_method=True)
         self.RequireLevel = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/RequireLevel',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.RequireLevelRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.RequireLevelReply.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.RequireLevelRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.RequireLevelReply.FromString,
                 _registered_method=True)
         self.Propose = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/Propose',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ProposeRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ProposeReply.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProposeRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProposeReply.FromString,
                 _registered_method=True)
         self.Replacements = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/Replacements',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ReplacementsRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ReplacementsReply.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplacementsRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplacementsReply.FromString,
                 _registered_method=True)
         self.Identify = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/Identify',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.IdentifyRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.Introduction.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.IdentifyRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.Introduction.FromString,
                 _registered_method=True)
         self.LedGroups = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/LedGroups',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.LedGroupsRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.LedGroupsReply.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.LedGroupsRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.LedGroupsReply.FromString,
                 _registered_method=True)
         self.ReplicaStates = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/ReplicaStates',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ReplicaStatesRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ReplicaStatesReply.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplicaStatesRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplicaStatesReply.FromString,
                 _registered_method=True)
         self.Backlogs = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/Backlogs',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BacklogsRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BacklogsReply.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BacklogsRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BacklogsReply.FromString,
                 _registered_method=True)
         self.Problems = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/Problems',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ProblemsRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ProblemsReply.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProblemsRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProblemsReply.FromString,
                 _registered_method=True)
 
 
@@ -199,73 +199,73 @@ def add_PeerServicer_to_server(servicer, server):
     rpc_method_handlers = {
             'Announce': grpc.unary_unary_rpc_method_handler(
                     servicer.Announce,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.Hello.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.HelloReply.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.Hello.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.HelloReply.SerializeToString,
             ),
             'BootstrapPrepare': grpc.unary_unary_rpc_method_handler(
                     servicer.BootstrapPrepare,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapProposal.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapReply.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapProposal.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapReply.SerializeToString,
             ),
             'BootstrapDecide': grpc.unary_unary_rpc_method_handler(
                     servicer.BootstrapDecide,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapProposal.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapReply.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapProposal.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapReply.SerializeToString,
             ),
             'BootstrapAbort': grpc.unary_unary_rpc_method_handler(
                     servicer.BootstrapAbort,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapProposal.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapReply.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapProposal.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapReply.SerializeToString,
             ),
             'BootstrapStatus': grpc.unary_unary_rpc_method_handler(
                     servicer.BootstrapStatus,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapQuery.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapReply.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapQuery.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapReply.SerializeToString,
             ),
             'Join': grpc.unary_unary_rpc_method_handler(
                     servicer.Join,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.JoinRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.JoinReply.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.JoinRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.JoinReply.SerializeToString,
             ),
             'RequireLevel': grpc.unary_unary_rpc_method_handler(
                     servicer.RequireLevel,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.RequireLevelRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.RequireLevelReply.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.RequireLevelRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.RequireLevelReply.SerializeToString,
             ),
             'Propose': grpc.unary_unary_rpc_method_handler(
                     servicer.Propose,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ProposeRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ProposeReply.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProposeRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProposeReply.SerializeToString,
             ),
             'Replacements': grpc.unary_unary_rpc_method_handler(
                     servicer.Replacements,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ReplacementsRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ReplacementsReply.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplacementsRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplacementsReply.SerializeToString,
             ),
             'Identify': grpc.unary_unary_rpc_method_handler(
                     servicer.Identify,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.IdentifyRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.Introduction.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.IdentifyRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.Introduction.SerializeToString,
             ),
             'LedGroups': grpc.unary_unary_rpc_method_handler(
                     servicer.LedGroups,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.LedGroupsRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.LedGroupsReply.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.LedGroupsRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.LedGroupsReply.SerializeToString,
             ),
             'ReplicaStates': grpc.unary_unary_rpc_method_handler(
                     servicer.ReplicaStates,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ReplicaStatesRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ReplicaStatesReply.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplicaStatesRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplicaStatesReply.SerializeToString,
             ),
             'Backlogs': grpc.unary_unary_rpc_method_handler(
                     servicer.Backlogs,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BacklogsRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.BacklogsReply.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BacklogsRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BacklogsReply.SerializeToString,
             ),
             'Problems': grpc.unary_unary_rpc_method_handler(
                     servicer.Problems,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ProblemsRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_peer__pb2.ProblemsReply.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProblemsRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProblemsReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -293,8 +293,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/Announce',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.Hello.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.HelloReply.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.Hello.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.HelloReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -320,8 +320,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/BootstrapPrepare',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapProposal.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapProposal.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -347,8 +347,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/BootstrapDecide',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapProposal.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapProposal.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -374,8 +374,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/BootstrapAbort',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapProposal.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapProposal.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -401,8 +401,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/BootstrapStatus',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapQuery.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapQuery.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BootstrapReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -428,8 +428,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/Join',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.JoinRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.JoinReply.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.JoinRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.JoinReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -455,8 +455,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/RequireLevel',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.RequireLevelRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.RequireLevelReply.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.RequireLevelRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.RequireLevelReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -482,8 +482,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/Propose',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.ProposeRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.ProposeReply.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProposeRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProposeReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -509,8 +509,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/Replacements',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.ReplacementsRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.ReplacementsReply.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplacementsRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplacementsReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -536,8 +536,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/Identify',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.IdentifyRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.Introduction.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.IdentifyRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.Introduction.FromString,
             options,
             channel_credentials,
             insecure,
@@ -563,8 +563,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/LedGroups',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.LedGroupsRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.LedGroupsReply.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.LedGroupsRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.LedGroupsReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -590,8 +590,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/ReplicaStates',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.ReplicaStatesRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.ReplicaStatesReply.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplicaStatesRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplicaStatesReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -617,8 +617,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/Backlogs',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.BacklogsRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.BacklogsReply.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BacklogsRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BacklogsReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -644,8 +644,8 @@ class Peer(object):
             request,
             target,
             '/quorumlog.peer.v1.Peer/Problems',
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.ProblemsRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_peer__pb2.ProblemsReply.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProblemsRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProblemsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from quorumlog.errors import InvalidArgument, RecordTooLarge
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES
 
 MAX_KEY_BYTES: Final = 1024

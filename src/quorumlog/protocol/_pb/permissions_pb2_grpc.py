@@ -3,7 +3,7 @@
 import grpc
 import warnings
 
-from quorumlog.api._pb import permissions_pb2 as quorumlog_dot_api_dot___pb_dot_permissions__pb2
+from quorumlog.protocol._pb import permissions_pb2 as quorumlog_dot_protocol_dot___pb_dot_permissions__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
 GRPC_VERSION = grpc.__version__
@@ -18,7 +18,7 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + ' but the generated code in quorumlog/api/_pb/permissions_pb2_grpc.py depends on'
+        + ' but the generated code in quorumlog/protocol/_pb/permissions_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
@@ -36,53 +36,53 @@ class PermissionsStub(object):
         """
         self.WhoAmI = channel.unary_unary(
                 '/quorumlog.permissions.v1.Permissions/WhoAmI',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.WhoAmIRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Identity.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.WhoAmIRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Identity.FromString,
                 _registered_method=True)
         self.Decide = channel.unary_unary(
                 '/quorumlog.permissions.v1.Permissions/Decide',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.DecideRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.DecideResponse.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.DecideRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.DecideResponse.FromString,
                 _registered_method=True)
         self.Describe = channel.unary_unary(
                 '/quorumlog.permissions.v1.Permissions/Describe',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.DescribeRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Description.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.DescribeRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Description.FromString,
                 _registered_method=True)
         self.CreateToken = channel.unary_unary(
                 '/quorumlog.permissions.v1.Permissions/CreateToken',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.CreateTokenRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.CreateTokenRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.FromString,
                 _registered_method=True)
         self.RevokeToken = channel.unary_unary(
                 '/quorumlog.permissions.v1.Permissions/RevokeToken',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.RevokeTokenRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.RevokeTokenRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.FromString,
                 _registered_method=True)
         self.AddRules = channel.unary_unary(
                 '/quorumlog.permissions.v1.Permissions/AddRules',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.RulesRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.RulesRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.FromString,
                 _registered_method=True)
         self.RemoveRules = channel.unary_unary(
                 '/quorumlog.permissions.v1.Permissions/RemoveRules',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.RulesRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.RulesRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.FromString,
                 _registered_method=True)
         self.SetSubjectRules = channel.unary_unary(
                 '/quorumlog.permissions.v1.Permissions/SetSubjectRules',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.SetSubjectRulesRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.SetSubjectRulesRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.FromString,
                 _registered_method=True)
         self.SetEnabled = channel.unary_unary(
                 '/quorumlog.permissions.v1.Permissions/SetEnabled',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.SetEnabledRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.SetEnabledRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.FromString,
                 _registered_method=True)
         self.AwaitChange = channel.unary_unary(
                 '/quorumlog.permissions.v1.Permissions/AwaitChange',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.AwaitChangeRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.AwaitChangeResponse.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.AwaitChangeRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.AwaitChangeResponse.FromString,
                 _registered_method=True)
 
 
@@ -155,53 +155,53 @@ def add_PermissionsServicer_to_server(servicer, server):
     rpc_method_handlers = {
             'WhoAmI': grpc.unary_unary_rpc_method_handler(
                     servicer.WhoAmI,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.WhoAmIRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Identity.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.WhoAmIRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Identity.SerializeToString,
             ),
             'Decide': grpc.unary_unary_rpc_method_handler(
                     servicer.Decide,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.DecideRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.DecideResponse.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.DecideRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.DecideResponse.SerializeToString,
             ),
             'Describe': grpc.unary_unary_rpc_method_handler(
                     servicer.Describe,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.DescribeRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Description.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.DescribeRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Description.SerializeToString,
             ),
             'CreateToken': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateToken,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.CreateTokenRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.CreateTokenRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.SerializeToString,
             ),
             'RevokeToken': grpc.unary_unary_rpc_method_handler(
                     servicer.RevokeToken,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.RevokeTokenRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.RevokeTokenRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.SerializeToString,
             ),
             'AddRules': grpc.unary_unary_rpc_method_handler(
                     servicer.AddRules,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.RulesRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.RulesRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.SerializeToString,
             ),
             'RemoveRules': grpc.unary_unary_rpc_method_handler(
                     servicer.RemoveRules,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.RulesRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.RulesRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.SerializeToString,
             ),
             'SetSubjectRules': grpc.unary_unary_rpc_method_handler(
                     servicer.SetSubjectRules,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.SetSubjectRulesRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.SetSubjectRulesRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.SerializeToString,
             ),
             'SetEnabled': grpc.unary_unary_rpc_method_handler(
                     servicer.SetEnabled,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.SetEnabledRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.SetEnabledRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.SerializeToString,
             ),
             'AwaitChange': grpc.unary_unary_rpc_method_handler(
                     servicer.AwaitChange,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.AwaitChangeRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_permissions__pb2.AwaitChangeResponse.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.AwaitChangeRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.AwaitChangeResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -229,8 +229,8 @@ class Permissions(object):
             request,
             target,
             '/quorumlog.permissions.v1.Permissions/WhoAmI',
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.WhoAmIRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.Identity.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.WhoAmIRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Identity.FromString,
             options,
             channel_credentials,
             insecure,
@@ -256,8 +256,8 @@ class Permissions(object):
             request,
             target,
             '/quorumlog.permissions.v1.Permissions/Decide',
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.DecideRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.DecideResponse.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.DecideRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.DecideResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -283,8 +283,8 @@ class Permissions(object):
             request,
             target,
             '/quorumlog.permissions.v1.Permissions/Describe',
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.DescribeRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.Description.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.DescribeRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Description.FromString,
             options,
             channel_credentials,
             insecure,
@@ -310,8 +310,8 @@ class Permissions(object):
             request,
             target,
             '/quorumlog.permissions.v1.Permissions/CreateToken',
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.CreateTokenRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.CreateTokenRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.FromString,
             options,
             channel_credentials,
             insecure,
@@ -337,8 +337,8 @@ class Permissions(object):
             request,
             target,
             '/quorumlog.permissions.v1.Permissions/RevokeToken',
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.RevokeTokenRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.RevokeTokenRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.FromString,
             options,
             channel_credentials,
             insecure,
@@ -364,8 +364,8 @@ class Permissions(object):
             request,
             target,
             '/quorumlog.permissions.v1.Permissions/AddRules',
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.RulesRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.RulesRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.FromString,
             options,
             channel_credentials,
             insecure,
@@ -391,8 +391,8 @@ class Permissions(object):
             request,
             target,
             '/quorumlog.permissions.v1.Permissions/RemoveRules',
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.RulesRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.RulesRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.FromString,
             options,
             channel_credentials,
             insecure,
@@ -418,8 +418,8 @@ class Permissions(object):
             request,
             target,
             '/quorumlog.permissions.v1.Permissions/SetSubjectRules',
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.SetSubjectRulesRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.SetSubjectRulesRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.FromString,
             options,
             channel_credentials,
             insecure,
@@ -445,8 +445,8 @@ class Permissions(object):
             request,
             target,
             '/quorumlog.permissions.v1.Permissions/SetEnabled',
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.SetEnabledRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.Changed.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.SetEnabledRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.Changed.FromString,
             options,
             channel_credentials,
             insecure,
@@ -472,8 +472,8 @@ class Permissions(object):
             request,
             target,
             '/quorumlog.permissions.v1.Permissions/AwaitChange',
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.AwaitChangeRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_permissions__pb2.AwaitChangeResponse.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.AwaitChangeRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_permissions__pb2.AwaitChangeResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -1,7 +1,7 @@
 """What the result of a command says about earlier attempts of the same command."""
 
 from quorumlog.errors import OutcomeUnknown
-from quorumlog.tables._pb import table_pb2 as pb
+from quorumlog.protocol._pb import table_pb2 as pb
 
 
 def is_refusal(command: pb.Command, result: pb.Result) -> bool:

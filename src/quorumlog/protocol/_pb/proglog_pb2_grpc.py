@@ -3,7 +3,7 @@
 import grpc
 import warnings
 
-from quorumlog.api._pb import proglog_pb2 as quorumlog_dot_api_dot___pb_dot_proglog__pb2
+from quorumlog.protocol._pb import proglog_pb2 as quorumlog_dot_protocol_dot___pb_dot_proglog__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
 GRPC_VERSION = grpc.__version__
@@ -18,7 +18,7 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + ' but the generated code in quorumlog/api/_pb/proglog_pb2_grpc.py depends on'
+        + ' but the generated code in quorumlog/protocol/_pb/proglog_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
@@ -36,28 +36,28 @@ class LogStub(object):
         """
         self.Produce = channel.unary_unary(
                 '/log.v1.Log/Produce',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
                 _registered_method=True)
         self.Consume = channel.unary_unary(
                 '/log.v1.Log/Consume',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ConsumeRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ConsumeResponse.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeResponse.FromString,
                 _registered_method=True)
         self.ConsumeStream = channel.unary_stream(
                 '/log.v1.Log/ConsumeStream',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ConsumeRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ConsumeResponse.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeResponse.FromString,
                 _registered_method=True)
         self.ProduceStream = channel.stream_stream(
                 '/log.v1.Log/ProduceStream',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
                 _registered_method=True)
         self.GetServers = channel.unary_unary(
                 '/log.v1.Log/GetServers',
-                request_serializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.GetServersRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.GetServersResponse.FromString,
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersResponse.FromString,
                 _registered_method=True)
 
 
@@ -99,28 +99,28 @@ def add_LogServicer_to_server(servicer, server):
     rpc_method_handlers = {
             'Produce': grpc.unary_unary_rpc_method_handler(
                     servicer.Produce,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ProduceRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ProduceResponse.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.SerializeToString,
             ),
             'Consume': grpc.unary_unary_rpc_method_handler(
                     servicer.Consume,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ConsumeRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ConsumeResponse.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeResponse.SerializeToString,
             ),
             'ConsumeStream': grpc.unary_stream_rpc_method_handler(
                     servicer.ConsumeStream,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ConsumeRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ConsumeResponse.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeResponse.SerializeToString,
             ),
             'ProduceStream': grpc.stream_stream_rpc_method_handler(
                     servicer.ProduceStream,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ProduceRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.ProduceResponse.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.SerializeToString,
             ),
             'GetServers': grpc.unary_unary_rpc_method_handler(
                     servicer.GetServers,
-                    request_deserializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.GetServersRequest.FromString,
-                    response_serializer=quorumlog_dot_api_dot___pb_dot_proglog__pb2.GetServersResponse.SerializeToString,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -148,8 +148,8 @@ class Log(object):
             request,
             target,
             '/log.v1.Log/Produce',
-            quorumlog_dot_api_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -175,8 +175,8 @@ class Log(object):
             request,
             target,
             '/log.v1.Log/Consume',
-            quorumlog_dot_api_dot___pb_dot_proglog__pb2.ConsumeRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_proglog__pb2.ConsumeResponse.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -202,8 +202,8 @@ class Log(object):
             request,
             target,
             '/log.v1.Log/ConsumeStream',
-            quorumlog_dot_api_dot___pb_dot_proglog__pb2.ConsumeRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_proglog__pb2.ConsumeResponse.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -229,8 +229,8 @@ class Log(object):
             request_iterator,
             target,
             '/log.v1.Log/ProduceStream',
-            quorumlog_dot_api_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -256,8 +256,8 @@ class Log(object):
             request,
             target,
             '/log.v1.Log/GetServers',
-            quorumlog_dot_api_dot___pb_dot_proglog__pb2.GetServersRequest.SerializeToString,
-            quorumlog_dot_api_dot___pb_dot_proglog__pb2.GetServersResponse.FromString,
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersResponse.FromString,
             options,
             channel_credentials,
             insecure,
