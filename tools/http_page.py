@@ -5,10 +5,10 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any
 
-from quorumlog.http_api.errors import STATUSES
-from quorumlog.http_api.parameters import FORM, LIMIT, Parameter
-from quorumlog.http_api.route import Route
-from quorumlog.http_api.routes import ROUTES
+from quorumlog.http.errors import STATUSES
+from quorumlog.http.parameters import FORM, LIMIT, Parameter
+from quorumlog.http.route import Route
+from quorumlog.http.routes import ROUTES
 
 PAGE = Path(__file__).parents[1] / "docs" / "reference" / "http.md"
 

@@ -21,7 +21,7 @@ from quorumlog.api.call_rules import (
     Need,
 )
 from quorumlog.api.needs import permission_of
-from quorumlog.http_api.routes import ROUTES
+from quorumlog.http.routes import ROUTES
 from quorumlog.protocol.names import QUEUE_TABLE
 
 PAGE: Final = Path(__file__).parent.parent / "docs" / "reference" / "permissions.md"

@@ -9,7 +9,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 from structlog.testing import capture_logs
 
-from quorumlog.console import files
+from quorumlog.http.console import files
 from quorumlog.node.http_port import console_url
 from support.scrapes import get, node_in
 

@@ -8,14 +8,14 @@ from fuzz.target import Target, expect
 from quorumlog.client.documents import as_base64, record_document
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import InvalidArgument
-from quorumlog.http_api import cursors
-from quorumlog.http_api.bodies import lines_of, records_of
-from quorumlog.http_api.errors import error_response
-from quorumlog.http_api.json_input import documents
-from quorumlog.http_api.origins import check_host, check_origin
-from quorumlog.http_api.parameters import given_in_query, parse_all, parse_body
-from quorumlog.http_api.responses import encode
-from quorumlog.http_api.routes import ROUTES
+from quorumlog.http import cursors
+from quorumlog.http.bodies import lines_of, records_of
+from quorumlog.http.errors import error_response
+from quorumlog.http.json_input import documents
+from quorumlog.http.origins import check_host, check_origin
+from quorumlog.http.parameters import given_in_query, parse_all, parse_body
+from quorumlog.http.responses import encode
+from quorumlog.http.routes import ROUTES
 from quorumlog.log.records import encode_record
 from quorumlog.net.http_server.messages import Refusal
 from quorumlog.net.http_server.preconditions import Preconditions

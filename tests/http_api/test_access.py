@@ -11,8 +11,8 @@ from quorumlog import AsyncClient, ConfigError, NodeConfig, Rule, Unauthenticate
 from quorumlog.api.call_rules import RULES
 from quorumlog.api.gate import Gate
 from quorumlog.broker.metadata.capacity import PartitionCapacity
-from quorumlog.http_api.routes import ROUTES
-from quorumlog.http_api.sessions import Pool
+from quorumlog.http.routes import ROUTES
+from quorumlog.http.sessions import Pool
 from quorumlog.net.http_server.messages import Refusal, Request
 from quorumlog.node.http_access import HttpAccess
 from quorumlog.testing.ports import reserve_port, text_of

@@ -8,7 +8,7 @@ import pytest
 import pytest_asyncio
 
 from quorumlog import AsyncClient
-from quorumlog.http_api.routes import ROUTES
+from quorumlog.http.routes import ROUTES
 from support.http_calls import Api
 from support.scrapes import node_in
 

@@ -16,8 +16,8 @@ from quorumlog import AsyncClient, InvalidArgument, NotLeader, OutcomeUnknown, P
 from quorumlog.cli.main import run
 from quorumlog.client.fetch_calls import FetchCalls
 from quorumlog.client.keyed import KeyedCalls
-from quorumlog.http_api import events, limits, reading
-from quorumlog.http_api.routes import ROUTES, reads
+from quorumlog.http import events, limits, reading
+from quorumlog.http.routes import ROUTES, reads
 from quorumlog.net.http_server.capacity import Memory
 from quorumlog.runtime.time_slices import SharedTimeSlices
 from support.http_calls import Api

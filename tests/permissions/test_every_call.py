@@ -10,7 +10,7 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from quorumlog import PermissionDenied, Rule, Unauthenticated
 from quorumlog.api.call_rules import MISSING_TOPIC, RULES, SOME_TOPIC, Callers, rule_of
 from quorumlog.api.needs import permission_of
-from quorumlog.http_api.routes import ROUTES
+from quorumlog.http.routes import ROUTES
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from, error_from_rpc
 from quorumlog.net.tcp_streams.handshake import METADATA_KEY

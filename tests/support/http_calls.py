@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 import h11
 from jsonschema import Draft202012Validator
 
-from quorumlog.http_api.openapi import describe
-from quorumlog.http_api.routes import ROUTES
+from quorumlog.http.openapi import describe
+from quorumlog.http.routes import ROUTES
 from quorumlog.net.addresses import parse_address
 
 

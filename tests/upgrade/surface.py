@@ -193,7 +193,8 @@ def _enums(owner: FileDescriptor | Descriptor) -> Iterator[tuple[str, Any]]:
 
 def _http() -> Iterator[tuple[str, Any]]:
     """Routes, their parameters, and the members of their JSON, which ``--json`` has too."""
-    routes, openapi = _module("quorumlog.http_api.routes"), _module("quorumlog.http_api.openapi")
+    package = "quorumlog." + ("http" if _module("quorumlog.http") else "http_api")
+    routes, openapi = _module(f"{package}.routes"), _module(f"{package}.openapi")
     if routes is None or openapi is None:
         return
     described = openapi.describe(routes.ROUTES)

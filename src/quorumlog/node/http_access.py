@@ -5,7 +5,7 @@ from http import HTTPStatus
 from quorumlog.api.callers import Credentials, credentials_of_http
 from quorumlog.api.gate import Gate
 from quorumlog.errors import Unauthenticated
-from quorumlog.http_api.origins import check_host, check_origin
+from quorumlog.http.origins import check_host, check_origin
 from quorumlog.net.addresses import is_loopback, parse_address
 from quorumlog.net.http_server.messages import Refusal, Request
 from quorumlog.node.config import HTTP_AUTO, HTTP_OFF, NodeConfig

@@ -7,9 +7,9 @@ from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.console import files as console
 from quorumlog.errors import AddressInUse, QuorumlogError
-from quorumlog.http_api.errors import error_response
+from quorumlog.http.console import files as console
+from quorumlog.http.errors import error_response
 from quorumlog.net.addresses import is_wildcard, listening_socket, parse_address
 from quorumlog.net.http_server.messages import Handler, Request, Response, text_response
 from quorumlog.net.http_server.preconditions import Preconditions
@@ -19,7 +19,7 @@ from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import CONTENT_TYPE
 
 if TYPE_CHECKING:
-    from quorumlog.http_api.gateway import Gateway
+    from quorumlog.http.gateway import Gateway
 
 DEFAULT_PORT: Final = 7480
 

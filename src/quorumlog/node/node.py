@@ -83,7 +83,7 @@ from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 if TYPE_CHECKING:
     from quorumlog.client.transport import Connector
-    from quorumlog.http_api.gateway import Gateway
+    from quorumlog.http.gateway import Gateway
 
 _log = get_logger(__name__)
 
@@ -349,8 +349,8 @@ class Node:
         async def new_gateway() -> "Gateway":
             # At the first request, because most nodes never get one. In a thread, because the
             # import takes as long as several heartbeats.
-            await worker.run(lambda: import_module("quorumlog.http_api.gateway"))
-            from quorumlog.http_api.gateway import Gateway
+            await worker.run(lambda: import_module("quorumlog.http.gateway"))
+            from quorumlog.http.gateway import Gateway
             from quorumlog.node.own_clients import OwnClients
 
             config = self.config

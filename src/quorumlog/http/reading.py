@@ -12,10 +12,10 @@ from typing import Final, NamedTuple, Self
 from quorumlog.client.fetch_calls import Page, fetch_request
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import InvalidArgument, OffsetOutOfRange
-from quorumlog.http_api.cursors import ReadCursor
-from quorumlog.http_api.limits import MAX_READ_PARTITIONS
-from quorumlog.http_api.parameters import TOPIC, BeforeEnd
-from quorumlog.http_api.route import Call
+from quorumlog.http.cursors import ReadCursor
+from quorumlog.http.limits import MAX_READ_PARTITIONS
+from quorumlog.http.parameters import TOPIC, BeforeEnd
+from quorumlog.http.route import Call
 from quorumlog.log.batch import CODEC_NONE
 from quorumlog.log.records import decode_records
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId

@@ -9,10 +9,10 @@ from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination import AsyncTable, Change, Holder
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import NotFound, TopicRecreated, UnknownTopic
-from quorumlog.http_api import events, schemas
-from quorumlog.http_api.cursors import WATCH_CURSOR, WatchCursor
-from quorumlog.http_api.etags import commit_if, etag_of
-from quorumlog.http_api.parameters import (
+from quorumlog.http import events, schemas
+from quorumlog.http.cursors import WATCH_CURSOR, WatchCursor
+from quorumlog.http.etags import commit_if, etag_of
+from quorumlog.http.parameters import (
     FENCING_TOKEN,
     FORM,
     LIMIT,
@@ -26,9 +26,9 @@ from quorumlog.http_api.parameters import (
     seconds,
     with_default,
 )
-from quorumlog.http_api.responses import BINARY, Page, encode, json_response, raw_response
-from quorumlog.http_api.route import Call, route
-from quorumlog.http_api.schemas import (
+from quorumlog.http.responses import BINARY, Page, encode, json_response, raw_response
+from quorumlog.http.route import Call, route
+from quorumlog.http.schemas import (
     BOOLEAN,
     INTEGER,
     STRING,
@@ -37,7 +37,7 @@ from quorumlog.http_api.schemas import (
     nullable,
     object_of,
 )
-from quorumlog.http_api.topic_lists import table_names
+from quorumlog.http.topic_lists import table_names
 from quorumlog.net.http_server.messages import Response
 from quorumlog.net.http_server.preconditions import ETAG
 from quorumlog.protocol._pb import table_pb2 as pb

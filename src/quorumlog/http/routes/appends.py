@@ -14,10 +14,10 @@ from quorumlog.errors import (
     RecordTooLarge,
     TopicRecreated,
 )
-from quorumlog.http_api import schemas
-from quorumlog.http_api.bodies import MAX_RECORDS, lines_of, records_of
-from quorumlog.http_api.limits import CALL_TIMEOUT_S
-from quorumlog.http_api.parameters import (
+from quorumlog.http import schemas
+from quorumlog.http.bodies import MAX_RECORDS, lines_of, records_of
+from quorumlog.http.limits import CALL_TIMEOUT_S
+from quorumlog.http.parameters import (
     BYTES,
     PARTITION_NUMBER,
     TOPIC,
@@ -26,9 +26,9 @@ from quorumlog.http_api.parameters import (
     optional,
     repeated,
 )
-from quorumlog.http_api.responses import BINARY, JSON
-from quorumlog.http_api.route import Call, route
-from quorumlog.http_api.schemas import INTEGER, STRING, array_of, map_of, nullable, object_of
+from quorumlog.http.responses import BINARY, JSON
+from quorumlog.http.route import Call, route
+from quorumlog.http.schemas import INTEGER, STRING, array_of, map_of, nullable, object_of
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.types import RecordData
 

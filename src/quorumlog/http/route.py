@@ -11,11 +11,11 @@ from urllib.parse import unquote_to_bytes
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.documents import BytesMember, Document, as_base64, text_or_base64
 from quorumlog.client.routes import TopicLayout
-from quorumlog.http_api.events import Events
-from quorumlog.http_api.limits import CALL_TIMEOUT_S, MAX_MEMBERS_BYTES, Quotas
-from quorumlog.http_api.parameters import ENCODING, MAX_VALUE_BYTES, Given, Parameter
-from quorumlog.http_api.schemas import Schema
-from quorumlog.http_api.sessions import Session
+from quorumlog.http.events import Events
+from quorumlog.http.limits import CALL_TIMEOUT_S, MAX_MEMBERS_BYTES, Quotas
+from quorumlog.http.parameters import ENCODING, MAX_VALUE_BYTES, Given, Parameter
+from quorumlog.http.schemas import Schema
+from quorumlog.http.sessions import Session
 from quorumlog.net.http_server.messages import Request
 from quorumlog.net.http_server.preconditions import Preconditions
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId

@@ -8,10 +8,10 @@ from typing import Final, NoReturn
 from quorumlog.client.documents import Document, record_document
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import InvalidArgument, NotFound, OffsetOutOfRange
-from quorumlog.http_api import events
-from quorumlog.http_api.cursors import READ_CURSOR
-from quorumlog.http_api.limits import MAX_WAIT_S, REQUEST_TIMEOUT_S
-from quorumlog.http_api.parameters import (
+from quorumlog.http import events
+from quorumlog.http.cursors import READ_CURSOR
+from quorumlog.http.limits import MAX_WAIT_S, REQUEST_TIMEOUT_S
+from quorumlog.http.parameters import (
     BYTES,
     FORM,
     LIMIT,
@@ -28,10 +28,10 @@ from quorumlog.http_api.parameters import (
     seconds,
     with_default,
 )
-from quorumlog.http_api.reading import Reading
-from quorumlog.http_api.responses import PAGE_BYTES, Page, raw_response
-from quorumlog.http_api.route import Call, route
-from quorumlog.http_api.schemas import (
+from quorumlog.http.reading import Reading
+from quorumlog.http.responses import PAGE_BYTES, Page, raw_response
+from quorumlog.http.route import Call, route
+from quorumlog.http.schemas import (
     BOOLEAN,
     INTEGER,
     RECORD,

@@ -6,12 +6,12 @@ from typing import Any, Final
 
 import quorumlog
 from quorumlog.client.documents import Document
-from quorumlog.http_api import schemas
-from quorumlog.http_api.events import EVENT_STREAM
-from quorumlog.http_api.parameters import RAW, Parameter
-from quorumlog.http_api.responses import BINARY, JSON
-from quorumlog.http_api.route import KEY, Route
-from quorumlog.http_api.schemas import Schema
+from quorumlog.http import schemas
+from quorumlog.http.events import EVENT_STREAM
+from quorumlog.http.parameters import RAW, Parameter
+from quorumlog.http.responses import BINARY, JSON
+from quorumlog.http.route import KEY, Route
+from quorumlog.http.schemas import Schema
 from quorumlog.net.http_server.preconditions import ETAG, IF_MATCH, IF_NONE_MATCH
 
 _ABOUT: Final = (

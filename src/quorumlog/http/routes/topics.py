@@ -8,11 +8,11 @@ from quorumlog.client.documents import Document
 from quorumlog.client.exact_offsets import with_exact_offsets
 from quorumlog.client.models import TopicInfo, topic_info
 from quorumlog.errors import InvalidArgument
-from quorumlog.http_api.limits import MAX_READ_PARTITIONS
-from quorumlog.http_api.parameters import FLAG, TEXT, TOPIC, Kind, flag, integer, optional
-from quorumlog.http_api.responses import Page, json_response
-from quorumlog.http_api.route import Call, route
-from quorumlog.http_api.schemas import (
+from quorumlog.http.limits import MAX_READ_PARTITIONS
+from quorumlog.http.parameters import FLAG, TEXT, TOPIC, Kind, flag, integer, optional
+from quorumlog.http.responses import Page, json_response
+from quorumlog.http.route import Call, route
+from quorumlog.http.schemas import (
     DELETED,
     INTEGER,
     STRING,
@@ -21,7 +21,7 @@ from quorumlog.http_api.schemas import (
     object_of,
     schema_of,
 )
-from quorumlog.http_api.topic_lists import all_topics
+from quorumlog.http.topic_lists import all_topics
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.names import is_internal_table
 from quorumlog.protocol.topic_id import TopicId, text_of

@@ -4,9 +4,9 @@ from typing import Final
 
 from quorumlog.client.documents import record_document
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.http_api import schemas
-from quorumlog.http_api.cursors import KEY_CURSOR, KeyCursor
-from quorumlog.http_api.parameters import (
+from quorumlog.http import schemas
+from quorumlog.http.cursors import KEY_CURSOR, KeyCursor
+from quorumlog.http.parameters import (
     BYTES,
     ENCODING,
     FENCING_TOKEN,
@@ -19,10 +19,10 @@ from quorumlog.http_api.parameters import (
     optional,
     required,
 )
-from quorumlog.http_api.responses import BINARY, Page
-from quorumlog.http_api.route import Call, route
-from quorumlog.http_api.routes.appends import HEADERS, IDEMPOTENCY_KEY, headers_of, request_id
-from quorumlog.http_api.schemas import (
+from quorumlog.http.responses import BINARY, Page
+from quorumlog.http.route import Call, route
+from quorumlog.http.routes.appends import HEADERS, IDEMPOTENCY_KEY, headers_of, request_id
+from quorumlog.http.schemas import (
     BOOLEAN,
     INTEGER,
     RECORD,

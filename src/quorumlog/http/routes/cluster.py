@@ -5,12 +5,12 @@ from typing import Final
 from quorumlog.client.documents import members_document
 from quorumlog.client.models import ClusterInfo, GossipMemberInfo, NodeInfo
 from quorumlog.errors import InvalidArgument
-from quorumlog.http_api.json_input import documents
-from quorumlog.http_api.openapi import body_schema
-from quorumlog.http_api.parameters import TEXT, parse_object, required
-from quorumlog.http_api.responses import JSON
-from quorumlog.http_api.route import Call, route
-from quorumlog.http_api.schemas import STRING, array_of, enum, extended, nullable, schema_of
+from quorumlog.http.json_input import documents
+from quorumlog.http.openapi import body_schema
+from quorumlog.http.parameters import TEXT, parse_object, required
+from quorumlog.http.responses import JSON
+from quorumlog.http.route import Call, route
+from quorumlog.http.schemas import STRING, array_of, enum, extended, nullable, schema_of
 from quorumlog.permissions.answers import Decision, Identity
 
 # These are low, because a caller needs no credentials.

@@ -5,9 +5,9 @@ Each begins with the id of its topic, because its place means nothing in a later
 
 from typing import Final, NamedTuple
 
-from quorumlog.http_api.limits import MAX_READ_PARTITIONS
-from quorumlog.http_api.parameters import PARTITION_NUMBER, Kind, integer
-from quorumlog.http_api.schemas import STRING
+from quorumlog.http.limits import MAX_READ_PARTITIONS
+from quorumlog.http.parameters import PARTITION_NUMBER, Kind, integer
+from quorumlog.http.schemas import STRING
 from quorumlog.protocol.topic_id import TopicId, parse_topic_id, text_of
 
 _ALL: Final = b"_all"

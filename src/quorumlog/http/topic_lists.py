@@ -1,8 +1,8 @@
 """Lists topics. ``list_topics`` of a client would convert all partitions without a pause."""
 
 from quorumlog.client.admin import topic_messages
-from quorumlog.http_api.limits import CALL_TIMEOUT_S
-from quorumlog.http_api.route import Call
+from quorumlog.http.limits import CALL_TIMEOUT_S
+from quorumlog.http.route import Call
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
 

@@ -11,7 +11,7 @@ from typing import Final, Generic, TypeVar
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.producer import Producer
-from quorumlog.http_api.limits import CALL_TIMEOUT_S
+from quorumlog.http.limits import CALL_TIMEOUT_S
 from quorumlog.protocol.topic_id import TopicId, text_of
 
 K = TypeVar("K", bound=Hashable)

@@ -9,14 +9,14 @@ from typing import Any
 from quorumlog.api.callers import Credentials
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import InvalidArgument, NotFound, OutcomeUnknown, QuorumlogError, Unavailable
-from quorumlog.http_api import limits
-from quorumlog.http_api.errors import error_response
-from quorumlog.http_api.events import Events
-from quorumlog.http_api.parameters import Given, Parameter, given_in_query, parse_all, parse_body
-from quorumlog.http_api.responses import encode, json_response
-from quorumlog.http_api.route import Call, Route
-from quorumlog.http_api.routes import ROUTES
-from quorumlog.http_api.sessions import Pool, Session
+from quorumlog.http import limits
+from quorumlog.http.errors import error_response
+from quorumlog.http.events import Events
+from quorumlog.http.parameters import Given, Parameter, given_in_query, parse_all, parse_body
+from quorumlog.http.responses import encode, json_response
+from quorumlog.http.route import Call, Route
+from quorumlog.http.routes import ROUTES
+from quorumlog.http.sessions import Pool, Session
 from quorumlog.net.http_server.messages import Refusal, Request, Response
 from quorumlog.net.http_server.preconditions import IF_MATCH, IF_NONE_MATCH, Preconditions
 from quorumlog.runtime.tasks import Tasks

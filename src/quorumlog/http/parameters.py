@@ -9,8 +9,8 @@ from urllib.parse import unquote_to_bytes
 
 from quorumlog.client.starts import start_of
 from quorumlog.errors import InvalidArgument
-from quorumlog.http_api.json_input import documents
-from quorumlog.http_api.schemas import BOOLEAN, MAX_EXACT, STRING, WIDE_INTEGER, Schema
+from quorumlog.http.json_input import documents
+from quorumlog.http.schemas import BOOLEAN, MAX_EXACT, STRING, WIDE_INTEGER, Schema
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS, check_name
 from quorumlog.types import Start
 

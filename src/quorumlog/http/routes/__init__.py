@@ -3,10 +3,10 @@
 from functools import cache
 from typing import Final
 
-from quorumlog.http_api.openapi import describe
-from quorumlog.http_api.responses import encode, json_response
-from quorumlog.http_api.route import Call, Route, route
-from quorumlog.http_api.routes import appends, cluster, groups, keys, reads, tables, topics
+from quorumlog.http.openapi import describe
+from quorumlog.http.responses import encode, json_response
+from quorumlog.http.route import Call, Route, route
+from quorumlog.http.routes import appends, cluster, groups, keys, reads, tables, topics
 from quorumlog.net.http_server.messages import Response
 
 

@@ -6,7 +6,7 @@ from typing import Final
 from quorumlog.client import documents
 from quorumlog.client.groups.admin import groups_among
 from quorumlog.client.groups.models import GroupInfo, Reset
-from quorumlog.http_api.parameters import (
+from quorumlog.http.parameters import (
     FORM,
     LIMIT,
     NAME,
@@ -20,9 +20,9 @@ from quorumlog.http_api.parameters import (
     required,
     with_default,
 )
-from quorumlog.http_api.responses import Page
-from quorumlog.http_api.route import Call, route
-from quorumlog.http_api.schemas import (
+from quorumlog.http.responses import Page
+from quorumlog.http.route import Call, route
+from quorumlog.http.schemas import (
     BOOLEAN,
     DELETED,
     INTEGER,
@@ -35,7 +35,7 @@ from quorumlog.http_api.schemas import (
     object_of,
     schema_of,
 )
-from quorumlog.http_api.topic_lists import table_names
+from quorumlog.http.topic_lists import table_names
 
 _PATH: Final = "/v1/groups/{group}"
 _GROUP: Final = required("group", NAME, "The name of the consumer group or the queue.")

@@ -4,8 +4,8 @@ from contextlib import ExitStack
 from http import HTTPStatus
 from typing import Final
 
-from quorumlog.http_api.limits import Quota
-from quorumlog.http_api.responses import encode
+from quorumlog.http.limits import Quota
+from quorumlog.http.responses import encode
 from quorumlog.net.http_server.messages import Exchange, Response
 
 EVENT_STREAM: Final = "text/event-stream"

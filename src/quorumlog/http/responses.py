@@ -5,7 +5,7 @@ from dataclasses import fields, is_dataclass
 from http import HTTPStatus
 from typing import Any, Final
 
-from quorumlog.http_api.schemas import MAX_EXACT
+from quorumlog.http.schemas import MAX_EXACT
 from quorumlog.net.http_server.messages import Response
 
 JSON: Final = "application/json"

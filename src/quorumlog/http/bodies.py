@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from quorumlog.errors import InvalidArgument
-from quorumlog.http_api.json_input import documents
+from quorumlog.http.json_input import documents
 from quorumlog.types import RecordData
 
 MAX_RECORDS: Final = 100_000
