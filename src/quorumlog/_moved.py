@@ -13,6 +13,7 @@ MOVED: Final = {
     "api._pb": "protocol._pb",
     "tables._pb.table_pb2": "protocol._pb.table_pb2",
     "groups.headers": "protocol.job_headers",
+    "groups": "broker.groups",
 }
 """Modules and packages that the examples of a release have imported, or that had a class which was
 returned and not exported."""

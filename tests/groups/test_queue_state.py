@@ -6,9 +6,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from quorumlog.groups.control import rows_of
-from quorumlog.groups.pending import IS_SCHEDULED, WAS_LOST, Content, Pending
-from quorumlog.groups.queue_state import QueueState
+from quorumlog.broker.groups.control import rows_of
+from quorumlog.broker.groups.pending import IS_SCHEDULED, WAS_LOST, Content, Pending
+from quorumlog.broker.groups.queue_state import QueueState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Death, QueueSettings, Source
 from quorumlog.tables.changes import Changes

@@ -17,10 +17,10 @@ from random import Random
 import pytest
 
 from quorumlog import AsyncClient, Node, QuorumlogError
+from quorumlog.broker.groups import queue_state
 from quorumlog.broker.status import survey
 from quorumlog.cli.main import cli
 from quorumlog.errors import Corrupt, TableFull
-from quorumlog.groups import queue_state
 from quorumlog.net.tls import certificates
 from quorumlog.node import node as node_module
 from quorumlog.node.metrics import checkpoint_lag, files, problems

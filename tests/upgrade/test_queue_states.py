@@ -6,9 +6,9 @@ import subprocess
 import sys
 from random import Random
 
-from quorumlog.groups.control import rows_of
-from quorumlog.groups.pending import IS_SCHEDULED, Content, Pending
-from quorumlog.groups.queue_state import QueueState
+from quorumlog.broker.groups.control import rows_of
+from quorumlog.broker.groups.pending import IS_SCHEDULED, Content, Pending
+from quorumlog.broker.groups.queue_state import QueueState
 from quorumlog.protocol.group_keys import QueueSettings, Source
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.state import TableState

@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.groups.control import rows_of
 from quorumlog.broker.partition.table_log import PartitionTableLog
 from quorumlog.errors import NotFound, QuorumlogError, UnsafeChange
-from quorumlog.groups.control import rows_of
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.names import GROUP_TABLE, OUTBOX_TABLE, QUEUE_TABLE
 from quorumlog.tables.replica import TableReplica

@@ -6,6 +6,10 @@ from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 from quorumlog.broker import table_deletion
+from quorumlog.broker.groups.assignor import Assignor
+from quorumlog.broker.groups.ports import Layout
+from quorumlog.broker.groups.position_check import PositionCheck
+from quorumlog.broker.groups.queue_server import QueueServer
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import delivery_checkpoint
 from quorumlog.broker.partition.leader import Lead, LedPartition
@@ -13,10 +17,6 @@ from quorumlog.broker.partition.table_log import PartitionTableLog
 from quorumlog.broker.port import Fetch, Latest, ProduceAck, Since, Start
 from quorumlog.broker.reconcilers.loop import ReconcileLoop
 from quorumlog.errors import InvalidArgument, NotLeader, Unavailable
-from quorumlog.groups.assignor import Assignor
-from quorumlog.groups.ports import Layout
-from quorumlog.groups.position_check import PositionCheck
-from quorumlog.groups.queue_server import QueueServer
 from quorumlog.log.batch import Draft
 from quorumlog.ports import Clock, ClockReading
 from quorumlog.protocol._pb import table_pb2 as pb
@@ -48,7 +48,7 @@ class _Open(NamedTuple):
 
 class NodeTables:
     """Runs a :class:`TableServer` for each replica of a table, so that a follower can take over at
-    once. Implements :class:`~quorumlog.groups.ports.Topics` for them."""
+    once. Implements :class:`~quorumlog.broker.groups.ports.Topics` for them."""
 
     def __init__(
         self,

@@ -8,6 +8,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
+from quorumlog.broker.groups.pending import MAX_ATTEMPTS
 from quorumlog.client.accumulator import DEFAULT_BATCH_BYTES, ProducerIdentity
 from quorumlog.client.admin import AdminClient
 from quorumlog.client.arguments import checks_arguments, start_message
@@ -70,7 +71,6 @@ from quorumlog.coordination.arguments import number
 from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import InvalidArgument
-from quorumlog.groups.pending import MAX_ATTEMPTS
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.net.tls.settings import Tls
 from quorumlog.permissions.answers import Decision, Identity

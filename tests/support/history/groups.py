@@ -12,8 +12,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
+from quorumlog.broker.groups.pending import Pending, decode_chunk
 from quorumlog.client.groups.models import GroupInfo
-from quorumlog.groups.pending import Pending, decode_chunk
 from quorumlog.protocol import group_keys as keys
 from support.history.tables import Contradiction
 

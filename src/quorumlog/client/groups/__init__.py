@@ -1,1 +1,2 @@
-"""Consumer groups and work queues. Both keep their state in a table (:mod:`quorumlog.groups`)."""
+"""Consumer groups and work queues. Both keep their state in a table
+(:mod:`quorumlog.broker.groups`)."""

@@ -5,6 +5,7 @@ from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import suppress
 from typing import Final, Literal, NamedTuple
 
+from quorumlog.broker.groups.progress import Progress
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consumed import ConsumedBatch
 from quorumlog.client.groups.jobs import original
@@ -34,7 +35,6 @@ from quorumlog.errors import (
     UnknownGroup,
     UnsafeChange,
 )
-from quorumlog.groups.progress import Progress
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol._pb import table_pb2 as pb

@@ -3,10 +3,10 @@
 from collections.abc import Container, Iterator
 from typing import Final, Self
 
+from quorumlog.broker.groups.progress import Progress
 from quorumlog.client.groups.models import GroupMember
 from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.models import Entry
-from quorumlog.groups.progress import Progress
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Member, Owner, Source
 

@@ -15,12 +15,12 @@ from contextlib import closing
 from dataclasses import replace
 from typing import Final
 
+from quorumlog.broker.groups.rewinding import rewinding_writes
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state_commands import SetCheckpoint, client_state_draft
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.errors import KeyMissing, ProtocolError, WrongKey
-from quorumlog.groups.rewinding import rewinding_writes
 from quorumlog.log.backup.log_copy import shorten
 from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.log import Log

@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog.groups.control import rows_in_pages, value_of
-from quorumlog.groups.delayed import Delayed, Times, clock_of
-from quorumlog.groups.key_order import KeyOrder
-from quorumlog.groups.pending import (
+from quorumlog.broker.groups.control import rows_in_pages, value_of
+from quorumlog.broker.groups.delayed import Delayed, Times, clock_of
+from quorumlog.broker.groups.key_order import KeyOrder
+from quorumlog.broker.groups.pending import (
     CHUNK,
     DUE_MS,
     HOLDER,

@@ -7,14 +7,14 @@ from functools import partial
 from itertools import islice
 from typing import Final, TypeVar
 
+from quorumlog.broker.groups.control import IDLE_S, POLL_S, control, rows_of, value_of
+from quorumlog.broker.groups.dead_letters import DeadLetters
+from quorumlog.broker.groups.pending import WAS_LOST, Pending
+from quorumlog.broker.groups.ports import Topics
+from quorumlog.broker.groups.position_check import PositionCheck
+from quorumlog.broker.groups.queue_state import QueueState, unfinished_limit
+from quorumlog.broker.groups.reading import LaneReader, Rereader, warn_of_deletion
 from quorumlog.errors import InvalidArgument, LeaseEnded, Unavailable, UnknownTopic
-from quorumlog.groups.control import IDLE_S, POLL_S, control, rows_of, value_of
-from quorumlog.groups.dead_letters import DeadLetters
-from quorumlog.groups.pending import WAS_LOST, Pending
-from quorumlog.groups.ports import Topics
-from quorumlog.groups.position_check import PositionCheck
-from quorumlog.groups.queue_state import QueueState, unfinished_limit
-from quorumlog.groups.reading import LaneReader, Rereader, warn_of_deletion
 from quorumlog.ports import Clock
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import table_limits as limits

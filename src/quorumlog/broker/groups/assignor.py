@@ -11,9 +11,9 @@ from functools import cache, partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from quorumlog.groups.balance import balanced
-from quorumlog.groups.control import IDLE_S, control, rows_of
-from quorumlog.groups.ports import Layout, Topics
+from quorumlog.broker.groups.balance import balanced
+from quorumlog.broker.groups.control import IDLE_S, control, rows_of
+from quorumlog.broker.groups.ports import Layout, Topics
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import GIVES, OWNS, Member, Owner, Source
 from quorumlog.protocol.table_limits import MAX_OPERATIONS, MAX_TTL_MS

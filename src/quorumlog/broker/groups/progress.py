@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import AsyncIterator, Container
 from dataclasses import dataclass, field
 
-from quorumlog.groups.control import rows_in_pages, rows_of
-from quorumlog.groups.pending import CHUNK, HOLDER, PLACE, states_in
+from quorumlog.broker.groups.control import rows_in_pages, rows_of
+from quorumlog.broker.groups.pending import CHUNK, HOLDER, PLACE, states_in
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Member, Source
 from quorumlog.runtime.time_slices import TimeSlices

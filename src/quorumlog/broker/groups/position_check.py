@@ -10,10 +10,10 @@ a position beyond the end moves by itself. If the partition has passed it again,
 
 from typing import Final
 
+from quorumlog.broker.groups.control import IDLE_S, POLL_S, control, rows_of
+from quorumlog.broker.groups.ports import Topics
+from quorumlog.broker.groups.rewinding import rewinding_writes
 from quorumlog.errors import NotFound, Unavailable
-from quorumlog.groups.control import IDLE_S, POLL_S, control, rows_of
-from quorumlog.groups.ports import Topics
-from quorumlog.groups.rewinding import rewinding_writes
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 from quorumlog.protocol.names import QUEUE_TABLE

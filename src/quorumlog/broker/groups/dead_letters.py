@@ -2,11 +2,11 @@
 
 from typing import Final
 
+from quorumlog.broker.groups.control import IDLE_S, POLL_S, control, rows_of
+from quorumlog.broker.groups.pending import Content
+from quorumlog.broker.groups.ports import Topics
+from quorumlog.broker.groups.reading import Rereader, warn_of_deletion
 from quorumlog.errors import InvariantViolation, QuorumlogError
-from quorumlog.groups.control import IDLE_S, POLL_S, control, rows_of
-from quorumlog.groups.pending import Content
-from quorumlog.groups.ports import Topics
-from quorumlog.groups.reading import Rereader, warn_of_deletion
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol._pb import table_pb2 as pb

@@ -7,10 +7,10 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog.broker.groups.pending import IS_SCHEDULED, Content, Pending
+from quorumlog.broker.groups.ports import Topics
+from quorumlog.broker.groups.queue_state import Lane
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError, Unavailable
-from quorumlog.groups.pending import IS_SCHEDULED, Content, Pending
-from quorumlog.groups.ports import Topics
-from quorumlog.groups.queue_state import Lane
 from quorumlog.log._pb.record_pb2 import Record
 from quorumlog.log.batch import Batch, Kind, iterate_batches
 from quorumlog.log.compression import first_batches
