@@ -15,7 +15,7 @@ from bench.figures import Figure, Scale, rate, ratio
 from bench.single_records import measure_cpu, measure_single_records
 from examples.local_cluster import LocalCluster
 from quorumlog import AsyncClient
-from quorumlog.client.consumed import ConsumedBatch
+from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.types import RecordData
 
 _REPLICAS: Final = 3

@@ -11,7 +11,8 @@ from typing import Final
 
 from quorumlog import coordination
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.consumer import Consumer
+from quorumlog.client.consuming.consumer import Consumer
+from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
 from quorumlog.client.groups import admin
 from quorumlog.client.groups.admin import SyncGroup
 from quorumlog.client.groups.consumer import GroupConsumer, GroupTransaction
@@ -19,9 +20,8 @@ from quorumlog.client.groups.jobs import Job
 from quorumlog.client.groups.queue import Queue
 from quorumlog.client.groups.sync_consumer import SyncGroupConsumer, SyncGroupTransaction
 from quorumlog.client.groups.sync_queue import SyncJob, SyncQueue
-from quorumlog.client.multi_topic import MultiTopicConsumer
 from quorumlog.client.permissions import Permissions, SyncPermissions
-from quorumlog.client.producer import Producer
+from quorumlog.client.producing.producer import Producer
 from quorumlog.client.sync import Client
 from quorumlog.client.sync_consumer import SyncConsumer, SyncMultiTopicConsumer
 from quorumlog.client.sync_producer import SyncProducer

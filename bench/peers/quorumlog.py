@@ -9,7 +9,7 @@ from bench.failover import leader_of
 from bench.peers.system import NODES
 from examples.local_cluster import LocalCluster
 from quorumlog import AsyncClient
-from quorumlog.client.producer import Producer
+from quorumlog.client.producing.producer import Producer
 
 
 @contextlib.asynccontextmanager

@@ -108,9 +108,8 @@ from quorumlog.types import (
 if TYPE_CHECKING:
     from quorumlog.broker.metadata.model import TopicConfig
     from quorumlog.client.client import AsyncClient
-    from quorumlog.client.consumed import ConsumedBatch
-    from quorumlog.client.consumer import Consumer
-    from quorumlog.client.deduplication import AppendedOnce
+    from quorumlog.client.consuming.consumed import ConsumedBatch
+    from quorumlog.client.consuming.consumer import Consumer
     from quorumlog.client.groups.consumer import GroupConsumer
     from quorumlog.client.groups.jobs import Job, Reject
     from quorumlog.client.groups.models import TopicPartition
@@ -118,7 +117,8 @@ if TYPE_CHECKING:
     from quorumlog.client.groups.sync_queue import SyncJob
     from quorumlog.client.metrics import ClientMetrics
     from quorumlog.client.models import ConsumedRecord
-    from quorumlog.client.producer import Producer
+    from quorumlog.client.producing.deduplication import AppendedOnce
+    from quorumlog.client.producing.producer import Producer
     from quorumlog.client.sync import Client
     from quorumlog.codec import JSON, Codec
     from quorumlog.coordination.embedded import open_tables, open_tables_async
@@ -287,7 +287,7 @@ __all__ = [
 ]
 
 _LAZY = {
-    "AppendedOnce": "quorumlog.client.deduplication",
+    "AppendedOnce": "quorumlog.client.producing.deduplication",
     "AsyncClient": "quorumlog.client.client",
     "AsyncEventStore": "quorumlog.eventstore.aio",
     "AsyncLog": "quorumlog.embedded.aio",
@@ -296,9 +296,9 @@ _LAZY = {
     "Codec": "quorumlog.codec",
     "Command": "quorumlog.replicated.machine",
     "Compaction": "quorumlog.log.cleaning.compaction_plan",
-    "ConsumedBatch": "quorumlog.client.consumed",
+    "ConsumedBatch": "quorumlog.client.consuming.consumed",
     "ConsumedRecord": "quorumlog.client.models",
-    "Consumer": "quorumlog.client.consumer",
+    "Consumer": "quorumlog.client.consuming.consumer",
     "EmbeddedLog": "quorumlog.embedded",
     "EventStore": "quorumlog.eventstore.store",
     "Group": "quorumlog.replicated.machine",
@@ -311,7 +311,7 @@ _LAZY = {
     "Machine": "quorumlog.replicated.machine",
     "Node": "quorumlog.node.node",
     "NodeConfig": "quorumlog.node.config",
-    "Producer": "quorumlog.client.producer",
+    "Producer": "quorumlog.client.producing.producer",
     "Queue": "quorumlog.client.groups.queue",
     "Reject": "quorumlog.client.groups.jobs",
     "Replicated": "quorumlog.replicated.replicated",

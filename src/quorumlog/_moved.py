@@ -14,6 +14,9 @@ MOVED: Final = {
     "tables._pb.table_pb2": "protocol._pb.table_pb2",
     "groups.headers": "protocol.job_headers",
     "groups": "broker.groups",
+    "client.producer": "client.producing.producer",
+    "client.consumer": "client.consuming.consumer",
+    "client.multi_topic": "client.consuming.multi_topic",
 }
 """Modules and packages that the examples of a release have imported, or that had a class which was
 returned and not exported."""

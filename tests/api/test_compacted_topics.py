@@ -7,7 +7,7 @@ from quorumlog.api.limits import Limits
 from quorumlog.api.log_service import LogService
 from quorumlog.api.proglog_service import ProglogService
 from quorumlog.api.records_service import RecordsService
-from quorumlog.client.consumed import batches_from
+from quorumlog.client.consuming.consumed import batches_from
 from quorumlog.errors import OffsetOutOfRange
 from quorumlog.protocol._pb import plain_pb2, proglog_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb

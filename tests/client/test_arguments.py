@@ -10,7 +10,7 @@ import pytest
 
 import quorumlog
 from quorumlog import JSON, AsyncClient, Client, RecordData
-from quorumlog.client.consumer import Consumer
+from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.errors import InvalidArgument
 from quorumlog.types import Start
 from support.fake_cluster import FakeCluster, client_of

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from quorumlog.client.accumulator import OpenBatch, ProducerIdentity, SealedBatch
-from quorumlog.client.batch_queue import MAX_IN_FLIGHT, BatchQueue
 from quorumlog.client.models import RunMetadata
+from quorumlog.client.producing.accumulator import OpenBatch, ProducerIdentity, SealedBatch
+from quorumlog.client.producing.batch_queue import MAX_IN_FLIGHT, BatchQueue
 from quorumlog.errors import InvalidBatch, OutcomeUnknown, QuorumlogError, Unavailable
 
 ERROR = InvalidBatch("refused")

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorumlog.client import encoding
-from quorumlog.client.encoding import split_chunks
+from quorumlog.client.producing import encoding
+from quorumlog.client.producing.encoding import split_chunks
 from quorumlog.log.records import encode_record, record_data
 from quorumlog.types import RecordData, RecordLike
 

@@ -8,7 +8,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.producer import Producer
+from quorumlog.client.producing.producer import Producer
 from quorumlog.errors import OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from support.fake_cluster import FakeCluster
 from support.thorough import times

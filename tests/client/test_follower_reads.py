@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from quorumlog import OffsetOutOfRange
-from quorumlog.client.follower_reads import AVOID_S
+from quorumlog.client.consuming.follower_reads import AVOID_S
 from quorumlog.eventstore import AsyncEventStore, CaughtUp, NewEvent
 from support.fake_cluster import FakeCluster, client_of
 from support.virtual_time import simulated

@@ -3,7 +3,7 @@
 import asyncio
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.producer import Producer
+from quorumlog.client.producing.producer import Producer
 from quorumlog.errors import Overloaded
 from quorumlog.types import MAX_PACKED_BYTES, MAX_PACKED_REQUESTS
 from support.fake_cluster import FakeCluster, client_of

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.consumer import LAYOUT_CHECK_S
+from quorumlog.client.consuming.consumer import LAYOUT_CHECK_S
 from quorumlog.errors import (
     InvalidArgument,
     NotLeader,

@@ -10,7 +10,7 @@ import pytest
 from quorumlog import OutcomeUnknown, TopicRecreated, Unavailable, UnknownTopic
 from quorumlog.api import selection_stream
 from quorumlog.broker.broker import Broker
-from quorumlog.client import selection_feed
+from quorumlog.client.consuming import selection_feed
 from quorumlog.eventstore import STREAM_DELETED, CaughtUp, NewEvent
 from support.coordinators import in_cluster, new_client, on_nodes
 

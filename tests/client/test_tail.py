@@ -9,7 +9,7 @@ import pytest
 
 from quorumlog.api.log_service import LogService
 from quorumlog.api.status import abort
-from quorumlog.client import tail
+from quorumlog.client.consuming import tail
 from quorumlog.errors import InvalidArgument, UnknownTopic
 from sim.process import Process
 from support.moving_cluster import TOPIC, MovingCluster

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorumlog.client.follower_reads import FollowerReads
+from quorumlog.client.consuming.follower_reads import FollowerReads
 from quorumlog.eventstore import CaughtUp, NewEvent
 from quorumlog.testing import Cluster
 
@@ -22,7 +22,9 @@ def test_a_subscription_continues_when_its_follower_and_the_leader_are_killed(
 
     monkeypatch.setattr(FollowerReads, "_page_from", noting)
     # A busy machine must not send the reader to the leader.
-    monkeypatch.setattr("quorumlog.client.follower_reads._CATCH_UP_DELAYS_S", (0.05,) * 400)
+    monkeypatch.setattr(
+        "quorumlog.client.consuming.follower_reads._CATCH_UP_DELAYS_S", (0.05,) * 400
+    )
     with cluster.client() as client:
         store = client.event_store("t")
         store.append("a", NewEvent(0, "noted"))

@@ -6,7 +6,7 @@ import pytest
 
 from examples.local_cluster import LocalCluster
 from quorumlog import AsyncClient
-from quorumlog.client.partitioner import partition_of_key
+from quorumlog.client.producing.partitioner import partition_of_key
 from quorumlog.errors import TopicRecreated
 
 LIMIT_S = 60.0

@@ -14,7 +14,7 @@ import pytest_asyncio
 
 from quorumlog import AsyncClient, InvalidArgument, NotLeader, OutcomeUnknown, Producer, RecordData
 from quorumlog.cli.main import run
-from quorumlog.client.fetch_calls import FetchCalls
+from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.keyed import KeyedCalls
 from quorumlog.http import events, limits, reading
 from quorumlog.http.routes import ROUTES, reads

@@ -12,9 +12,9 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.broker.partition.producers import Duplicate, PendingProducers, ProducerTable
 from quorumlog.broker.port import ProduceAck
-from quorumlog.client.consumer import Consumer
-from quorumlog.client.producer import Producer
-from quorumlog.client.routes import Routes
+from quorumlog.client.consuming.consumer import Consumer
+from quorumlog.client.producing.producer import Producer
+from quorumlog.client.routing.routes import Routes
 from quorumlog.errors import WrongExpectedOffset
 from quorumlog.log.batch import Draft
 from quorumlog.log.config import FSYNC_INTERVAL

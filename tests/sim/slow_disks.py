@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.producer import Producer
+from quorumlog.client.producing.producer import Producer
 from quorumlog.errors import OutcomeUnknown, TopicExists
 from sim.history import GroupHistory, Violation
 from sim.loop import SimLoop

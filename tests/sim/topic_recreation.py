@@ -10,10 +10,10 @@ from typing import Final
 from quorumlog.broker.metadata.events import Change, PartitionAdded
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.consumer import Consumer
+from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.client.partitioner import partition_of_key
-from quorumlog.client.producer import LAYOUT_AGE_S, Producer
+from quorumlog.client.producing.partitioner import partition_of_key
+from quorumlog.client.producing.producer import LAYOUT_AGE_S, Producer
 from quorumlog.errors import (
     NotFound,
     OutcomeUnknown,

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.consumer import Consumer
+from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.client.models import RecordMetadata
 from quorumlog.errors import (
     OffsetOutOfRange,

@@ -76,7 +76,7 @@ async def test_the_streams_of_nodes_producers_and_tables_switch(tmp_path: Path, 
 async def test_the_stream_of_consumers_at_the_end_switches(
     tmp_path: Path, logs: Logs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorumlog.client.tail._EMPTY_REQUESTS_S", (0.0, 0.0))
+    monkeypatch.setattr("quorumlog.client.consuming.tail._EMPTY_REQUESTS_S", (0.0, 0.0))
     async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
         await client.create_topic("t", partitions=1)
         async with client.producer("t") as producer, client.consumer("t") as consumer:

@@ -15,7 +15,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 
 from quorumlog.api.unknown_fields import FIRST_HINT
-from quorumlog.client.older_nodes import CALLS, CHECKED_SERVICES, FIELDS
+from quorumlog.client.routing.older_nodes import CALLS, CHECKED_SERVICES, FIELDS
 from quorumlog.protocol import group_keys as keys
 from upgrade.release import RELEASES, source_of
 

@@ -12,7 +12,7 @@ from quorumlog import (
     TopicConfig,
 )
 from quorumlog.cli.main import run
-from quorumlog.client import older_nodes
+from quorumlog.client.routing import older_nodes
 from quorumlog.eventstore import NewEvent
 from upgrade.release import RELEASE_0_1, RELEASE_0_2, environment_of
 

@@ -168,7 +168,7 @@ def servers_of(context: CliContext) -> list[str]:
     Raises:
         click.BadParameter: a server is not HOST:PORT.
     """
-    from quorumlog.client.nodes import server_address
+    from quorumlog.client.routing.nodes import server_address
     from quorumlog.errors import InvalidArgument
 
     listed = os.environ.get(SERVER_VARIABLE, "").split(",")

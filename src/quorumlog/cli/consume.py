@@ -22,13 +22,13 @@ from quorumlog.cli.connect import (
 )
 from quorumlog.cli.output import print_bytes, print_error
 from quorumlog.cli.stopping import LEAVE_S, stopped_by_signals
+from quorumlog.client.consuming.starts import start_of
 from quorumlog.client.documents import record_document
-from quorumlog.client.starts import start_of
 from quorumlog.errors import InvalidArgument, OffsetOutOfRange
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
-    from quorumlog.client.consumer import Consumer
+    from quorumlog.client.consuming.consumer import Consumer
     from quorumlog.client.groups.sync_consumer import SyncGroupConsumer
     from quorumlog.client.models import ConsumedRecord
     from quorumlog.client.sync import Client

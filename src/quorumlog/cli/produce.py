@@ -21,7 +21,7 @@ from quorumlog.types import RecordData
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
-    from quorumlog.client.producer import Producer
+    from quorumlog.client.producing.producer import Producer
 
 LAST_ANSWERS_S = 2.0
 """After Ctrl-C, the command waits at most this time for pending acknowledgements, so that it can
@@ -66,8 +66,8 @@ def produce(
     tally = Tally()
 
     async def work(client: "AsyncClient") -> None:
-        from quorumlog.client.accumulator import DEFAULT_BATCH_BYTES
-        from quorumlog.client.producer import DEFAULT_BUFFER_BYTES
+        from quorumlog.client.producing.accumulator import DEFAULT_BATCH_BYTES
+        from quorumlog.client.producing.producer import DEFAULT_BUFFER_BYTES
 
         producer = client.producer(
             topic,

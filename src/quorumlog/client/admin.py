@@ -11,7 +11,6 @@ from typing import Final, TypeVar
 
 from quorumlog.broker.metadata.model import TopicConfig
 from quorumlog.client.arguments import checked_offset, checks_arguments, count_of
-from quorumlog.client.leader_calls import LeaderCalls
 from quorumlog.client.models import (
     ClusterInfo,
     ClusterSettings,
@@ -21,9 +20,10 @@ from quorumlog.client.models import (
     stop_info,
     topic_info,
 )
-from quorumlog.client.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
 from quorumlog.client.problems import status_of
-from quorumlog.client.routes import Routes
+from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
+from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import ADMIN_SERVICE
 from quorumlog.errors import (
     InvalidArgument,

@@ -9,21 +9,23 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
 from quorumlog.broker.groups.pending import MAX_ATTEMPTS
-from quorumlog.client.accumulator import DEFAULT_BATCH_BYTES, ProducerIdentity
 from quorumlog.client.admin import AdminClient
 from quorumlog.client.arguments import checks_arguments, start_message
 from quorumlog.client.client_state import ClientStateCalls
-from quorumlog.client.conditional import ConditionalAppends
-from quorumlog.client.consumed import ConsumedBatch
-from quorumlog.client.consumer import (
+from quorumlog.client.consuming.consumed import ConsumedBatch
+from quorumlog.client.consuming.consumer import (
     DEFAULT_FETCH_BYTES,
     DEFAULT_PREFETCH_BYTES,
     DEFAULT_RETRY_TIMEOUT_S,
     Consumer,
     ConsumerOptions,
 )
-from quorumlog.client.deduplication import AppendedOnce, append_once
-from quorumlog.client.fetch_calls import FetchCalls
+from quorumlog.client.consuming.fetch_calls import FetchCalls
+from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
+from quorumlog.client.consuming.reader import ReaderOptions, ReaderServices
+from quorumlog.client.consuming.record_source import Wakeup
+from quorumlog.client.consuming.selection_feed import Feeds
+from quorumlog.client.consuming.tail import TailLinks
 from quorumlog.client.groups.admin import Group, Kind, list_groups
 from quorumlog.client.groups.consumer import Callback, Callbacks, GroupConsumer
 from quorumlog.client.groups.joining import (
@@ -42,30 +44,28 @@ from quorumlog.client.groups.member import (
 from quorumlog.client.groups.queue import Queue, QueueOptions
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.keyed import KeyedCalls
-from quorumlog.client.leader_calls import LeaderCalls
-from quorumlog.client.link import ProduceLinks
 from quorumlog.client.metrics import ClientMetrics, recorder_of
 from quorumlog.client.models import OffsetRange, RecordMetadata
-from quorumlog.client.multi_topic import MultiTopicConsumer
-from quorumlog.client.nodes import Nodes, server_address
-from quorumlog.client.partition_sender import SenderServices
 from quorumlog.client.permissions import Permissions, whoami
-from quorumlog.client.producer import (
+from quorumlog.client.producing.accumulator import DEFAULT_BATCH_BYTES, ProducerIdentity
+from quorumlog.client.producing.conditional import ConditionalAppends
+from quorumlog.client.producing.deduplication import AppendedOnce, append_once
+from quorumlog.client.producing.link import ProduceLinks
+from quorumlog.client.producing.partition_sender import SenderServices
+from quorumlog.client.producing.producer import (
     DEFAULT_BUFFER_BYTES,
     DEFAULT_DELIVERY_TIMEOUT_S,
     Producer,
     ProducerOptions,
 )
-from quorumlog.client.reader import ReaderOptions, ReaderServices
-from quorumlog.client.record_source import Wakeup
+from quorumlog.client.producing.traced_producer import TracedProducer
+from quorumlog.client.producing.unacknowledged import warn_of
 from quorumlog.client.renewer import Renewer
-from quorumlog.client.routes import Routes
-from quorumlog.client.selection_feed import Feeds
+from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.nodes import Nodes, server_address
+from quorumlog.client.routing.routes import Routes
 from quorumlog.client.tables import ClusterTable, TableCalls
-from quorumlog.client.tail import TailLinks
-from quorumlog.client.traced_producer import TracedProducer
 from quorumlog.client.transport import LOG_SERVICE, Connector
-from quorumlog.client.unacknowledged import warn_of
 from quorumlog.codec import Codec
 from quorumlog.coordination.arguments import number
 from quorumlog.coordination.coordinator import AsyncCoordinator

@@ -7,8 +7,8 @@ import warnings
 from collections.abc import Iterable, Mapping
 
 from quorumlog.client.arguments import checked_offset, count_of
-from quorumlog.client.leader_calls import LeaderCalls
-from quorumlog.client.routes import TopicLayout
+from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb

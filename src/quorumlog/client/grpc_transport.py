@@ -10,7 +10,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
-from quorumlog.client.older_nodes import CHECKED_SERVICES, lacks_call, need_of
+from quorumlog.client.routing.older_nodes import CHECKED_SERVICES, lacks_call, need_of
 from quorumlog.client.transport import PERMISSIONS_SERVICE, Connection, MessageT, Stream
 from quorumlog.errors import (
     Closed,

@@ -3,8 +3,8 @@
 import asyncio
 from typing import Generic
 
-from quorumlog.client.consumed import BatchCursor, ConsumedBatch
-from quorumlog.client.record_source import RecordSource
+from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
+from quorumlog.client.consuming.record_source import RecordSource
 from quorumlog.errors import WrongContext
 from quorumlog.types import V
 

@@ -11,10 +11,10 @@ from typing import Final, NamedTuple, TypeVar
 
 from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.client_state import token_field
-from quorumlog.client.encoding import encode_within_limit
-from quorumlog.client.leader_calls import LeaderCalls
-from quorumlog.client.producer import LAYOUT_AGE_S
-from quorumlog.client.routes import Routes, TopicLayout
+from quorumlog.client.producing.encoding import encode_within_limit
+from quorumlog.client.producing.producer import LAYOUT_AGE_S
+from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.shared_writes import SharedWrites
 from quorumlog.client.transport import LOG_SERVICE, MessageT
 from quorumlog.errors import (

@@ -7,7 +7,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from quorumlog.client.arguments import checks_arguments
-from quorumlog.client.nodes import Nodes
+from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.transport import PERMISSIONS_SERVICE
 from quorumlog.errors import InvalidArgument, NotFound
 from quorumlog.permissions.answers import Decision, Identity, PermissionsInfo

@@ -24,7 +24,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import ClassVar, Final
 
-from quorumlog.client.nodes import Nodes
+from quorumlog.client.routing.nodes import Nodes
 from quorumlog.net.tls.settings import Tls
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.logger import get_logger

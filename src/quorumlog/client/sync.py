@@ -10,20 +10,18 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, overload
 
-from quorumlog.client.accumulator import DEFAULT_BATCH_BYTES
 from quorumlog.client.admin import Config
 from quorumlog.client.client import (
     DEFAULT_CONNECT_TIMEOUT_S,
     DEFAULT_REQUEST_TIMEOUT_S,
     AsyncClient,
 )
-from quorumlog.client.consumed import ConsumedBatch
-from quorumlog.client.consumer import (
+from quorumlog.client.consuming.consumed import ConsumedBatch
+from quorumlog.client.consuming.consumer import (
     DEFAULT_FETCH_BYTES,
     DEFAULT_PREFETCH_BYTES,
     DEFAULT_RETRY_TIMEOUT_S,
 )
-from quorumlog.client.deduplication import AppendedOnce
 from quorumlog.client.groups.admin import Kind, SyncGroup
 from quorumlog.client.groups.consumer import Callback, GroupConsumer
 from quorumlog.client.groups.joining import DEFAULT_TTL_S
@@ -40,7 +38,9 @@ from quorumlog.client.models import (
     TopicInfo,
 )
 from quorumlog.client.permissions import SyncPermissions
-from quorumlog.client.producer import DEFAULT_BUFFER_BYTES, DEFAULT_DELIVERY_TIMEOUT_S
+from quorumlog.client.producing.accumulator import DEFAULT_BATCH_BYTES
+from quorumlog.client.producing.deduplication import AppendedOnce
+from quorumlog.client.producing.producer import DEFAULT_BUFFER_BYTES, DEFAULT_DELIVERY_TIMEOUT_S
 from quorumlog.client.sync_consumer import SyncConsumer, SyncMultiTopicConsumer
 from quorumlog.client.sync_producer import SyncProducer
 from quorumlog.client.transport import Connector

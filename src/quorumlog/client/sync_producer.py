@@ -8,9 +8,9 @@ from collections.abc import Iterable, Mapping
 from types import TracebackType
 from typing import Generic
 
-from quorumlog.client.encoding import ValueItem, iterate
 from quorumlog.client.models import RecordMetadata, SendSummary
-from quorumlog.client.producer import SUBMIT_RECORDS, BulkSend, Producer
+from quorumlog.client.producing.encoding import ValueItem, iterate
+from quorumlog.client.producing.producer import SUBMIT_RECORDS, BulkSend, Producer
 from quorumlog.errors import Closed
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.types import RecordLike, V

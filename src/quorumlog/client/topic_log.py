@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.broker.metadata.model import COMPACT
 from quorumlog.client.client_state import checked_token
-from quorumlog.client.consumer import DEFAULT_FETCH_BYTES
-from quorumlog.client.fetch_calls import Page, fetch_request
-from quorumlog.client.follower_reads import FollowerReads
+from quorumlog.client.consuming.consumer import DEFAULT_FETCH_BYTES
+from quorumlog.client.consuming.fetch_calls import Page, fetch_request
+from quorumlog.client.consuming.follower_reads import FollowerReads
+from quorumlog.client.consuming.selection_feed import PARTITION, Slot
 from quorumlog.client.models import TopicInfo
-from quorumlog.client.selection_feed import PARTITION, Slot
 from quorumlog.errors import Closed, InvalidArgument, UnknownTopic
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.selectors import Selector, selected

@@ -7,7 +7,7 @@ from datetime import UTC
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 from urllib.parse import unquote_to_bytes
 
-from quorumlog.client.starts import start_of
+from quorumlog.client.consuming.starts import start_of
 from quorumlog.errors import InvalidArgument
 from quorumlog.http.json_input import documents
 from quorumlog.http.schemas import BOOLEAN, MAX_EXACT, STRING, WIDE_INTEGER, Schema

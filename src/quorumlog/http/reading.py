@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple, Self
 
-from quorumlog.client.fetch_calls import Page, fetch_request
+from quorumlog.client.consuming.fetch_calls import Page, fetch_request
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import InvalidArgument, OffsetOutOfRange
 from quorumlog.http.cursors import ReadCursor

@@ -10,7 +10,7 @@ from urllib.parse import unquote_to_bytes
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.documents import BytesMember, Document, as_base64, text_or_base64
-from quorumlog.client.routes import TopicLayout
+from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.http.events import Events
 from quorumlog.http.limits import CALL_TIMEOUT_S, MAX_MEMBERS_BYTES, Quotas
 from quorumlog.http.parameters import ENCODING, MAX_VALUE_BYTES, Given, Parameter

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from typing import Final, Generic, TypeVar
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.producer import Producer
+from quorumlog.client.producing.producer import Producer
 from quorumlog.http.limits import CALL_TIMEOUT_S
 from quorumlog.protocol.topic_id import TopicId, text_of
 

@@ -15,7 +15,7 @@ from quorumlog.client.groups.consumer import GroupConsumer
 from quorumlog.client.groups.jobs import Job, Reject
 from quorumlog.client.groups.queue import Queue
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.client.retry import can_retry
+from quorumlog.client.routing.retry import can_retry
 from quorumlog.errors import AssignmentLost, LeaseEnded, QuorumlogError
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE
 from support.history.groups import value_at

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.consumed import ConsumedBatch
+from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, WrongExpectedOffset
 from support.history.operations import (
     Append,

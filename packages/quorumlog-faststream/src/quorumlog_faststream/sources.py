@@ -6,11 +6,11 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog import AssignmentLost, ConfigError, ConsumedRecord, InvalidArgument
+from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
 from quorumlog.client.groups.consumer import GroupConsumer
 from quorumlog.client.groups.jobs import Job
 from quorumlog.client.groups.queue import Queue
 from quorumlog.client.groups.session import GIVEN_BACK
-from quorumlog.client.multi_topic import MultiTopicConsumer
 
 MAX_RETRY_DELAY_S: Final = 300.0
 

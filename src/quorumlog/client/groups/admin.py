@@ -7,7 +7,7 @@ from typing import Final, Literal, NamedTuple
 
 from quorumlog.broker.groups.progress import Progress
 from quorumlog.client.arguments import checks_arguments
-from quorumlog.client.consumed import ConsumedBatch
+from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.groups.jobs import original
 from quorumlog.client.groups.joining import (
     PARALLEL_CALLS,
@@ -24,7 +24,7 @@ from quorumlog.client.groups.models import (
     TopicPartition,
 )
 from quorumlog.client.groups.stored import StoredGroup
-from quorumlog.client.routes import TopicLayout
+from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.coordination import arguments
 from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.errors import (

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Final, Generic, NamedTuple, Self
 
 from quorumlog.client.arguments import checks_arguments
-from quorumlog.client.consumed import ConsumedBatch
+from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.groups.member import Member, Rebalance, WaitOver
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any, Generic, TypeVar, cast
 
-from quorumlog.client.consumed import Decoded
+from quorumlog.client.consuming.consumed import Decoded
 from quorumlog.client.groups.session import ACCEPTED, Outcome, Session, Settlements
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec

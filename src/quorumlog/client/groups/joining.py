@@ -8,13 +8,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from quorumlog.client.fetch_calls import FetchCalls
+from quorumlog.client.consuming.fetch_calls import FetchCalls
+from quorumlog.client.consuming.reader import ReaderServices
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import TopicInfo
-from quorumlog.client.reader import ReaderServices
-from quorumlog.client.retry import can_retry
-from quorumlog.client.routes import TopicLayout
+from quorumlog.client.routing.retry import can_retry
+from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.client.tables import ClusterTable, TableCalls
 from quorumlog.coordination import arguments
 from quorumlog.coordination.coordinator import AsyncTable

@@ -12,7 +12,9 @@ from itertools import islice
 from math import inf
 from typing import Any, Final, Generic, Literal, NamedTuple
 
-from quorumlog.client.consumed import BatchCursor, ConsumedBatch
+from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
+from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions
+from quorumlog.client.consuming.record_source import Wakeup
 from quorumlog.client.groups import joining
 from quorumlog.client.groups.joining import (
     PARTITIONS_PER_WRITE,
@@ -22,10 +24,8 @@ from quorumlog.client.groups.joining import (
 )
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.client.reader import PartitionReader, ReaderOptions
-from quorumlog.client.record_source import Wakeup
-from quorumlog.client.retry import can_retry
-from quorumlog.client.routes import TopicLayout
+from quorumlog.client.routing.retry import can_retry
+from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.codec import Codec
 from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.leases import AsyncLease

@@ -20,7 +20,7 @@ from quorumlog.client.groups.worker import (
     Worker,
     WorkOptions,
 )
-from quorumlog.client.routes import TopicLayout
+from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.codec import Codec
 from quorumlog.coordination import arguments
 from quorumlog.coordination.coordinator import AsyncTable

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from quorumlog.client.groups.joining import RETRY_S
 from quorumlog.client.metrics import Recorder
-from quorumlog.client.retry import can_retry
+from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.tables import ClusterTable
 from quorumlog.client.transport import MessageT
 from quorumlog.coordination.leases import AsyncLease

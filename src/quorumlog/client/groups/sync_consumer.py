@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any, Generic, Self
 
 from quorumlog.client.arguments import checks_arguments
-from quorumlog.client.consumed import ConsumedBatch
+from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.groups.consumer import DEFAULT_MAX_RECORDS, GroupConsumer
 from quorumlog.client.groups.member import Member, Rebalance, WaitOver
 from quorumlog.client.groups.models import TopicPartition

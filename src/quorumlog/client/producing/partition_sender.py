@@ -1,6 +1,7 @@
 """Sends the batches of one producer to the leader of one partition, and retries.
 
-``quorumlog.client.batch_queue`` decides when each batch is sent, and what a failure means for it.
+``quorumlog.client.producing.batch_queue`` decides when each batch is sent, and what a failure
+means for it.
 """
 
 import asyncio
@@ -10,14 +11,14 @@ from dataclasses import dataclass
 from time import perf_counter
 from typing import Final, Protocol
 
-from quorumlog.client.accumulator import OpenBatch, ProducerIdentity, SealedBatch
-from quorumlog.client.batch_queue import BatchQueue
-from quorumlog.client.leader_calls import LeaderCalls
-from quorumlog.client.link import Answer, ProduceLink, ProduceLinks
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import RecordMetadata, RunMetadata
-from quorumlog.client.retry import Backoff, can_retry
-from quorumlog.client.routes import Routes, TopicLayout
+from quorumlog.client.producing.accumulator import OpenBatch, ProducerIdentity, SealedBatch
+from quorumlog.client.producing.batch_queue import BatchQueue
+from quorumlog.client.producing.link import Answer, ProduceLink, ProduceLinks
+from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.retry import Backoff, can_retry
+from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import (
     Closed,

@@ -10,7 +10,7 @@ from dataclasses import replace
 from itertools import accumulate
 from typing import Any, TypeAlias, TypeVar, cast
 
-from quorumlog.client.routes import Routes
+from quorumlog.client.routing.routes import Routes
 from quorumlog.codec import Codec, encoded
 from quorumlog.errors import InvalidArgument, RecordTooLarge
 from quorumlog.log.batch import MAX_RECORDS_PER_BATCH

@@ -6,10 +6,10 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from quorumlog.client.encoding import ValueItem, encoded_items
 from quorumlog.client.models import RecordMetadata
-from quorumlog.client.partition_sender import SenderServices
-from quorumlog.client.producer import Producer, ProducerOptions, SubmittedRun
+from quorumlog.client.producing.encoding import ValueItem, encoded_items
+from quorumlog.client.producing.partition_sender import SenderServices
+from quorumlog.client.producing.producer import Producer, ProducerOptions, SubmittedRun
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordLike, V
 

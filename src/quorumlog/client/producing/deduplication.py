@@ -8,7 +8,7 @@ import hashlib
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from quorumlog.client.encoding import encode_within_limit
+from quorumlog.client.producing.encoding import encode_within_limit
 from quorumlog.client.tables import ClusterTable, TableCalls
 from quorumlog.coordination import arguments
 from quorumlog.coordination.coordinator import AsyncTable

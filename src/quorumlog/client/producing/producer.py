@@ -10,10 +10,11 @@ from functools import partial
 from types import TracebackType
 from typing import Final, Generic
 
-from quorumlog.client.accumulator import DEFAULT_BATCH_BYTES
 from quorumlog.client.arguments import whole_number
 from quorumlog.client.client_state import checked_token
-from quorumlog.client.encoding import (
+from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
+from quorumlog.client.producing.accumulator import DEFAULT_BATCH_BYTES
+from quorumlog.client.producing.encoding import (
     Chunk,
     ValueItem,
     encode_within_limit,
@@ -22,11 +23,10 @@ from quorumlog.client.encoding import (
     key_of,
     split_chunks,
 )
-from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
-from quorumlog.client.partition_sender import PartitionSender, SenderServices
-from quorumlog.client.partitioner import StickyPartitioner, partition_of_key
-from quorumlog.client.routes import TopicLayout
-from quorumlog.client.unacknowledged import watch
+from quorumlog.client.producing.partition_sender import PartitionSender, SenderServices
+from quorumlog.client.producing.partitioner import StickyPartitioner, partition_of_key
+from quorumlog.client.producing.unacknowledged import watch
+from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.codec import Codec, encoded
 from quorumlog.errors import (
     Closed,

@@ -5,11 +5,11 @@ import asyncio
 from typing import Final, NamedTuple
 
 from quorumlog.client.arguments import count_of, names_offset, start_message
-from quorumlog.client.consumed import ConsumedBatch, batches_from, has_records
-from quorumlog.client.leader_calls import LeaderCalls
+from quorumlog.client.consuming.consumed import ConsumedBatch, batches_from, has_records
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.models import OffsetRange
-from quorumlog.client.routes import TopicLayout
+from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.log.batch import Batch
 from quorumlog.log.compression import first_batches

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 from typing import Generic
 
 from quorumlog.client.arguments import checks_arguments
-from quorumlog.client.consumed import BatchCursor, ConsumedBatch
-from quorumlog.client.head_start import HeadStart
+from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
+from quorumlog.client.consuming.head_start import HeadStart
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import UndecodableValue, WrongContext
 from quorumlog.types import V

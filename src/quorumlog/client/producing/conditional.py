@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from quorumlog.client.accumulator import ProducerIdentity
 from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.client_state import token_field
-from quorumlog.client.encoding import encode_within_limit
-from quorumlog.client.fetch_calls import FetchCalls
-from quorumlog.client.leader_calls import LeaderCalls
+from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.models import RecordMetadata
-from quorumlog.client.routes import Routes
+from quorumlog.client.producing.accumulator import ProducerIdentity
+from quorumlog.client.producing.encoding import encode_within_limit
+from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import (
     InvalidArgument,

@@ -12,12 +12,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog.client.consumed import batches_from, has_records
-from quorumlog.client.leader_calls import LeaderCalls
-from quorumlog.client.nodes import Nodes
-from quorumlog.client.retry import Backoff, can_retry, unserved
-from quorumlog.client.routes import Routes
-from quorumlog.client.tail import Subscription, TailLinks
+from quorumlog.client.consuming.consumed import batches_from, has_records
+from quorumlog.client.consuming.tail import Subscription, TailLinks
+from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.nodes import Nodes
+from quorumlog.client.routing.retry import Backoff, can_retry, unserved
+from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import (
     NotLeader,

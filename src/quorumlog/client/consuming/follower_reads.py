@@ -11,9 +11,9 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
-from quorumlog.client.fetch_calls import FetchCalls, Page
-from quorumlog.client.nodes import attempt_limit_s
-from quorumlog.client.reader import ReaderServices
+from quorumlog.client.consuming.fetch_calls import FetchCalls, Page
+from quorumlog.client.consuming.reader import ReaderServices
+from quorumlog.client.routing.nodes import attempt_limit_s
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import NotLeader, OffsetOutOfRange, QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb

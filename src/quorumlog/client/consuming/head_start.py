@@ -5,7 +5,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from quorumlog.client.reader import PartitionReader
+from quorumlog.client.consuming.reader import PartitionReader
 
 HEAD_START_S: Final = 0.2
 """The other partitions wait at most this long for the first batch of the chosen one."""

@@ -14,13 +14,13 @@ from itertools import islice, takewhile
 from typing import Final
 from weakref import WeakValueDictionary
 
-from quorumlog.client.consumer import DEFAULT_FETCH_BYTES
-from quorumlog.client.fetch_calls import FetchCalls, Page, fetch_request
-from quorumlog.client.follower_reads import FollowerReads
-from quorumlog.client.reader import SILENCE_LIMIT_S, ReaderServices
-from quorumlog.client.retry import Backoff
+from quorumlog.client.consuming.consumer import DEFAULT_FETCH_BYTES
+from quorumlog.client.consuming.fetch_calls import FetchCalls, Page, fetch_request
+from quorumlog.client.consuming.follower_reads import FollowerReads
+from quorumlog.client.consuming.reader import SILENCE_LIMIT_S, ReaderServices
+from quorumlog.client.consuming.turns import Turns
+from quorumlog.client.routing.retry import Backoff
 from quorumlog.client.transport import LOG_SERVICE, Stream
-from quorumlog.client.turns import Turns
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError
 from quorumlog.log.batch import Batch, Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned

@@ -9,11 +9,11 @@ from typing import Final, Generic
 
 from quorumlog.client.arguments import checks_arguments, names_offset, start_message
 from quorumlog.client.client_state import ClientStateCalls, Committer, checked_token
-from quorumlog.client.consumed import BatchCursor, ConsumedBatch
-from quorumlog.client.reader import PartitionReader, ReaderOptions, ReaderServices
-from quorumlog.client.record_source import RecordSource, Wakeup
-from quorumlog.client.retry import can_retry
-from quorumlog.client.routes import TopicLayout
+from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
+from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions, ReaderServices
+from quorumlog.client.consuming.record_source import RecordSource, Wakeup
+from quorumlog.client.routing.retry import can_retry
+from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.codec import Codec
 from quorumlog.errors import (

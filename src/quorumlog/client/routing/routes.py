@@ -16,8 +16,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog.client.nodes import Nodes
-from quorumlog.client.retry import can_retry, is_from_leader
+from quorumlog.client.routing.nodes import Nodes
+from quorumlog.client.routing.retry import can_retry, is_from_leader
 from quorumlog.client.transport import ADMIN_SERVICE
 from quorumlog.errors import (
     Closed,

@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
-from quorumlog.client.nodes import Nodes
+from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import Closed, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb

@@ -5,9 +5,9 @@ from types import TracebackType
 from typing import Self
 
 from quorumlog.client.arguments import checks_arguments
-from quorumlog.client.consumed import BatchCursor, ConsumedBatch
-from quorumlog.client.consumer import Consumer
-from quorumlog.client.record_source import RecordSource, Wakeup
+from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
+from quorumlog.client.consuming.consumer import Consumer
+from quorumlog.client.consuming.record_source import RecordSource, Wakeup
 from quorumlog.errors import InvalidArgument
 from quorumlog.types import Start, V
 

@@ -9,10 +9,10 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from quorumlog.client.loop_clock import LoopClock
-from quorumlog.client.nodes import Nodes, attempt_limit_s
-from quorumlog.client.retry import Backoff, can_retry, gave_up, unserved
-from quorumlog.client.routes import Routes, TopicLayout
+from quorumlog.client.routing.loop_clock import LoopClock
+from quorumlog.client.routing.nodes import Nodes, attempt_limit_s
+from quorumlog.client.routing.retry import Backoff, can_retry, gave_up, unserved
+from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.transport import MessageT
 from quorumlog.errors import NotFound, NotLeader, QuorumlogError, TopicRecreated, UnknownTopic
 from quorumlog.protocol.doubt import Doubt, KnownEpochs

@@ -16,7 +16,7 @@ were sent after it is unknown as well, and all of them fail with ``OutcomeUnknow
 from collections import deque
 from typing import Final
 
-from quorumlog.client.accumulator import OpenBatch, ProducerIdentity, SealedBatch
+from quorumlog.client.producing.accumulator import OpenBatch, ProducerIdentity, SealedBatch
 from quorumlog.errors import InvariantViolation, OutcomeUnknown, QuorumlogError
 
 MAX_IN_FLIGHT: Final = 5

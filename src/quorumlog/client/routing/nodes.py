@@ -8,10 +8,10 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from quorumlog.client.kept_streams import STREAMS, KeptStreams
-from quorumlog.client.loop_clock import LoopClock
 from quorumlog.client.metrics import Recorder
-from quorumlog.client.retry import Backoff, can_retry, gave_up
+from quorumlog.client.routing.kept_streams import STREAMS, KeptStreams
+from quorumlog.client.routing.loop_clock import LoopClock
+from quorumlog.client.routing.retry import Backoff, can_retry, gave_up
 from quorumlog.client.transport import Connection, Connector, MessageT
 from quorumlog.errors import (
     Closed,

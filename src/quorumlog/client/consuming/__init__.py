@@ -1,0 +1,1 @@
+"""From a partition to the program: readers, their streams, and consumers."""

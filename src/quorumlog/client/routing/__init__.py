@@ -1,0 +1,1 @@
+"""Finds the node for a request, and repeats the request after a failure."""
