@@ -28,7 +28,7 @@ def config_in(directory: Path) -> NodeConfig:
 
 @pytest_asyncio.fixture
 async def stopped(tmp_path: Path) -> AsyncIterator[Path]:
-    """Create the data directory of a node with one partition, ``broker/groups/1``, which has one
+    """Create the data directory of a node with one partition, ``groups/1``, which has one
     record."""
     directory = tmp_path / "n"
     async with Node(config_in(directory)) as node, AsyncClient(node.address) as client:

@@ -2,7 +2,7 @@
 
 - ``node.lock``: the lock. It is a directory, so that release 0.1 cannot take it (decision 0037)
 - ``node.json``: the identity
-- ``broker/groups/<group>/``: the logs
+- ``groups/<group>/``: the logs
 - ``groups.list``: all groups that the node has ever had
 """
 
