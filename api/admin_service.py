@@ -37,10 +37,10 @@ from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.reconcilers.safety import check_reassignments, names_of
 from quorumlog.broker.status.stopping import check_stop
 from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable
-from quorumlog.net.rpc_status import clip
 from quorumlog.ports import Member
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.protocol.wire_errors import clip
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import PAGE_BYTES, GroupId, NodeId
 

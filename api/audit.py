@@ -11,9 +11,9 @@ from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
 from quorumlog.errors import ConfigError, PermissionDenied
-from quorumlog.net.rpc_status import clip
 from quorumlog.permissions.answers import Identity
 from quorumlog.ports import Worker
+from quorumlog.protocol.wire_errors import clip
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 

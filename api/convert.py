@@ -28,9 +28,9 @@ from quorumlog.errors import (
 from quorumlog.log._pb.record_pb2 import Header, Record
 from quorumlog.log.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.records import check_records
-from quorumlog.net.rpc_status import clip, metadata_of, on_wire
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.topic_id import topic_id_of
+from quorumlog.protocol.wire_errors import clip, metadata_of, on_wire
 from quorumlog.types import (
     ABSENT,
     PRESENT,
@@ -132,7 +132,7 @@ def fill_response(
 
 
 def error_message(error: QuorumlogError) -> quorumlog_pb2.Error:
-    """Encode an error. Clients decode it with ``rpc_status.error_from``."""
+    """Encode an error. Clients decode it with ``wire_errors.error_from``."""
     error = on_wire(error)
     return quorumlog_pb2.Error(
         reason=error.reason,

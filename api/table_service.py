@@ -22,13 +22,13 @@ from quorumlog.broker.port import BrokerPort
 from quorumlog.broker.table_deletion import pending_parts, refusal
 from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import InvalidArgument, QuorumlogError, RecordTooLarge, UnknownTopic
-from quorumlog.net.rpc_status import clip, metadata_of
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt, KnownEpochs, unconfirmed_refusal
 from quorumlog.protocol.leader_epochs import Admission
 from quorumlog.protocol.table_results import is_refusal
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.protocol.wire_errors import clip, metadata_of
 from quorumlog.runtime.call_groups import CallGroups
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.tables.server import Outcome, TableServer

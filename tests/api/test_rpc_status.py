@@ -14,7 +14,8 @@ from quorumlog import errors
 from quorumlog.api.convert import error_message
 from quorumlog.api.status import abort
 from quorumlog.errors import QuorumlogError
-from quorumlog.net.rpc_status import code_of, error_from, error_from_rpc, status_of
+from quorumlog.net.rpc_status import code_of, error_from_rpc, status_of
+from quorumlog.protocol.wire_errors import error_from
 from support.fake_context import Aborted, FakeContext
 from support.sample_errors import sample, tree
 

@@ -12,10 +12,11 @@ from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.log_service import LogService
 from quorumlog.api.proglog_service import ProglogService
 from quorumlog.errors import NotLeader, QuorumlogError, TopicRecreated, UnknownTopic
-from quorumlog.net.rpc_status import error_from, error_from_rpc
+from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.protocol._pb import proglog_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id, text_of, topic_id_of
+from quorumlog.protocol.wire_errors import error_from
 from support.fake_broker import FakeBroker
 from support.fake_context import Aborted, FakeContext
 from support.fake_peers import FakeLogCalls

@@ -16,8 +16,8 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
-from quorumlog.net.rpc_status import error_from
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.wire_errors import error_from
 from support.coordinators import on_nodes
 from support.fake_cluster import FakeCluster, client_of
 from support.virtual_time import simulated

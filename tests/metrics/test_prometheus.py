@@ -14,8 +14,8 @@ import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 from quorumlog import AsyncClient, ClientMetrics, UnknownTopic
-from quorumlog.net import rpc_status
 from quorumlog.node.metrics.families import CATALOG
+from quorumlog.protocol import wire_errors
 from quorumlog.testing.ports import reserve_port, text_of
 from support.certificates import Issuer, settings_of
 from support.scrapes import get, node_in, scrape, three_nodes
@@ -63,7 +63,7 @@ def test_rules_and_dashboard_name_only_metrics_labels_and_reasons_that_exist():
     for name, matchers in re.findall(SELECTOR, "\n".join([RULES.read_text(), *QUERIES])):
         assert set(re.findall(r'(\w+)[=!]~?"', matchers)) <= labels[name], name
     (reasons,) = re.findall(r'reason=~"(.*?)"', RULES.read_text())
-    assert set(reasons.split("|")) <= set(rpc_status._BY_REASON)
+    assert set(reasons.split("|")) <= set(wire_errors._BY_REASON)
 
 
 @needs_prometheus

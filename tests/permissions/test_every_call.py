@@ -12,11 +12,12 @@ from quorumlog.api.call_rules import MISSING_TOPIC, RULES, SOME_TOPIC, Callers, 
 from quorumlog.api.needs import permission_of
 from quorumlog.http.routes import ROUTES
 from quorumlog.net.channels import open_channel
-from quorumlog.net.rpc_status import error_from, error_from_rpc
+from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.net.tcp_streams.handshake import METADATA_KEY
 from quorumlog.permissions.rules import OPERATIONS
 from quorumlog.permissions.tokens import bearer
 from quorumlog.protocol._pb.quorumlog_pb2 import ProduceResponse
+from quorumlog.protocol.wire_errors import error_from
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.thorough import share
 from tools.permissions_page import examples

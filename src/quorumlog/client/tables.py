@@ -21,13 +21,13 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
-from quorumlog.net.rpc_status import error_from
 from quorumlog.ports import Clock
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal
 from quorumlog.protocol.table_limits import MAX_OPERATIONS, MAX_VALUE_BYTES, check_command
 from quorumlog.protocol.table_results import is_refusal
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
+from quorumlog.protocol.wire_errors import error_from
 from quorumlog.runtime.call_groups import CallGroups
 from quorumlog.runtime.tasks import Tasks
 

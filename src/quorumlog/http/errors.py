@@ -8,7 +8,7 @@ from typing import Final
 import quorumlog.errors as errors
 from quorumlog.client.documents import error_document
 from quorumlog.net.http_server.messages import Refusal, Response
-from quorumlog.net.rpc_status import clip, metadata_of, on_wire
+from quorumlog.protocol.wire_errors import clip, metadata_of, on_wire
 
 STATUSES: Final[Mapping[type[errors.QuorumlogError], HTTPStatus]] = {
     errors.InvalidArgument: HTTPStatus.BAD_REQUEST,

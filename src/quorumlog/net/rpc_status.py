@@ -7,12 +7,9 @@ type.
 
 For clients that do not decode ``google.rpc.Status``, the trailing metadata also contains the reason
 in ``quorumlog-reason``, and the leader's HOST:PORT in ``quorumlog-leader``.
-
-The responses of a ``ProduceStream`` contain reason, message and metadata as fields.
-:func:`error_from` decodes both.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Mapping
 from typing import Final, cast
 
 import grpc
@@ -23,19 +20,13 @@ from google.rpc.status_pb2 import Status
 from grpc_status import rpc_status
 
 from quorumlog.errors import (
-    AssignmentLost,
-    Closed,
-    ClusterRestored,
     Corrupt,
     DiskFull,
     DuplicateSequence,
-    ForeignLog,
     IdentityError,
-    IncompleteLog,
     IndexOutOfRange,
     InvalidArgument,
     LeaseEnded,
-    LockLost,
     NodeTooOld,
     NotFound,
     NotLeader,
@@ -43,36 +34,26 @@ from quorumlog.errors import (
     OutcomeUnknown,
     OutOfOrderSequence,
     Overloaded,
-    PartitionOutOfRange,
     PermissionDenied,
-    ProducerForgotten,
     ProtocolError,
     QuorumlogError,
-    RecordIdReused,
-    RecordTooLarge,
     RevisionCompacted,
     SequenceError,
     StaleFencingToken,
     TableFull,
     TopicExists,
-    TopicRecreated,
     Unauthenticated,
     Unavailable,
-    UnknownGroup,
-    UnknownTopic,
     UnsafeChange,
     WrongExpectedOffset,
 )
+from quorumlog.protocol.wire_errors import clip, error_from, metadata_of, on_wire
 
 DOMAIN: Final = "quorumlog"
 REASON_KEY: Final = "quorumlog-reason"
 
 RETRY_DELAY_MS: Final = 100
 """The delay in ``RetryInfo``: the approximate duration of an election or of a full queue."""
-
-MAX_TEXT_BYTES: Final = 1000
-"""Limit of a message or metadata value in UTF-8. gRPC limits the whole status to 8 KiB, and has the
-message twice: once with three bytes for each byte that is not printable ASCII."""
 
 STATUS_CODES: Final[Mapping[type[QuorumlogError], grpc.StatusCode]] = {
     QuorumlogError: grpc.StatusCode.INTERNAL,
@@ -104,9 +85,6 @@ STATUS_CODES: Final[Mapping[type[QuorumlogError], grpc.StatusCode]] = {
 }
 """Status codes by class. The most specific class of an error counts."""
 
-_SHUTTING_DOWN: Final = "this node is shutting down"
-"""The only message of a node's ``Unavailable`` that may follow a change, in all releases."""
-
 _NOT_CONNECTED: Final = (
     "failed to connect to all addresses",
     "DNS resolution failed",
@@ -119,27 +97,6 @@ TrailingMetadata = tuple[tuple[str, str | bytes], ...]
 
 def code_of(error: QuorumlogError) -> grpc.StatusCode:
     return next(STATUS_CODES[kind] for kind in type(error).__mro__ if kind in STATUS_CODES)
-
-
-def on_wire(error: QuorumlogError) -> QuorumlogError:
-    """Return the error to send to a client.
-
-    When a node shuts down, its code raises ``Closed``. Clients get ``Unavailable``, because they
-    can retry at other nodes.
-    """
-    return Unavailable(_SHUTTING_DOWN) if isinstance(error, Closed) else error
-
-
-def clip(text: str) -> str:
-    """Shorten ``text`` to ``MAX_TEXT_BYTES``, because errors may quote long arguments."""
-    encoded = text[: MAX_TEXT_BYTES + 1].encode(errors="replace")
-    if len(encoded) <= MAX_TEXT_BYTES:
-        return text
-    return encoded[: MAX_TEXT_BYTES - len("…".encode())].decode(errors="ignore") + "…"
-
-
-def metadata_of(error: QuorumlogError) -> dict[str, str]:
-    return {key: clip(value) for key, value in error.details().items()}
 
 
 def status_of(
@@ -227,94 +184,4 @@ _WITHOUT_DETAILS: Final[Mapping[grpc.StatusCode, type[QuorumlogError]]] = {
     grpc.StatusCode.UNIMPLEMENTED: ProtocolError,
     grpc.StatusCode.PERMISSION_DENIED: QuorumlogError,
     grpc.StatusCode.UNAUTHENTICATED: QuorumlogError,
-}
-
-
-def error_from(
-    reason: str, message: str, metadata: Mapping[str, str], retryable: bool = False
-) -> QuorumlogError:
-    """Create the error that a node has sent, with the same type and message.
-
-    If this release does not know ``reason``, the type is ``Unavailable`` if the error is
-    ``retryable``, and otherwise ``QuorumlogError``. If another release has sent incomplete
-    ``metadata``, it is the nearest base class that does not need any.
-    """
-    error = _rebuilt(reason, message, metadata, retryable)
-    error.is_answer = True
-    if isinstance(error, Unavailable):
-        error.is_definite = reason in _BY_REASON and message != _SHUTTING_DOWN
-    return error
-
-
-def _rebuilt(
-    reason: str, message: str, metadata: Mapping[str, str], retryable: bool
-) -> QuorumlogError:
-    kind = _BY_REASON.get(reason)
-    if kind is None:
-        return Unavailable(message) if retryable else QuorumlogError(f"{message} ({reason})")
-    rebuild = _REBUILD.get(kind)
-    if rebuild is None:
-        return kind(message)
-    try:
-        error = rebuild(metadata)
-    except (KeyError, ValueError, OverflowError, OSError):
-        base = next(base for base in kind.__mro__[1:] if base not in _REBUILD)
-        return cast(type[QuorumlogError], base)(message)
-    error.args = (message,)
-    return error
-
-
-_REBUILD: Final[Mapping[type[QuorumlogError], Callable[[Mapping[str, str]], QuorumlogError]]] = {
-    RecordTooLarge: lambda m: RecordTooLarge(int(m["size_bytes"]), int(m["limit_bytes"])),
-    UnknownTopic: lambda m: UnknownTopic(m["topic"]),
-    TopicRecreated: lambda m: (
-        ClusterRestored(m["topic"], m["topic_id"], m["current_id"], int(m["backup_ms"]))
-        if "backup_ms" in m
-        else TopicRecreated(m["topic"], m["topic_id"], m["current_id"])
-    ),
-    PartitionOutOfRange: lambda m: PartitionOutOfRange(
-        m["topic"], int(m["partition"]), int(m["partitions"])
-    ),
-    TopicExists: lambda m: TopicExists(m["topic"]),
-    OffsetOutOfRange: lambda m: OffsetOutOfRange(int(m["offset"]), int(m["start"]), int(m["end"])),
-    IndexOutOfRange: lambda m: IndexOutOfRange(int(m["index"]), int(m["start"]), int(m["end"])),
-    StaleFencingToken: lambda m: StaleFencingToken(int(m["token"]), int(m["newest"])),
-    RecordIdReused: lambda m: RecordIdReused(bytes.fromhex(m["record_id"]), int(m["offset"])),
-    WrongExpectedOffset: lambda m: WrongExpectedOffset(int(m["expected"]), int(m["end"])),
-    RevisionCompacted: lambda m: RevisionCompacted(int(m["revision"]), int(m["resume_revision"])),
-    TableFull: lambda m: TableFull(m["table"], int(m["limit_bytes"])),
-    LeaseEnded: lambda m: LeaseEnded(int(m["lease"])),
-    LockLost: lambda m: LockLost(int(m["lease"])),
-    UnknownGroup: lambda m: UnknownGroup(m["group"]),
-    AssignmentLost: lambda m: AssignmentLost(m["group"]),
-    PermissionDenied: lambda m: PermissionDenied("", *_refused_in(m)),
-    Unauthenticated: lambda m: Unauthenticated("", *_refused_in(m)),
-    NotLeader: lambda m: NotLeader(leader=m.get("leader")),
-    OutOfOrderSequence: lambda m: OutOfOrderSequence(int(m["expected"]), int(m["got"])),
-    ProducerForgotten: lambda m: ProducerForgotten(int(m["expected"]), int(m["got"])),
-    Corrupt: lambda m: Corrupt(*_place_in(m)),
-    IncompleteLog: lambda m: IncompleteLog(*_place_in(m)),
-    ForeignLog: lambda m: ForeignLog(*_place_in(m)),
-}
-"""Creates errors whose constructor needs more than a message."""
-
-
-def _refused_in(metadata: Mapping[str, str]) -> list[str]:
-    return [metadata.get(name, "") for name in ("principal", "operation", "resource")]
-
-
-def _place_in(metadata: Mapping[str, str]) -> tuple[str, int, str, str]:
-    """Return the arguments of the errors for damage on disk."""
-    position = int(metadata["position"])
-    return metadata["file"], position, metadata["expected"], metadata["got"]
-
-
-def _tree(kind: type[QuorumlogError]) -> Iterator[type[QuorumlogError]]:
-    yield kind
-    for child in kind.__subclasses__():
-        yield from _tree(child)
-
-
-_BY_REASON: Final[Mapping[str, type[QuorumlogError]]] = {
-    kind.reason: kind for kind in _tree(QuorumlogError) if "reason" in vars(kind)
 }

@@ -16,8 +16,8 @@ from quorumlog.broker.metadata.model import (
 )
 from quorumlog.broker.metadata.permissions import check_change
 from quorumlog.errors import InvalidArgument
-from quorumlog.net.rpc_status import error_from
 from quorumlog.protocol.names import check_topic_name
+from quorumlog.protocol.wire_errors import error_from
 
 BARRIER: Final = metadata_pb2.Command(replicas_moved=metadata_pb2.ReplicasMoved())
 """A command that changes nothing. The index in its result covers all commands that were committed

@@ -33,10 +33,10 @@ from quorumlog.errors import (
     TopicRecreated,
     Unavailable,
 )
-from quorumlog.net.rpc_status import error_from
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import had_no_effect
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
+from quorumlog.protocol.wire_errors import error_from
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.tasks import Tasks
 

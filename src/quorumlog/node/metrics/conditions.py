@@ -13,10 +13,10 @@ from itertools import islice
 from statistics import linear_regression
 from typing import Final, NamedTuple
 
-from quorumlog.net.rpc_status import clip
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.history import History
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.wire_errors import clip
 from quorumlog.runtime.lifetimes import Lifetime
 from quorumlog.runtime.metrics import OTHER, Family, Labels
 
