@@ -29,15 +29,17 @@
     │   └── Overloaded             a limit is reached
     ├── OutcomeUnknown             the request may or may not have taken effect
     ├── Refused                    the user's state machine refused a command
-    ├── WrongExpectedOffset        the log does not end at the expected offset
-    ├── ConditionFailed            keys are not at the expected versions: lists all of them
-    ├── WrongExpectedVersion       the same for the streams of an event store
-    ├── ComparisonFailed           the same for the keys of a table
+    ├── Conflict                   a condition of a write was not met: read, and decide again
+    │   ├── WrongExpectedOffset    the log does not end at the expected offset
+    │   ├── ConditionFailed        keys are not at the expected versions: lists all of them
+    │   ├── WrongExpectedVersion   the same for the streams of an event store
+    │   └── ComparisonFailed       the same for the keys of a table
     ├── RevisionCompacted          a watch would miss changes: has the oldest complete revision
     ├── TableFull                  a table has reached its size limit
     ├── LeaseEnded                 the lease has expired or was revoked
     │   └── LockLost               the lock or the leadership is no longer held
-    ├── LockBusy                   retryable: the lock was not acquired in time (a TimeoutError)
+    ├── TimedOut                   retryable: a wait took too long (also a TimeoutError)
+    │   └── LockBusy               the lock was not acquired in time
     ├── AssignmentLost             other members of the group may have the partitions or the job
     ├── ProjectionError            a projection cannot continue
     │   ├── ProjectionLocked       retryable: another process runs it
@@ -439,7 +441,14 @@ class Refused(QuorumlogError):
     reason = "REFUSED"
 
 
-class WrongExpectedOffset(QuorumlogError):
+class Conflict(QuorumlogError):
+    """A condition of a write was not met, and nothing was written. Read the current state, and
+    decide again."""
+
+    reason = "CONFLICT"
+
+
+class WrongExpectedOffset(Conflict):
     """The log ended at ``end``, not at ``expected``. Nothing was appended."""
 
     reason = "WRONG_EXPECTED_OFFSET"
@@ -478,7 +487,7 @@ class FailedOffset(NamedTuple):
     actual: int
 
 
-class ConditionFailed(QuorumlogError):
+class ConditionFailed(Conflict):
     """Conditions of an append were not met. Nothing was appended.
 
     Attributes:
@@ -528,7 +537,7 @@ class FailedVersion(NamedTuple):
     actual: int | None
 
 
-class WrongExpectedVersion(QuorumlogError):
+class WrongExpectedVersion(Conflict):
     """Streams of an event store are not at the expected versions. Nothing was appended.
 
     ``failed`` lists all of them.
@@ -583,7 +592,7 @@ class FailedComparison(NamedTuple):
     actual: int | None
 
 
-class ComparisonFailed(QuorumlogError):
+class ComparisonFailed(Conflict):
     """Keys of a table are not as expected. Nothing was changed. ``failed`` lists all of them."""
 
     reason = "COMPARISON_FAILED"
@@ -666,10 +675,16 @@ class LockLost(LeaseEnded):
     )
 
 
-class LockBusy(QuorumlogError, TimeoutError):
-    """Another process held the lock for the whole time that this one was willing to wait."""
+class TimedOut(QuorumlogError, TimeoutError):
+    """A call has waited for its whole ``timeout_s``. It has changed nothing."""
 
     retryable = True
+    reason = "TIMED_OUT"
+
+
+class LockBusy(TimedOut):
+    """Another process held the lock for the whole time that this one was willing to wait."""
+
     reason = "LOCK_BUSY"
 
 
