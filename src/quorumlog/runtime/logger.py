@@ -1,4 +1,4 @@
-"""The loggers of all modules. structlog creates the events, and standard ``logging`` handles them.
+"""The loggers of all modules. Events have values, and standard ``logging`` handles them.
 
 A library must not write to the output of a program. So the logger ``quorumlog`` drops all events
 until the program configures ``logging``.
@@ -14,8 +14,6 @@ from collections.abc import Callable, MutableMapping
 from contextlib import suppress
 from types import FrameType
 from typing import Any, Final
-
-import structlog
 
 from quorumlog.errors import QuorumlogError
 
@@ -42,7 +40,7 @@ class Logger:
 
     __slots__ = ("_target",)
 
-    def __init__(self, target: Any) -> None:
+    def __init__(self, target: logging.Logger) -> None:
         self._target = target
 
     def debug(self, event: str, /, **values: Any) -> None:
@@ -59,28 +57,33 @@ class Logger:
 
     def exception(self, event: str, /, **values: Any) -> None:
         """Log an error with the traceback of the present exception."""
-        self._write("exception", event, values)
+        self._write("error", event, {"exc_info": True, **values})
 
     def _write(self, method: str, event: str, values: dict[str, Any]) -> None:
         try:
-            getattr(self._target, method)(event, **values)
+            self._process(method, {**values, "event": event})
         except Exception as error:
             # A handler or filter of the program failed, perhaps because of one of the values. If
             # the output does not work at all, this fails as well.
             with suppress(Exception):
-                self._target.error("log_line_lost", lost=event, error=text_of(error))
+                lost = {"event": "log_line_lost", "lost": event, "error": text_of(error)}
+                self._process("error", lost)
+
+    def _process(self, method: str, values: dict[str, Any]) -> None:
+        if not PROCESSORS:
+            _write_record(self._target, method, values)
+            return
+        from structlog import DropEvent  # not at the top: it takes longer to import than a client
+
+        with suppress(DropEvent):
+            for processor in PROCESSORS:
+                values = processor(self._target, method, values)
+            _write_record(self._target, method, values)
 
 
 def get_logger(name: str) -> Logger:
     """Return the logger of the module ``name``."""
-    return Logger(
-        structlog.wrap_logger(  # not get_logger, which uses the program's structlog configuration
-            logging.getLogger(name),
-            processors=PROCESSORS,
-            wrapper_class=structlog.make_filtering_bound_logger(logging.NOTSET),
-            cache_logger_on_first_use=True,
-        )
-    )
+    return Logger(logging.getLogger(name))
 
 
 def set_level(name: str) -> None:
@@ -97,8 +100,8 @@ def text_of(value: object) -> str:
         return f"<{type(value).__name__} without a text>"
 
 
-def _write_record(logger: logging.Logger, method: str, values: MutableMapping[str, Any]) -> Any:
-    """Pass an event to ``logging``. This is the last processor of structlog.
+def _write_record(logger: logging.Logger, method: str, values: MutableMapping[str, Any]) -> None:
+    """Pass an event to ``logging``.
 
     The message of the record is the event with its values as ``key=value``. The record also has the
     attributes ``event`` and ``values``, for formatters that write JSON.
@@ -133,11 +136,10 @@ def _write_record(logger: logging.Logger, method: str, values: MutableMapping[st
             # records.
             record.exc_text = traceback_text(error, describe)
         logger.handle(record)
-    raise structlog.DropEvent
 
 
-PROCESSORS: Final[list[Any]] = [_write_record]
-"""The processors of all events. All loggers share this list, so tests can change it."""
+PROCESSORS: Final[list[Any]] = []
+"""Processors of structlog that see each event before ``logging`` does. Tests add them."""
 
 
 def error_text(error: BaseException) -> str:
@@ -183,11 +185,11 @@ def _quoted(value: object) -> str:
 
 
 def _caller() -> FrameType:
-    """Return the frame of the caller: the first one outside of this module and structlog."""
+    """Return the frame of the caller: the first one outside of this module."""
     frame = sys._getframe(1)
     while frame.f_back is not None:
         module = frame.f_globals.get("__name__", "")
-        if module != __name__ and not module.startswith("structlog"):
+        if module != __name__:
             break
         frame = frame.f_back
     return frame
