@@ -98,7 +98,7 @@ def wine(tmp_path: Path) -> Iterator[Wine]:
             "QUORUMLOG_TLS_KEY": "client.key",
         }
         # The first program in a new prefix prints Wine's own messages about its creation.
-        subprocess.run(["wine", _PYTHON, "-c", ""], env=environment, check=True)
+        subprocess.run(["wine", "wineboot", "--init"], env=environment, check=True)
         yield lambda *arguments, stdin="": subprocess.run(
             ["wine", _PYTHON, *arguments],
             cwd=tmp_path,
