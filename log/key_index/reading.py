@@ -3,15 +3,13 @@
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from types import MappingProxyType
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange, ProtocolError
 from quorumlog.log._pb.record_pb2 import Record as RecordMessage
 from quorumlog.log._pb.record_pb2 import RecordBatch
 from quorumlog.log.batch import Batch, BatchHeader, Draft, iterate_batches
 from quorumlog.log.compression import decompress
-from quorumlog.log.key_index.store import Entry
-from quorumlog.log.readable import ReadableLog
 from quorumlog.log.records import decode_records, parse_body
 from quorumlog.types import (
     NO_HEADERS,
@@ -23,6 +21,11 @@ from quorumlog.types import (
     RecordData,
     VersionedRecord,
 )
+
+if TYPE_CHECKING:
+    # Clients use this module too, and do not need the storage engine.
+    from quorumlog.log.key_index.store import Entry
+    from quorumlog.log.readable import ReadableLog
 
 _NO_RECORDS: Final = RecordBatch()
 
@@ -65,7 +68,7 @@ def versioned_record(
     return tuple.__new__(VersionedRecord, fields)
 
 
-def batch_at(log: ReadableLog, offset: int) -> Batch:
+def batch_at(log: "ReadableLog", offset: int) -> Batch:
     """The batch with the record at ``offset``. Raises OffsetOutOfRange if the record is deleted."""
     # A fetch needs only one search. But it returns no gap, and does not tell where damage is.
     try:
@@ -103,7 +106,7 @@ def _content(record: Record | VersionedRecord) -> RecordData:
     return RecordData(record.value, record.key, headers)
 
 
-def read_entries(log: ReadableLog, entries: Sequence[Entry]) -> Iterator[VersionedRecord]:
+def read_entries(log: "ReadableLog", entries: Sequence["Entry"]) -> Iterator[VersionedRecord]:
     """The records of ``entries``, without those that compaction removed in the meantime. Entries
     that follow each other and are in the same batch need one read.
 
@@ -116,7 +119,7 @@ def read_entries(log: ReadableLog, entries: Sequence[Entry]) -> Iterator[Version
             yield versioned_record(record, entry.offset, timestamp_ms, entry.version)
 
 
-def read_page(log: ReadableLog, entries: Sequence[Entry]) -> tuple[list[VersionedRecord], int]:
+def read_page(log: "ReadableLog", entries: Sequence["Entry"]) -> tuple[list[VersionedRecord], int]:
     """As :func:`read_entries`, for one response: the records of the first entries, and the number
     of those entries."""
     records: list[VersionedRecord] = []
@@ -132,8 +135,8 @@ def read_page(log: ReadableLog, entries: Sequence[Entry]) -> tuple[list[Versione
 
 
 def _stored(
-    log: ReadableLog, entries: Sequence[Entry]
-) -> Iterator[tuple[Entry, RecordMessage | None, int, int]]:
+    log: "ReadableLog", entries: Sequence["Entry"]
+) -> Iterator[tuple["Entry", RecordMessage | None, int, int]]:
     """Each entry, its record, its timestamp, and the size of all batches that were read so far."""
     header: BatchHeader | None = None
     body, parsed_bytes = _NO_RECORDS, 0

@@ -9,6 +9,8 @@ from math import isnan
 from operator import index
 from typing import Any, Final
 
+from quorumlog.errors import InvalidArgument
+
 _BUILTIN: Final = frozenset((int, float, str, bytes, bool, type(None), datetime))
 
 
@@ -71,6 +73,36 @@ def convert_fields(settings: Any) -> None:
     """
     for field in fields(settings):
         object.__setattr__(settings, field.name, argument(getattr(settings, field.name)))
+
+
+def whole(name: str, number: object) -> int:
+    """``number`` as an int. Accepts the integer types of other libraries, such as numpy.
+
+    A fraction has to be refused here: it could be compared with offsets, and would reach the file.
+
+    Raises:
+        InvalidArgument: it is not a whole number.
+    """
+    try:
+        # The argument may have any type: this is the check.
+        return index(number)  # type: ignore[arg-type]
+    except TypeError:
+        raise InvalidArgument(f"{name} must be a whole number, not {number!r}") from None
+
+
+def time_in_ms(time: int | datetime) -> int:
+    """A time as milliseconds since 1970.
+
+    Raises:
+        InvalidArgument: it is neither a whole number nor a datetime, or a datetime without a time
+            zone.
+    """
+    time = argument(time)
+    if not isinstance(time, datetime):
+        return whole("a time that is not a datetime", time)
+    if time.tzinfo is None:
+        raise InvalidArgument(f"the time {time.isoformat()} must have a time zone: add tzinfo")
+    return max(0, round(time.timestamp() * 1000))
 
 
 def _numpy_kind(value: Any) -> str | None:

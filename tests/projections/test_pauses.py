@@ -6,7 +6,7 @@ import pytest
 
 from quorumlog.eventstore import EventStore, NewEvent
 from quorumlog.projections import Projection
-from quorumlog.projections.databases import database_source
+from quorumlog.projections.database_source import database_source
 from quorumlog.projections.worker import Options, Worker
 
 

@@ -8,11 +8,10 @@ from operator import index
 from typing import Any, Final, TypeVar, get_args
 
 from quorumlog.codec import Codec
-from quorumlog.embedded.options import time_in_ms
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.scalars import argument, real_number
+from quorumlog.scalars import argument, real_number, time_in_ms
 from quorumlog.types import ExpectedVersions, RecordLike, Start, V
 
 Class = TypeVar("Class", bound=type)

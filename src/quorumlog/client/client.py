@@ -495,7 +495,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         """
         from quorumlog.client.topic_log import AsyncTopicLog
         from quorumlog.eventstore.aio import AsyncEventStore
-        from quorumlog.eventstore.opening import opened_keys
+        from quorumlog.eventstore.subjects import opened_keys
 
         log = AsyncTopicLog(self, topic, fencing_token)
         open_at_follower = partial(log.open_reader, allow_follower=True)

@@ -574,8 +574,8 @@ class Client(Coordinator):
         """
         from quorumlog.client.sync_topic_log import TopicLog
         from quorumlog.client.topic_log import AsyncTopicLog
-        from quorumlog.eventstore.opening import opened_keys
         from quorumlog.eventstore.store import EventStore
+        from quorumlog.eventstore.subjects import opened_keys
 
         log = TopicLog(AsyncTopicLog(self._client, topic, fencing_token), self._background)
         open_at_follower = partial(log.open_reader, allow_follower=True)

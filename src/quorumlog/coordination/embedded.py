@@ -17,8 +17,8 @@ from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.embedded_log import EmbeddedTableLog
 from quorumlog.coordination.ports import TablePort
 from quorumlog.coordination.sync import Coordinator
+from quorumlog.embedded.directory import lock_directory, typed_errors
 from quorumlog.embedded.log import EmbeddedLog
-from quorumlog.embedded.opening import lock_directory, typed_errors
 from quorumlog.embedded.opening import open as open_log
 from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, Unavailable
 from quorumlog.log.cleaning.compaction_plan import Compaction

@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, TypeVar
 from quorumlog.embedded.byte_semaphore import ByteSemaphore
 from quorumlog.embedded.commit import Ticket
 from quorumlog.embedded.log import EmbeddedLog
-from quorumlog.embedded.options import time_in_ms
 from quorumlog.embedded.reading import (
     Cursor,
     Item,
@@ -39,7 +38,7 @@ from quorumlog.ports import Worker
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.system import PathArgument, ThreadWorker, absolute_path
 from quorumlog.runtime.tasks import shielded
-from quorumlog.scalars import argument
+from quorumlog.scalars import argument, time_in_ms
 from quorumlog.types import (
     Appended,
     ExpectedVersions,

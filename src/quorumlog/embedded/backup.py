@@ -5,7 +5,7 @@ from contextlib import closing
 from dataclasses import replace
 from functools import partial
 
-from quorumlog.embedded.opening import typed_errors
+from quorumlog.embedded.directory import typed_errors
 from quorumlog.errors import KeyMissing
 from quorumlog.log.backup.log_backup import back_up_log, restore_log
 from quorumlog.log.backup.log_copy import CopiedLog

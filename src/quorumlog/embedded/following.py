@@ -7,13 +7,13 @@ from types import TracebackType
 from typing import TYPE_CHECKING
 
 from quorumlog.embedded.background import Stop
-from quorumlog.embedded.options import key_ring, time_in_ms
+from quorumlog.embedded.options import key_ring
 from quorumlog.embedded.reading import Cursor, backward, checked_range
 from quorumlog.errors import Closed
 from quorumlog.log.config import check_number
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path
-from quorumlog.scalars import argument
+from quorumlog.scalars import argument, time_in_ms
 from quorumlog.types import Offset, Record
 
 if TYPE_CHECKING:

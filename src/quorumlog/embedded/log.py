@@ -16,8 +16,8 @@ from quorumlog.embedded.background import (
     create_maintenance,
 )
 from quorumlog.embedded.commit import GroupCommit
-from quorumlog.embedded.opening import IN_MEMORY, lock_directory, unusable
-from quorumlog.embedded.options import Options, time_in_ms, whole
+from quorumlog.embedded.directory import IN_MEMORY, lock_directory, unusable
+from quorumlog.embedded.options import Options
 from quorumlog.embedded.reading import Cursor, backward, checked_range
 from quorumlog.embedded.values import Drafter
 from quorumlog.errors import Closed, ConfigError, InvalidArgument, OffsetOutOfRange, WrongContext
@@ -30,7 +30,7 @@ from quorumlog.log.records import encode_fields
 from quorumlog.log.recovery import RecoveryReport
 from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.system import PathArgument
-from quorumlog.scalars import argument
+from quorumlog.scalars import argument, time_in_ms, whole
 from quorumlog.types import (
     MAX_VERSION,
     Appended,

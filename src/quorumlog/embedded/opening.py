@@ -1,46 +1,25 @@
 """``quorumlog.open``: opens an embedded log on the disk of this machine."""
 
-import errno
 import os
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypedDict
+from typing import TYPE_CHECKING, TypedDict
 
+from quorumlog.embedded.directory import IN_MEMORY
+from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.options import Options, key_ring
-from quorumlog.errors import DiskFull, LogLocked, QuorumlogError, StorageError, UnusableDirectory
+from quorumlog.errors import StorageError
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.log.config import DEFAULT_SEGMENT_BYTES, FSYNC_ALWAYS, LogConfig
-from quorumlog.log.disk_errors import is_full, shortage_of
-from quorumlog.log.lock_signature import sign, signer_of, was_open_in_release_0_1
-from quorumlog.log.ownership import check_not_owned
-from quorumlog.log.paths import KEY_INDEX_NAME, LOCK_NAME
-from quorumlog.log.segment_list import forget_list
-from quorumlog.ports import Disk, Lock
+from quorumlog.log.paths import KEY_INDEX_NAME
+from quorumlog.ports import Disk
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 
 if TYPE_CHECKING:
-    from quorumlog.embedded.log import EmbeddedLog
     from quorumlog.log.cleaning.compaction_plan import Compaction
     from quorumlog.log.cleaning.retention import Retention
     from quorumlog.log.key_index.store import KeyStore
     from quorumlog.log.key_ring import KeyRing
-
-IN_MEMORY: Final = "(in memory)"
-"""The directory of a log in memory, for messages."""
-
-_NO_LOCKS = (errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS)
-_UNUSABLE = (
-    errno.EACCES,
-    errno.EPERM,
-    errno.EROFS,
-    errno.ENOENT,
-    errno.ENOTDIR,
-    errno.EEXIST,
-    errno.EISDIR,
-    errno.ENAMETOOLONG,
-    errno.ELOOP,
-)
 
 
 class Settings(TypedDict, total=False):
@@ -71,7 +50,7 @@ def open(
     scrub_bytes_s: int | None = None,
     keys: "KeyRing | PathArgument | None" = None,
     key_index: bool = False,
-) -> "EmbeddedLog":
+) -> EmbeddedLog:
     """Open the log in directory ``path`` for reading and writing. Create it if it does not exist.
 
     Args:
@@ -96,7 +75,8 @@ def open(
             is missing or damaged.
 
     Raises:
-        LogLocked: the log is already open, in this process or another one.
+        LogLocked: the log is already open, in this process or another one. Several processes can
+            share a directory of :func:`quorumlog.connect`.
         OwnedByNode: the directory is a replica, or in the data directory, of a node: use
             ``quorumlog.follow``.
         UnusableDirectory: the directory cannot be created, read or written.
@@ -106,8 +86,6 @@ def open(
         StorageError: another error of the disk.
         ConfigError: a setting is out of its range, or a library is not installed.
     """
-    from quorumlog.embedded.log import EmbeddedLog
-
     options = Options(
         compression,
         compression_level,
@@ -147,65 +125,3 @@ def _open_key_store(path: str) -> "KeyStore":
         return SqliteKeyStore(path)
     except DamagedIndex as error:
         raise StorageError(f"the key index cannot be created: {error}") from error
-
-
-def lock_directory(disk: Disk, directory: str, process_id: int) -> Lock:
-    """Lock ``directory`` for this process, and create it if it does not exist. The lock file names
-    the process, for the error that other processes get.
-
-    Raises:
-        OwnedByNode, LogLocked, UnusableDirectory, DiskFull, StorageError
-    """
-    check_not_owned(disk, directory)
-    try:
-        disk.make_directory(directory)
-        lock = disk.lock(f"{directory}/{LOCK_NAME}")
-    except BlockingIOError as error:
-        raise LogLocked(
-            f"{directory} is already open in {_holder(disk, directory, process_id)}: close it "
-            "there, or use another directory"
-        ) from error
-    except OSError as error:
-        raise unusable(directory, error) from error
-    with suppress(OSError):
-        _sign(disk, directory, process_id)
-    return lock
-
-
-@contextmanager
-def typed_errors(directory: str) -> Iterator[None]:
-    """Turn errors of the disk into those of :func:`unusable`."""
-    try:
-        yield
-    except OSError as error:
-        raise unusable(directory, error) from error
-
-
-def unusable(directory: str, error: OSError) -> QuorumlogError:
-    """The error to raise for ``error``, which occurred while the log was being opened."""
-    if is_full(error):
-        return DiskFull(f"{directory} cannot be opened: {shortage_of(error)}")
-    if error.errno in _NO_LOCKS:
-        return StorageError(
-            f"{directory} cannot be opened: its file system has no locks (flock), which keep two "
-            "processes from writing at once; use another file system, or mount it with locks"
-        )
-    if error.errno not in _UNUSABLE:
-        return StorageError(f"{directory} cannot be opened ({error.strerror or error})")
-    return UnusableDirectory(
-        f"{directory} cannot be used: {error.strerror}; it must be a directory that this user "
-        "can write to"
-    )
-
-
-def _sign(disk: Disk, directory: str, process_id: int) -> None:
-    if was_open_in_release_0_1(disk, directory):
-        forget_list(disk, directory)
-    sign(disk, directory, process_id)
-
-
-def _holder(disk: Disk, directory: str, process_id: int) -> str:
-    signer = signer_of(disk, directory)
-    if signer == str(process_id):
-        return f"this process, or process {signer} of another container"
-    return f"process {signer}" if signer else "this process or another"

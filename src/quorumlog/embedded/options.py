@@ -1,18 +1,16 @@
-"""The settings of an embedded log, and checks of the arguments of programs."""
+"""The settings of an embedded log."""
 
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
-from operator import index
 from typing import TYPE_CHECKING
 
-from quorumlog.errors import ConfigError, InvalidArgument
+from quorumlog.errors import ConfigError
 from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, MAX_LEVEL
 from quorumlog.log.config import check_number, check_whole
 from quorumlog.log.pacer import MIN_BYTES_S
 from quorumlog.runtime.system import PathArgument
-from quorumlog.scalars import argument, convert_fields
+from quorumlog.scalars import convert_fields
 
 if TYPE_CHECKING:
     from quorumlog.log.backup.key_files import KeyFiles
@@ -65,36 +63,6 @@ class Options:
             raise ConfigError(f"retention must be a Retention or None, not {self.retention!r}")
         if not isinstance(self.compaction, Compaction | None):
             raise ConfigError(f"compaction must be a Compaction or None, not {self.compaction!r}")
-
-
-def whole(name: str, number: object) -> int:
-    """``number`` as an int. Accepts the integer types of other libraries, such as numpy.
-
-    A fraction has to be refused here: it could be compared with offsets, and would reach the file.
-
-    Raises:
-        InvalidArgument: it is not a whole number.
-    """
-    try:
-        # The argument may have any type: this is the check.
-        return index(number)  # type: ignore[arg-type]
-    except TypeError:
-        raise InvalidArgument(f"{name} must be a whole number, not {number!r}") from None
-
-
-def time_in_ms(time: int | datetime) -> int:
-    """A time as milliseconds since 1970.
-
-    Raises:
-        InvalidArgument: it is neither a whole number nor a datetime, or a datetime without a time
-            zone.
-    """
-    time = argument(time)
-    if not isinstance(time, datetime):
-        return whole("a time that is not a datetime", time)
-    if time.tzinfo is None:
-        raise InvalidArgument(f"the time {time.isoformat()} must have a time zone: add tzinfo")
-    return max(0, round(time.timestamp() * 1000))
 
 
 def key_ring(keys: "KeyRing | PathArgument | None") -> "KeyRing | None":

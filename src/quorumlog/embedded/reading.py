@@ -3,10 +3,10 @@
 from collections.abc import Generator, Iterator
 from typing import Final, Protocol, TypeVar
 
-from quorumlog.embedded.options import whole
 from quorumlog.errors import IndexOutOfRange, InvalidArgument, OffsetOutOfRange
 from quorumlog.log.batch import Batch, Kind
 from quorumlog.log.records import decode_records
+from quorumlog.scalars import whole
 from quorumlog.types import PAGE_BYTES, Index, Offset, Record, VersionedRecord
 
 Item = TypeVar("Item", bytes, VersionedRecord)

@@ -5,19 +5,17 @@ from collections.abc import Callable, Generator
 from dataclasses import replace
 from functools import partial
 from os import PathLike
-from pathlib import Path
 from types import TracebackType
 from typing import Unpack
 
 from quorumlog.embedded.aio_opening import Opening, open_async
 from quorumlog.embedded.opening import Settings
 from quorumlog.embedded.opening import open as open_log
-from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.eventstore.aio import AsyncEventStore
-from quorumlog.eventstore.encryption import check_library
 from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.store import EventStore
-from quorumlog.eventstore.subject_keys import SqliteSubjectKeys, SubjectKeys, key_file_path
+from quorumlog.eventstore.subject_keys import SubjectKeys, key_file_path
+from quorumlog.eventstore.subjects import opened_keys
 from quorumlog.runtime.system import PathArgument, real_path
 
 
@@ -115,25 +113,3 @@ def _of_log(settings: Settings) -> Settings:
     if compaction is not None:
         settings["compaction"] = replace(compaction, keeps_history=True)
     return settings
-
-
-def opened_keys(
-    keys: SubjectKeys | PathArgument | None, path: PathArgument | None = None
-) -> SubjectKeys | None:
-    """The store for the keys of an event store in ``path``."""
-    if keys is None:
-        return None
-    check_library()
-    if not isinstance(keys, str | PathLike):
-        if not callable(getattr(keys, "create", None)):
-            raise InvalidArgument(
-                f"subject_keys must be a path or a store for keys, not {type(keys).__name__}"
-            )
-        return keys
-    file = Path(key_file_path(keys))
-    if path is not None and file.is_relative_to(real_path("path", path)):
-        raise ConfigError(
-            f"subject_keys must not be in the directory of the event store, as {file} is: copies "
-            "of the directory would contain the keys"
-        )
-    return SqliteSubjectKeys(file)

@@ -7,9 +7,17 @@ know the key of its newest encrypted event.
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from os import PathLike
+from pathlib import Path
 from typing import Final, NamedTuple
 
-from quorumlog.errors import InvalidArgument, KeyMissing, PermissionDenied, Unauthenticated
+from quorumlog.errors import (
+    ConfigError,
+    InvalidArgument,
+    KeyMissing,
+    PermissionDenied,
+    Unauthenticated,
+)
 from quorumlog.eventstore import encryption
 from quorumlog.eventstore.models import SUBJECT
 from quorumlog.eventstore.subject_keys import (
@@ -18,10 +26,12 @@ from quorumlog.eventstore.subject_keys import (
     SubjectKey,
     SubjectKeys,
     has_old_keys,
+    key_file_path,
     may_have_forgotten,
     record_as_forgotten,
 )
 from quorumlog.eventstore.translation import is_event
+from quorumlog.runtime.system import PathArgument, real_path
 from quorumlog.types import RecordData, VersionedRecord
 
 _FIRST_RANGE: Final = 64
@@ -154,3 +164,25 @@ class Subjects:
             "not forgotten it: open the event store with its own subject_keys, or with a newer "
             "backup of them; if the keys are lost for good, call forget_lost_keys()"
         )
+
+
+def opened_keys(
+    keys: SubjectKeys | PathArgument | None, path: PathArgument | None = None
+) -> SubjectKeys | None:
+    """The store for the keys of an event store in ``path``."""
+    if keys is None:
+        return None
+    encryption.check_library()
+    if not isinstance(keys, str | PathLike):
+        if not callable(getattr(keys, "create", None)):
+            raise InvalidArgument(
+                f"subject_keys must be a path or a store for keys, not {type(keys).__name__}"
+            )
+        return keys
+    file = Path(key_file_path(keys))
+    if path is not None and file.is_relative_to(real_path("path", path)):
+        raise ConfigError(
+            f"subject_keys must not be in the directory of the event store, as {file} is: copies "
+            "of the directory would contain the keys"
+        )
+    return SqliteSubjectKeys(file)

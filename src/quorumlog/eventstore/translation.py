@@ -21,7 +21,6 @@ from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
-from quorumlog.embedded.options import time_in_ms
 from quorumlog.errors import ConditionFailed, FailedVersion, InvalidArgument, WrongExpectedVersion
 from quorumlog.eventstore.event_ids import new_record_id
 from quorumlog.eventstore.event_types import EventTypes
@@ -46,6 +45,7 @@ from quorumlog.eventstore.models import (
 )
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.versions import RECORD_ID
+from quorumlog.scalars import time_in_ms
 from quorumlog.types import PRESENT, ExpectedVersions, RecordData, VersionedRecord
 
 _CODEC: Final = "codec"

@@ -19,7 +19,7 @@ from quorumlog.broker.metadata.model import PartitionInfo, Topic, TopicConfig
 from quorumlog.broker.metadata.snapshot import Contents
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
-from quorumlog.embedded.opening import typed_errors
+from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import ConfigError, LogLocked, OwnedByNode
 from quorumlog.log.backup.destination import Destination

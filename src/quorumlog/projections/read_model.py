@@ -6,7 +6,8 @@ from typing import Any
 
 from quorumlog.errors import NotFound
 from quorumlog.eventstore.models import Event
-from quorumlog.projections.databases import database_source, transaction
+from quorumlog.projections.database_source import database_source
+from quorumlog.projections.databases import transaction
 from quorumlog.projections.failures import failure_code
 from quorumlog.projections.projection import Projection
 from quorumlog.projections.stored_state import (

@@ -6,7 +6,7 @@ from typing import Any, Generic, TypeVar
 
 from quorumlog.errors import Closed
 from quorumlog.eventstore.models import AppendedEvents, Event
-from quorumlog.projections.databases import database_source
+from quorumlog.projections.database_source import database_source
 from quorumlog.projections.progress import Progress, end_of
 from quorumlog.projections.projection import Projection
 from quorumlog.projections.worker import Options, Worker

@@ -15,7 +15,7 @@ from quorumlog.errors import (
 )
 from quorumlog.eventstore.models import CaughtUp, Event
 from quorumlog.ports import Clock
-from quorumlog.projections.databases import DatabaseSource
+from quorumlog.projections.database_source import DatabaseSource
 from quorumlog.projections.failures import failure_code
 from quorumlog.projections.progress import Progress, RunnerState, Waiters
 from quorumlog.projections.projection import Projection

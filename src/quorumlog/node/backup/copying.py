@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import quorumlog
-from quorumlog.embedded.opening import typed_errors
+from quorumlog.embedded.directory import typed_errors
 from quorumlog.errors import (
     KeyMissing,
     UnusableDirectory,

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.model import RestoreInfo, Topic
-from quorumlog.embedded.opening import typed_errors
+from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import (
     ConfigError,
