@@ -27,8 +27,8 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS
 from quorumlog.broker.metadata.level_raise import available_level
-from quorumlog.broker.metadata.levels import LEVEL_0_3, level_text
-from quorumlog.broker.metadata.model import NodeInfo, RestoreInfo
+from quorumlog.broker.metadata.levels import LEVEL_0_3
+from quorumlog.broker.metadata.model import NodeInfo
 from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.port import BrokerPort, ClusterView
@@ -39,6 +39,8 @@ from quorumlog.broker.status.stopping import check_stop
 from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable
 from quorumlog.ports import Member
 from quorumlog.protocol._pb import quorumlog_pb2
+from quorumlog.protocol.releases import level_text
+from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.runtime.logger import get_logger

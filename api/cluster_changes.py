@@ -7,7 +7,7 @@ from quorumlog.api.convert import settings_message, topic_message
 from quorumlog.api.metadata_commands import apply_command
 from quorumlog.api.status import CallContext, aborting
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, level_text, raise_command
+from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, raise_command
 from quorumlog.broker.metadata.model import (
     MAX_NAMED_VOTERS,
     MembershipStatus,
@@ -30,6 +30,7 @@ from quorumlog.broker.reconcilers.safety import (
 )
 from quorumlog.errors import InvalidArgument, NotFound, UnsafeChange
 from quorumlog.protocol._pb import quorumlog_pb2, quorumlog_pb2_grpc
+from quorumlog.protocol.releases import level_text
 from quorumlog.types import METADATA_GROUP, NodeId
 
 _NEWS_TIMEOUT_S: Final = 1.0

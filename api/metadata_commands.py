@@ -8,19 +8,14 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.capacity import within_capacity
 from quorumlog.broker.metadata.commands import check_command, raise_for
 from quorumlog.broker.metadata.level_raise import check_releases, nodes_before
-from quorumlog.broker.metadata.levels import (
-    LEVELS,
-    NEWEST,
-    Level,
-    check_level,
-    level_of,
-    parse_level,
-)
-from quorumlog.broker.metadata.model import ClusterSettings, TopicConfig
+from quorumlog.broker.metadata.levels import LEVELS, NEWEST, check_level, level_of, parse_level
+from quorumlog.broker.metadata.model import ClusterSettings
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.port import BrokerPort
 from quorumlog.errors import InvalidArgument, OutcomeUnknown
+from quorumlog.protocol.releases import Level
+from quorumlog.protocol.topic_config import TopicConfig
 
 CATCH_UP_TIMEOUT_S: Final = 5.0
 """Time limit for this node to apply a committed command."""

@@ -17,7 +17,6 @@ from quorumlog.api.peer_messages import (
     replacements_of,
 )
 from quorumlog.api.table_service import TABLES
-from quorumlog.broker.metadata.levels import Level, level_text
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.status.backlogs import Backlog, Position
@@ -48,6 +47,7 @@ from quorumlog.protocol._pb import (
     quorumlog_pb2,
     quorumlog_pb2_grpc,
 )
+from quorumlog.protocol.releases import Level, level_text
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.types import GroupId, NodeId

@@ -15,7 +15,7 @@ from quorumlog.api.metadata_commands import apply_command
 from quorumlog.api.table_service import TableService
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.levels import LEVEL_0_3, too_low
-from quorumlog.broker.metadata.model import COMPACT, UNSET, Topic, TopicConfig
+from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.port import BrokerPort, Earliest, Latest
 from quorumlog.errors import (
     InvalidArgument,
@@ -31,6 +31,7 @@ from quorumlog.eventstore.translation import is_of_a_store
 from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_config import COMPACT, UNSET, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.tables.rows import decode_rows
 

@@ -76,7 +76,7 @@ def grow(directory: Path, batches: int) -> None:
     Old segments are deleted all the while, so the log does not grow.
     """
     import quorumlog
-    from quorumlog.log.cleaning.retention import Retention
+    from quorumlog.protocol.retention import Retention
 
     values = [bytes(_VALUE_BYTES)] * _RECORDS_PER_BATCH
     with quorumlog.open(

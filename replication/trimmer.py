@@ -13,9 +13,9 @@ from typing import Any, TypeVar
 from quorumlog.errors import Closed, StorageError
 from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
 from quorumlog.log.cleaning.compaction_plan import Order
-from quorumlog.log.cleaning.retention import Retention
 from quorumlog.log.log import Log, SegmentInfo
 from quorumlog.ports import Worker
+from quorumlog.protocol.retention import Retention
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.state_machine import LogStart, StateMachine

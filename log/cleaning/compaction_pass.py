@@ -31,7 +31,7 @@ from quorumlog.log.cleaning.compaction_plan import (
 )
 from quorumlog.log.cleaning.key_map import KeyMap, NewestBatches
 from quorumlog.log.cleaning.record_filter import FilteredBatch, FilterRules, filter_batch
-from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT, Retention
+from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT
 from quorumlog.log.cleaning.segment_rewrite import SegmentRewriter
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.log import Log
@@ -40,6 +40,7 @@ from quorumlog.log.segment import DATA_START
 from quorumlog.log.segment_files import SegmentChanged
 from quorumlog.log.segment_maintenance import SegmentInfo
 from quorumlog.ports import Clock
+from quorumlog.protocol.retention import Retention
 from quorumlog.types import Offset
 
 _REPORT_BYTES: Final = 1024 * 1024

@@ -26,7 +26,8 @@ from math import inf
 from typing import Final, Protocol
 
 from quorumlog.errors import ConfigError
-from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT, Retention, SegmentExtent
+from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT, SegmentExtent
+from quorumlog.protocol.retention import Retention
 from quorumlog.scalars import convert_fields
 from quorumlog.types import Index, Offset
 

@@ -15,13 +15,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from quorumlog.log.cleaning.retention import (
-    ROLLS_PER_LIMIT,
-    Retention,
-    SegmentExtent,
-    should_roll,
-)
+from quorumlog.log.cleaning.retention import ROLLS_PER_LIMIT, SegmentExtent, should_roll
 from quorumlog.ports import Clock
+from quorumlog.protocol.retention import Retention
 from quorumlog.types import Offset
 
 MAX_GAP_S: Final = 3600.0

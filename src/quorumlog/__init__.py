@@ -108,7 +108,6 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.broker.metadata.model import TopicConfig
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.consuming.consumed import ConsumedBatch
     from quorumlog.client.consuming.consumer import Consumer
@@ -133,7 +132,6 @@ if TYPE_CHECKING:
     from quorumlog.eventstore.opening import open_event_store, open_event_store_async
     from quorumlog.eventstore.store import EventStore
     from quorumlog.log.cleaning.compaction_plan import Compaction
-    from quorumlog.log.cleaning.retention import Retention
     from quorumlog.log.key_ring import KeyRing
     from quorumlog.net.tls.settings import Tls
     from quorumlog.node.backup import back_up_node, restore_node
@@ -143,6 +141,8 @@ if TYPE_CHECKING:
     from quorumlog.permissions.rules import Rule
     from quorumlog.permissions.subjects import SubjectRule
     from quorumlog.protocol.job_headers import deliver_after, deliver_at
+    from quorumlog.protocol.retention import Retention
+    from quorumlog.protocol.topic_config import TopicConfig
     from quorumlog.replicated.config import ReplicatedConfig
     from quorumlog.replicated.in_memory import InMemoryGroup
     from quorumlog.replicated.machine import Command, Group, Machine
@@ -320,12 +320,12 @@ _LAZY = {
     "Reject": "quorumlog.client.groups.jobs",
     "Replicated": "quorumlog.replicated.replicated",
     "ReplicatedConfig": "quorumlog.replicated.config",
-    "Retention": "quorumlog.log.cleaning.retention",
+    "Retention": "quorumlog.protocol.retention",
     "SyncJob": "quorumlog.client.groups.sync_queue",
     "Rule": "quorumlog.permissions.rules",
     "SubjectRule": "quorumlog.permissions.subjects",
     "Tls": "quorumlog.net.tls.settings",
-    "TopicConfig": "quorumlog.broker.metadata.model",
+    "TopicConfig": "quorumlog.protocol.topic_config",
     "TopicPartition": "quorumlog.client.groups.models",
     "back_up_node": "quorumlog.node.backup",
     "backup": "quorumlog.embedded.backup",

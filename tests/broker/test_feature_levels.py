@@ -15,10 +15,10 @@ from quorumlog.broker.metadata.levels import (
     NEWEST,
     check_level,
     raise_command,
-    release_of,
 )
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import InvalidArgument, InvariantViolation, ProtocolError
+from quorumlog.protocol.releases import release_of
 
 
 def fields_of(message):

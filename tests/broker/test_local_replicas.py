@@ -12,10 +12,10 @@ from structlog.testing import capture_logs
 
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.metadata.capacity import PartitionCapacity
-from quorumlog.broker.metadata.model import TopicConfig
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.local_replicas import FIRST_RETRY_S, LocalReplicaReconciler
 from quorumlog.log.config import LogConfig
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica

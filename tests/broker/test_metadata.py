@@ -13,15 +13,7 @@ from quorumlog.broker.metadata.events import (
     TopicChanged,
     TopicRemoved,
 )
-from quorumlog.broker.metadata.model import (
-    MAX_PARTITIONS,
-    MAX_RETENTION_MS,
-    MAX_SEGMENT_BYTES,
-    MIN_SEGMENT_BYTES,
-    Liveness,
-    NodeInfo,
-    TopicConfig,
-)
+from quorumlog.broker.metadata.model import MAX_PARTITIONS, Liveness, NodeInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import (
     InvalidArgument,
@@ -32,7 +24,13 @@ from quorumlog.errors import (
     TopicRecreated,
     UnknownTopic,
 )
-from quorumlog.log.cleaning.retention import Retention
+from quorumlog.protocol.retention import Retention
+from quorumlog.protocol.topic_config import (
+    MAX_RETENTION_MS,
+    MAX_SEGMENT_BYTES,
+    MIN_SEGMENT_BYTES,
+    TopicConfig,
+)
 from quorumlog.types import GroupId, NodeId
 
 NODES = ("n1", "n2", "n3")

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from cli.runner import invoke
-from quorumlog.broker.metadata.model import TopicConfig
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_config import TopicConfig
 from support.fake_cluster import FakeCluster
 
 

@@ -8,7 +8,7 @@ from quorumlog.api.frames import frame_head, split_frame
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.commands import check_command, parse_command
-from quorumlog.broker.metadata.model import Liveness, NodeInfo, PartitionInfo, Topic, TopicConfig
+from quorumlog.broker.metadata.model import Liveness, NodeInfo, PartitionInfo, Topic
 from quorumlog.broker.metadata.snapshot import Contents
 from quorumlog.broker.partition.producer_snapshot import (
     REMEMBERED_BATCHES,
@@ -37,6 +37,7 @@ from quorumlog.discovery.wire.stream import StreamDecoder
 from quorumlog.discovery.wire.tags import decode_tags, encode_tags
 from quorumlog.errors import InvalidArgument, ProtocolError
 from quorumlog.log.batch import Draft
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import (
     AppendRequest,

@@ -3,11 +3,11 @@
 from typing import Final
 
 from fuzz.target import Target, expect
-from quorumlog.broker.groups.pending import WAS_LOST, Pending, decode_chunk, encode_chunk
 from quorumlog.broker.groups.queue_state import QueueState
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Death, Member, Owner, QueueSettings, Source
+from quorumlog.protocol.pending_jobs import WAS_LOST, Pending, decode_chunk, encode_chunk
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.state import TableState
 

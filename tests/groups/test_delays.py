@@ -10,11 +10,11 @@ import pytest
 
 from quorumlog import deliver_after
 from quorumlog.broker.groups import queue_state
-from quorumlog.broker.groups.pending import CHUNK, IS_SCHEDULED, Content, Pending, encode_states
 from quorumlog.broker.groups.queue_state import QueueState, unfinished_limit
 from quorumlog.broker.tables import NodeTables
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import QueueSettings, Source
+from quorumlog.protocol.pending_jobs import CHUNK, IS_SCHEDULED, Content, Pending, encode_states
 from quorumlog.protocol.table_limits import MAX_TABLE_BYTES
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.state import TableState, size_of

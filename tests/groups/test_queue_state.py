@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from quorumlog.broker.groups.control import rows_of
-from quorumlog.broker.groups.pending import IS_SCHEDULED, WAS_LOST, Content, Pending
 from quorumlog.broker.groups.queue_state import QueueState
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Death, QueueSettings, Source
+from quorumlog.protocol.pending_jobs import IS_SCHEDULED, WAS_LOST, Content, Pending
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.state import TableState
 from support.thorough import times

@@ -11,10 +11,10 @@ from quorumlog.log.cleaning import compaction_pass
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.cleaning.maintenance import MaintenanceTask
 from quorumlog.log.cleaning.record_filter import filter_batch
-from quorumlog.log.cleaning.retention import Retention
 from quorumlog.log.key_ring import KeyRing
 from quorumlog.log.mark import Mark, MarkPages
 from quorumlog.log.segment import DATA_START
+from quorumlog.protocol.retention import Retention
 from sim.disk import SimDisk
 from sim.storage.keyed import ALWAYS, CONFIG, KeyedLog
 

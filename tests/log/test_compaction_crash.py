@@ -11,7 +11,7 @@ import pytest
 from quorumlog.errors import DiskFull, LogFenced, QuorumlogError, StorageError
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.cleaning.maintenance import MaintenanceTask
-from quorumlog.log.cleaning.retention import Retention
+from quorumlog.protocol.retention import Retention
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.batches import DIRECTORY
 from sim.storage.keyed import KeyedLog, Model

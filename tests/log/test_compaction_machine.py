@@ -10,7 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.cleaning.maintenance import MaintenanceTask
-from quorumlog.log.cleaning.retention import Retention
+from quorumlog.protocol.retention import Retention
 from sim.disk import SimDisk, SimulatedCrash
 from sim.storage.keyed import KeyedLog, Pair
 

@@ -23,9 +23,9 @@ from quorumlog.errors import (
     StorageError,
 )
 from quorumlog.log.cleaning.compaction_plan import Compaction
-from quorumlog.log.cleaning.retention import Retention
 from quorumlog.log.config import LogConfig
 from quorumlog.log.key_ring import KeyRing
+from quorumlog.protocol.retention import Retention
 from sim.disk import SimDisk
 from sim.storage.batches import FixedClock
 

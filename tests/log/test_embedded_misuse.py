@@ -29,9 +29,9 @@ from quorumlog.errors import (
     UnusableDirectory,
 )
 from quorumlog.log.cleaning.maintenance import MaintenanceReport, MaintenanceTask
-from quorumlog.log.cleaning.retention import Retention
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
+from quorumlog.protocol.retention import Retention
 from quorumlog.types import Offset
 from sim.disk import SimDisk
 from sim.storage.batches import FixedClock

@@ -8,8 +8,8 @@ import pytest
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.options import Options
 from quorumlog.errors import DiskFull
-from quorumlog.log.cleaning.retention import Retention
 from quorumlog.log.config import LogConfig
+from quorumlog.protocol.retention import Retention
 from sim.disk import SimDisk
 from sim.storage.batches import FixedClock
 

@@ -9,7 +9,7 @@ from quorumlog.errors import Closed, Corrupt, LogFenced, OffsetOutOfRange
 from quorumlog.log.cleaning.compaction import Compactor
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.cleaning.maintenance import MaintenanceTask
-from quorumlog.log.cleaning.retention import Retention
+from quorumlog.protocol.retention import Retention
 from sim.disk import SimDisk
 from sim.storage.keyed import KeyedLog, records_in
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.commands import raise_for
-from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, Level, raise_command
+from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, raise_command
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import ClientState
 from quorumlog.broker.partition.client_state_commands import SetCheckpoint
@@ -56,6 +56,7 @@ from quorumlog.log.batch import Batch, Draft, Kind, join_batches
 from quorumlog.log.records import decode_records
 from quorumlog.ports import Member, MemberState
 from quorumlog.protocol.leader_epochs import Admission, LeaderEpochs
+from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import (

@@ -7,9 +7,9 @@ import sys
 from random import Random
 
 from quorumlog.broker.groups.control import rows_of
-from quorumlog.broker.groups.pending import IS_SCHEDULED, Content, Pending
 from quorumlog.broker.groups.queue_state import QueueState
 from quorumlog.protocol.group_keys import QueueSettings, Source
+from quorumlog.protocol.pending_jobs import IS_SCHEDULED, Content, Pending
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.state import TableState
 from upgrade.release import RELEASE_0_2, source_of

@@ -13,9 +13,8 @@ from typing import Final
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
-from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, Level
+from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2
 from quorumlog.broker.metadata.machine import MetadataMachine, trim_draft
-from quorumlog.broker.metadata.model import TopicConfig
 from quorumlog.broker.metadata.past_groups import is_durable_here
 from quorumlog.broker.metadata.proposer import MetadataProposer
 from quorumlog.broker.metadata.state import MetadataState
@@ -44,6 +43,8 @@ from quorumlog.broker.status.warnings import ClusterWatch
 from quorumlog.errors import InvariantViolation, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.log.log import LogConfig
 from quorumlog.ports import Clock, Membership, MemberState, Worker
+from quorumlog.protocol.releases import Level
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event, Unquiesced
 from quorumlog.replication.host import GroupHost

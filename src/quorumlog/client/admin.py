@@ -9,7 +9,6 @@ from dataclasses import asdict
 from functools import partial
 from typing import Final, TypeVar
 
-from quorumlog.broker.metadata.model import TopicConfig
 from quorumlog.client.arguments import checked_offset, checks_arguments, count_of
 from quorumlog.client.models import (
     ClusterInfo,
@@ -35,6 +34,7 @@ from quorumlog.errors import (
 )
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import TopicId
 
 T = TypeVar("T")

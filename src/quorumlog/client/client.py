@@ -8,7 +8,6 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
-from quorumlog.broker.groups.pending import MAX_ATTEMPTS
 from quorumlog.client.admin import AdminClient
 from quorumlog.client.arguments import checks_arguments, start_message
 from quorumlog.client.client_state import ClientStateCalls
@@ -79,6 +78,7 @@ from quorumlog.ports import Clock
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.group_keys import QueueSettings
 from quorumlog.protocol.job_headers import delay_ms
+from quorumlog.protocol.pending_jobs import MAX_ATTEMPTS
 from quorumlog.runtime.system import PathArgument, SystemClock
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.tracing import hooks

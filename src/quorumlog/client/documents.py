@@ -10,7 +10,7 @@ from quorumlog.client.member_views import difference, explanation, kind
 if TYPE_CHECKING:
     from quorumlog.client.groups.models import DeadLetter, GroupInfo, Reset
     from quorumlog.client.models import ClusterInfo, ConsumedRecord
-    from quorumlog.coordination import Change, Entry
+    from quorumlog.coordination.models import Change, Entry
 
 Document = dict[str, Any]
 

@@ -4,8 +4,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, Generic, NamedTuple
 
-from quorumlog.broker.metadata.model import RestoreInfo, TopicConfig
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.restore_info import RestoreInfo
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import TopicId, text_of
 from quorumlog.types import Offset, V, reduced_record
 

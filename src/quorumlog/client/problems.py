@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from quorumlog.broker.metadata.levels import release_of
 from quorumlog.client.models import ClusterInfo, NodeInfo, ProblemInfo, cluster_info
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.releases import release_of
 
 MAX_CLOSED: Final = 5
 

@@ -8,7 +8,6 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from quorumlog.broker.metadata.model import COMPACT
 from quorumlog.client.client_state import checked_token
 from quorumlog.client.consuming.consumer import DEFAULT_FETCH_BYTES
 from quorumlog.client.consuming.fetch_calls import Page, fetch_request
@@ -19,6 +18,7 @@ from quorumlog.errors import Closed, InvalidArgument, UnknownTopic
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.protocol.topic_id import parse_topic_id
 from quorumlog.types import (
     Appended,

@@ -2,7 +2,7 @@
 
 import uuid
 from collections.abc import Awaitable, Mapping
-from typing import Any, Generic, Protocol, Self, TypeVar
+from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 from quorumlog.coordination import arguments
 from quorumlog.coordination.arguments import HasId, Values
@@ -21,10 +21,12 @@ from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.runtime.background_loop import BackgroundLoop
-from quorumlog.tables._pb import stored_pb2 as stored
 from quorumlog.tracing import hooks
 
 W = TypeVar("W")
+
+_RECORDS_TAG: Final = bytes([pb.Part.RECORDS_FIELD_NUMBER << 3 | 2])
+"""A record has the same encoding in a part as in a batch, except for this first byte."""
 
 
 class AnyTable(Protocol[W]):
@@ -50,7 +52,7 @@ class TransactionBuilder(Generic[V]):
             self._own.fencing_token = arguments.number("fencing_token", fencing_token)
         self._tables: dict[str, tuple[TablePort, list[pb.Change]]] = {}
         self._records: dict[str, list[tuple[int | None, bytes | None, bytes]]] = {}
-        """By topic: partition, key, and the encoded record."""
+        """By topic: partition, key, and the encoded record without its tag."""
         self._outgoing = hooks.tracer.outgoing()
         self._is_sent = False
         self._doubt = Doubt()
@@ -158,7 +160,7 @@ class TransactionBuilder(Generic[V]):
         topic = arguments.text("topic", topic)
         headers = self._outgoing.create(topic, headers)
         encoded = encode_fields(value, key, headers, limits.MAX_COMMAND_BYTES)
-        self._records.setdefault(topic, []).append((partition, key, encoded))
+        self._records.setdefault(topic, []).append((partition, key, encoded[1:]))
         return self
 
     def _check_not_sent(self) -> None:
@@ -226,7 +228,7 @@ class TransactionBuilder(Generic[V]):
             for partition, body in bodies.items():
                 part = pb.Part(topic=topic, partition=partition, topic_id=topic_id)
                 part = parts.setdefault((topic, partition), part)
-                part.records.MergeFrom(stored.Records.FromString(b"".join(body)).records)
+                part.MergeFromString(_RECORDS_TAG + _RECORDS_TAG.join(body))
         return list(parts.values())
 
     async def _is_delivered(self, revision: int) -> bool:

@@ -109,7 +109,7 @@ def create_maintenance(
     """The task that applies the retention and compaction of ``options``. ``stop`` interrupts it.
     ``on_removed``: see :class:`Compactor`."""
     from quorumlog.log.cleaning.maintenance import MaintenanceTask
-    from quorumlog.log.cleaning.retention import Retention
+    from quorumlog.protocol.retention import Retention
 
     compactor = None
     if options.compaction is not None:

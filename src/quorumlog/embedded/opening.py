@@ -17,9 +17,9 @@ from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real
 
 if TYPE_CHECKING:
     from quorumlog.log.cleaning.compaction_plan import Compaction
-    from quorumlog.log.cleaning.retention import Retention
     from quorumlog.log.key_index.store import KeyStore
     from quorumlog.log.key_ring import KeyRing
+    from quorumlog.protocol.retention import Retention
 
 
 class Settings(TypedDict, total=False):

@@ -15,8 +15,8 @@ from quorumlog.scalars import convert_fields
 if TYPE_CHECKING:
     from quorumlog.log.backup.key_files import KeyFiles
     from quorumlog.log.cleaning.compaction_plan import Compaction
-    from quorumlog.log.cleaning.retention import Retention
     from quorumlog.log.key_ring import KeyRing
+    from quorumlog.protocol.retention import Retention
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ class Options:
     def _check_cleaning(self) -> None:
         # Not at the top: a log without these settings starts faster without their modules.
         from quorumlog.log.cleaning.compaction_plan import Compaction
-        from quorumlog.log.cleaning.retention import Retention
+        from quorumlog.protocol.retention import Retention
 
         if not isinstance(self.retention, Retention | None):
             raise ConfigError(f"retention must be a Retention or None, not {self.retention!r}")

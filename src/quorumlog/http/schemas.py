@@ -5,7 +5,7 @@ from dataclasses import dataclass, is_dataclass
 from types import NoneType, UnionType
 from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 
-from quorumlog.broker.metadata.model import TopicConfig
+from quorumlog.protocol.topic_config import TopicConfig
 
 Schema = dict[str, Any]
 

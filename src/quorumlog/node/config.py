@@ -9,12 +9,13 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from quorumlog.broker.metadata.levels import LEVELS, level_text
+from quorumlog.broker.metadata.levels import LEVELS
 from quorumlog.discovery.seeds import parse_seed
 from quorumlog.errors import ConfigError
 from quorumlog.log.pacer import MIN_BYTES_S
 from quorumlog.net.addresses import check_can_be_dialled, is_wildcard, parse_address
 from quorumlog.net.tls.settings import Tls, check_mode, tls_of
+from quorumlog.protocol.releases import level_text
 from quorumlog.runtime.system import absolute_path
 from quorumlog.scalars import convert_fields
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_RECORD_BYTES

@@ -12,9 +12,10 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
-from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3, NEWEST, Level, level_text
+from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3, NEWEST
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.ports import Disk
+from quorumlog.protocol.releases import Level, level_text
 from quorumlog.types import NodeId
 
 IDENTITY_NAME = "node.json"

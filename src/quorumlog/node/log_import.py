@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.broker.metadata.model import PartitionInfo, Topic, TopicConfig
+from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.snapshot import Contents
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
@@ -37,6 +37,7 @@ from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.node.new_cluster import NewCluster
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.names import check_topic_name
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.types import Buffer, GroupId, Index, NodeId, Offset, Term
 

@@ -26,8 +26,7 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
-from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, level_text, parse_level
-from quorumlog.broker.metadata.model import UNSET, TopicConfig
+from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, parse_level
 from quorumlog.broker.reconcilers.gossip_view import RUNNING, claims_of
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
@@ -64,6 +63,8 @@ from quorumlog.node.server import Health, bind_server, load_certificates
 from quorumlog.node.storage import hold_directory, unusable
 from quorumlog.ports import Disk, Member, Worker
 from quorumlog.protocol._pb import peer_pb2
+from quorumlog.protocol.releases import level_text
+from quorumlog.protocol.topic_config import UNSET, TopicConfig
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members

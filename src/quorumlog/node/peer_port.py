@@ -6,7 +6,7 @@ from functools import partial
 
 from quorumlog.api.peers import GrpcPeers
 from quorumlog.broker.controller import Controller
-from quorumlog.broker.metadata.levels import Level, level_text, parse_level, release_of
+from quorumlog.broker.metadata.levels import parse_level
 from quorumlog.broker.metadata.model import NodeInfo
 from quorumlog.broker.peer_calls import Introduction, PeerCalls
 from quorumlog.broker.reconcilers.claim_check import objection_to
@@ -18,6 +18,7 @@ from quorumlog.errors import Unavailable, UnsafeChange, WrongCluster
 from quorumlog.node.bootstrap import Bootstrap
 from quorumlog.ports import Membership
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
+from quorumlog.protocol.releases import Level, level_text, release_of
 from quorumlog.replication.host import GroupHost
 from quorumlog.types import NodeId
 

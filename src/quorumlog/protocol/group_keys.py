@@ -12,7 +12,7 @@ key                                 value
 ``seat/`` seat ``/gives/`` source   empty. The owner has to release the partition
 *queues*
 ``settings/`` topic                 :class:`QueueSettings`
-``pending/`` source ``/`` chunk     the states of records: :mod:`quorumlog.broker.groups.pending`
+``pending/`` source ``/`` chunk     the states of records: :mod:`quorumlog.protocol.pending_jobs`
 ``receipt/`` token                  the sequence number of the member's last delivery
 ``dead/`` source ``/`` offset       :class:`Death`. The record is not in the dead-letter topic yet
 ``redrive/`` source                 the queue reads its dead letters up to this offset

@@ -12,9 +12,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
-from quorumlog.broker.groups.pending import Pending, decode_chunk
 from quorumlog.client.groups.models import GroupInfo
 from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.pending_jobs import Pending, decode_chunk
 from support.history.tables import Contradiction
 
 Place = tuple[int, int]

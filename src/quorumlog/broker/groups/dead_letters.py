@@ -3,7 +3,6 @@
 from typing import Final
 
 from quorumlog.broker.groups.control import IDLE_S, POLL_S, control, rows_of
-from quorumlog.broker.groups.pending import Content
 from quorumlog.broker.groups.ports import Topics
 from quorumlog.broker.groups.reading import Rereader, warn_of_deletion
 from quorumlog.errors import InvariantViolation, QuorumlogError
@@ -12,6 +11,7 @@ from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import Death, Source
 from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic
+from quorumlog.protocol.pending_jobs import Content
 from quorumlog.tables.commands import write_parts
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.rows import Row

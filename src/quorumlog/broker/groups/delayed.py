@@ -7,7 +7,7 @@ timer for each chunk and clock, not one for each record.
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from quorumlog.broker.groups.pending import (
+from quorumlog.protocol.pending_jobs import (
     CHUNK,
     DUE_MS,
     FLAGS,

@@ -9,7 +9,6 @@ from typing import Final, TypeVar
 
 from quorumlog.broker.groups.control import IDLE_S, POLL_S, control, rows_of, value_of
 from quorumlog.broker.groups.dead_letters import DeadLetters
-from quorumlog.broker.groups.pending import WAS_LOST, Pending
 from quorumlog.broker.groups.ports import Topics
 from quorumlog.broker.groups.position_check import PositionCheck
 from quorumlog.broker.groups.queue_state import QueueState, unfinished_limit
@@ -21,6 +20,7 @@ from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES, QueueSettings, Source
 from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic
+from quorumlog.protocol.pending_jobs import WAS_LOST, Pending
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.tables.changes import Changes

@@ -14,7 +14,9 @@ from typing import Final
 from quorumlog.broker.groups.control import rows_in_pages, value_of
 from quorumlog.broker.groups.delayed import Delayed, Times, clock_of
 from quorumlog.broker.groups.key_order import KeyOrder
-from quorumlog.broker.groups.pending import (
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import Death, QueueSettings, Source
+from quorumlog.protocol.pending_jobs import (
     CHUNK,
     DUE_MS,
     HOLDER,
@@ -34,8 +36,6 @@ from quorumlog.broker.groups.pending import (
     state_of,
     states_in,
 )
-from quorumlog.protocol import group_keys as keys
-from quorumlog.protocol.group_keys import Death, QueueSettings, Source
 from quorumlog.protocol.table_limits import MAX_TABLE_BYTES
 from quorumlog.tables.changes import Changes
 from quorumlog.tables.state import TableState

@@ -7,7 +7,6 @@ from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.broker.groups.pending import IS_SCHEDULED, Content, Pending
 from quorumlog.broker.groups.ports import Topics
 from quorumlog.broker.groups.queue_state import Lane
 from quorumlog.errors import OffsetOutOfRange, QuorumlogError, Unavailable
@@ -17,6 +16,7 @@ from quorumlog.log.compression import first_batches
 from quorumlog.log.records import parse_records
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol.group_keys import Source, number_of
+from quorumlog.protocol.pending_jobs import IS_SCHEDULED, Content, Pending
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.types import Buffer

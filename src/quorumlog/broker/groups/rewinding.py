@@ -1,9 +1,9 @@
 """Moves a group back to the end of a partition that has lost records."""
 
 from quorumlog.broker.groups.control import rows_of, value_of
-from quorumlog.broker.groups.pending import CHUNK, PLACE, encode_states, states_in
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.pending_jobs import CHUNK, PLACE, encode_states, states_in
 from quorumlog.tables.state import TableState
 
 

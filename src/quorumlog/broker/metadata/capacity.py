@@ -13,9 +13,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.model import MAX_PARTITIONS, Topic, TopicConfig
+from quorumlog.broker.metadata.model import MAX_PARTITIONS, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import InvalidArgument
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.types import NodeId
 
 CAPACITY_TAG: Final = "parts"

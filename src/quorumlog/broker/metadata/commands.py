@@ -12,11 +12,11 @@ from quorumlog.broker.metadata.model import (
     check_cluster_settings,
     check_partition_count,
     check_replica_count,
-    check_topic_config,
 )
 from quorumlog.broker.metadata.permissions import check_change
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.names import check_topic_name
+from quorumlog.protocol.topic_config import check_topic_config
 from quorumlog.protocol.wire_errors import error_from
 
 BARRIER: Final = metadata_pb2.Command(replicas_moved=metadata_pb2.ReplicasMoved())

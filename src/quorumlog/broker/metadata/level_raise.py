@@ -8,9 +8,10 @@ proposed. Even a refused command would be in the log, where it stops a node of a
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from quorumlog.broker.metadata.levels import LEVELS, Level, level_text, release_of
+from quorumlog.broker.metadata.levels import LEVELS
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import QuorumlogError, UnsafeChange
+from quorumlog.protocol.releases import Level, level_text, release_of
 from quorumlog.types import NodeId
 
 RequireLevel = Callable[[NodeId, Level, bool], Awaitable[None]]

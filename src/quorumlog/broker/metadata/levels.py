@@ -4,7 +4,6 @@ A level has the number of the release that added it. A cluster stores only what 
 level can read, so a node can go back to that release.
 """
 
-import re
 from collections.abc import Iterator
 from typing import Final
 
@@ -12,9 +11,8 @@ from google.protobuf.message import Message
 
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.errors import InvalidArgument
-
-Level = tuple[int, int]
-"""Major and minor number."""
+from quorumlog.protocol.releases import Level, level_text
+from quorumlog.protocol.topic_config import SETTINGS_BY_LEVEL
 
 LEVEL_0_1: Final = (0, 1)
 LEVEL_0_2: Final = (0, 2)
@@ -66,11 +64,7 @@ FIELDS: Final[dict[str, dict[Level, str]]] = {
     "SetVoters": {LEVEL_0_1: "voters voters_index"},
     "SubjectRule": {LEVEL_0_2: "pattern principal"},
     "SubjectRules": {LEVEL_0_2: "rules"},
-    "TopicConfig": {
-        LEVEL_0_1: "fsync retention_ms retention_bytes retention_records segment_bytes",
-        LEVEL_0_2: "key_index cleanup min_compaction_lag_ms max_compaction_lag_ms "
-        "tombstone_retention_ms max_tombstone_retention_ms table",
-    },
+    "TopicConfig": SETTINGS_BY_LEVEL,
     "TrimLog": {LEVEL_0_1: "free_index"},
 }
 """For each message of ``metadata.proto``, the fields that each level has added. A node stops at a
@@ -82,16 +76,6 @@ _LEVEL_OF: Final = {
     for level, fields in added.items()
     for field in fields.split()
 }
-
-
-def release_of(version: str) -> Level:
-    """The major and minor number of ``version``; (0, 0) if it does not begin with them."""
-    found = re.match(r"(\d{1,9})\.(\d{1,9})", version, re.ASCII)
-    return (int(found[1]), int(found[2])) if found else (0, 0)
-
-
-def level_text(level: Level) -> str:
-    return f"{level[0]}.{level[1]}"
 
 
 def parse_level(text: str) -> Level:

@@ -9,11 +9,12 @@ from quorumlog.broker.metadata.capacity import may_take_descriptors, within_capa
 from quorumlog.broker.metadata.commands import BARRIER, check_command, parse_command, raise_for
 from quorumlog.broker.metadata.events import Change
 from quorumlog.broker.metadata.level_raise import mark_directories
-from quorumlog.broker.metadata.levels import Level, check_level, parse_level, raise_command
+from quorumlog.broker.metadata.levels import check_level, parse_level, raise_command
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.errors import NotLeader, OutcomeUnknown, Unavailable
 from quorumlog.log.batch import Draft, Kind
+from quorumlog.protocol.releases import Level
 from quorumlog.replication.replica import Replica
 from quorumlog.types import NodeId
 

@@ -39,20 +39,21 @@ from collections.abc import Collection, Sequence
 from dataclasses import asdict, astuple, dataclass, field
 from typing import Any, Final
 
-from quorumlog.broker.metadata.levels import FIELDS, LEVEL_0_1, Level, level_text, parse_level
+from quorumlog.broker.metadata.levels import FIELDS, LEVEL_0_1, parse_level
 from quorumlog.broker.metadata.model import (
     ClusterSettings,
     Liveness,
     MembershipStatus,
     NodeInfo,
     PartitionInfo,
-    RestoreInfo,
     Topic,
-    TopicConfig,
 )
 from quorumlog.broker.metadata.permissions import decode_policy, encode_policy
 from quorumlog.errors import ProtocolError
 from quorumlog.permissions.policy import Policy
+from quorumlog.protocol.releases import Level, level_text
+from quorumlog.protocol.restore_info import RestoreInfo
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.types import GroupId, NodeId
 
 FORMAT: Final = 5

@@ -22,7 +22,7 @@ from quorumlog.broker.metadata.events import (
     topic_changes,
 )
 from quorumlog.broker.metadata.growth import with_grown_count, with_target
-from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, Level, parse_level
+from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, parse_level
 from quorumlog.broker.metadata.model import (
     MAX_PARTITIONS,
     ClusterSettings,
@@ -30,12 +30,8 @@ from quorumlog.broker.metadata.model import (
     MembershipStatus,
     NodeInfo,
     PartitionInfo,
-    RestoreInfo,
     Topic,
-    TopicConfig,
-    check_cleanup,
     check_replica_count,
-    check_table,
 )
 from quorumlog.broker.metadata.placement import (
     Reassignment,
@@ -61,6 +57,9 @@ from quorumlog.errors import (
     UnsafeChange,
 )
 from quorumlog.permissions.policy import Policy
+from quorumlog.protocol.releases import Level
+from quorumlog.protocol.restore_info import RestoreInfo
+from quorumlog.protocol.topic_config import TopicConfig, check_cleanup, check_table
 from quorumlog.protocol.topic_id import (
     ANY_TOPIC,
     TopicId,

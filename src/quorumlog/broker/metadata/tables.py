@@ -11,7 +11,6 @@ from quorumlog.broker.metadata.events import (
     TopicChanged,
     TopicRemoved,
 )
-from quorumlog.broker.metadata.levels import release_of
 from quorumlog.broker.metadata.model import (
     Liveness,
     MembershipStatus,
@@ -20,6 +19,7 @@ from quorumlog.broker.metadata.model import (
     Topic,
 )
 from quorumlog.errors import InvalidArgument, NodeRemoved, NotFound, UnsafeChange
+from quorumlog.protocol.releases import release_of
 from quorumlog.types import GroupId, NodeId
 
 

@@ -17,13 +17,13 @@ from functools import partial
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from quorumlog.broker.metadata.model import COMPACT, DELETE, SCAVENGE, UNSET
 from quorumlog.broker.partition.compaction_state import CompactionState
 from quorumlog.broker.reconcilers.open_partitions import Deletion, OpenPartition, OpenPartitions
 from quorumlog.broker.reconcilers.partition_ages import PartitionAges
 from quorumlog.broker.reconcilers.retention import BUSY_INTERVAL_S
 from quorumlog.log.cleaning.compaction_plan import clean_point_of, has_tombstones_before
 from quorumlog.log.log import SegmentInfo
+from quorumlog.protocol.topic_config import COMPACT, DELETE, SCAVENGE, UNSET
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger

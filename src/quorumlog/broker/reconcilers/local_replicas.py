@@ -9,7 +9,7 @@ from typing import Final
 
 from quorumlog.broker.metadata.capacity import PartitionCapacity, descriptors_of
 from quorumlog.broker.metadata.events import Change, PartitionChanged, PartitionRemoved
-from quorumlog.broker.metadata.model import PartitionInfo, TopicConfig
+from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.past_groups import first_new_group
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
@@ -23,6 +23,7 @@ from quorumlog.errors import (
     StorageError,
 )
 from quorumlog.log.config import LogConfig
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica

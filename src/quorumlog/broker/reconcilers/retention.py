@@ -20,9 +20,10 @@ from quorumlog.errors import (
     ConfigError,
 )
 from quorumlog.log.cleaning.record_ages import IsOlder, RecordAges
-from quorumlog.log.cleaning.retention import Deletable, Retention, find_deletable
+from quorumlog.log.cleaning.retention import Deletable, find_deletable
 from quorumlog.log.log import SegmentInfo
 from quorumlog.ports import Clock
+from quorumlog.protocol.retention import Retention
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.log_trimming import free_index_of
 from quorumlog.replication.replica import Replica

@@ -5,7 +5,6 @@ from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import suppress
 from typing import Final, Literal, NamedTuple
 
-from quorumlog.broker.groups.progress import Progress
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.groups.jobs import original
@@ -39,6 +38,7 @@ from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.group_progress import Progress
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, dead_letter_topic
 from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
 from quorumlog.protocol.topic_id import first_group_of, text_of

@@ -3,12 +3,12 @@
 from collections.abc import Container, Iterator
 from typing import Final, Self
 
-from quorumlog.broker.groups.progress import Progress
 from quorumlog.client.groups.models import GroupMember
 from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.models import Entry
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Member, Owner, Source
+from quorumlog.protocol.group_progress import Progress
 
 _PAGE_KEYS: Final = 1000
 """A page takes some milliseconds. The JSON API does this work in the event loop of a node."""

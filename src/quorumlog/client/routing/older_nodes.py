@@ -11,9 +11,6 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from quorumlog.broker.metadata import levels
-from quorumlog.broker.metadata.levels import Level, level_text, release_of
-from quorumlog.broker.metadata.model import ClusterSettings, TopicConfig
 from quorumlog.client.transport import (
     ADMIN_SERVICE,
     LOG_SERVICE,
@@ -21,6 +18,8 @@ from quorumlog.client.transport import (
     TABLES_SERVICE,
 )
 from quorumlog.errors import NodeTooOld
+from quorumlog.protocol.releases import Level, level_text, release_of
+from quorumlog.protocol.topic_config import SETTINGS_BY_LEVEL, TopicConfig
 
 CALLS: Final[Mapping[str, Level]] = {
     ADMIN_SERVICE + "CanStop": (0, 2),
@@ -48,7 +47,7 @@ _ALTER_CLUSTER: Final = "quorumlog.v1.AlterClusterRequest."
 FIELDS: Final[Mapping[str, Level]] = {
     **{
         _TOPIC_CONFIG + name: release
-        for release, names in levels.FIELDS["TopicConfig"].items()
+        for release, names in SETTINGS_BY_LEVEL.items()
         for name in names.split()
         if release > (0, 1)
     },
@@ -57,9 +56,8 @@ FIELDS: Final[Mapping[str, Level]] = {
 """The fields of ``CHECKED_SERVICES`` that a node must not ignore, and the release of each."""
 
 _DEFAULTS: Final = {
-    prefix + name: value
-    for prefix, settings in ((_TOPIC_CONFIG, TopicConfig()), (_ALTER_CLUSTER, ClusterSettings()))
-    for name, value in asdict(settings).items()
+    **{_TOPIC_CONFIG + name: value for name, value in asdict(TopicConfig()).items()},
+    _ALTER_CLUSTER + "metadata_voters": 0,
 }
 """Programs may pass all settings. A release without a setting behaves as with its default."""
 

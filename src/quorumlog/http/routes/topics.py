@@ -3,7 +3,7 @@
 from dataclasses import fields
 from typing import Any, Final
 
-from quorumlog.broker.metadata.model import MAX_PARTITIONS_PER_TOPIC, TopicConfig
+from quorumlog.broker.metadata.model import MAX_PARTITIONS_PER_TOPIC
 from quorumlog.client.documents import Document
 from quorumlog.client.exact_offsets import with_exact_offsets
 from quorumlog.client.models import TopicInfo, topic_info
@@ -24,6 +24,7 @@ from quorumlog.http.schemas import (
 from quorumlog.http.topic_lists import all_topics
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.names import is_internal_table
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import TopicId, text_of
 
 _PATH: Final = "/v1/topics/{topic}"

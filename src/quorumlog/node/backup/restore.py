@@ -15,7 +15,7 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
-from quorumlog.broker.metadata.model import RestoreInfo, Topic
+from quorumlog.broker.metadata.model import Topic
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import (
@@ -40,6 +40,7 @@ from quorumlog.node.backup.repair import Repair
 from quorumlog.node.backup.selection import Backups
 from quorumlog.node.new_cluster import GROUPS, NewCluster
 from quorumlog.ports import Clock, Disk
+from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.replication.core.members import Members
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from quorumlog.broker.groups.progress import GroupProgress, Progress, read_progress
+from quorumlog.broker.groups.progress import GroupProgress, read_progress
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.status.backlogs import END, MAX_POSITIONS, Backlog, Position, backlogs_here
@@ -18,6 +18,7 @@ from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import QuorumlogError
 from quorumlog.node.metrics import families as f
 from quorumlog.protocol.group_keys import Source
+from quorumlog.protocol.group_progress import Progress
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, dead_letter_topic
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.metrics import OTHER, Samples

@@ -1,0 +1,39 @@
+"""How far a group is in one partition."""
+
+from collections.abc import Container
+from dataclasses import dataclass
+
+from quorumlog.protocol.pending_jobs import CHUNK, HOLDER, PLACE, states_in
+
+
+@dataclass(slots=True)
+class Progress:
+    """A group in one partition.
+
+    Attributes:
+        position: the next offset. In a queue: the first one without a state.
+        oldest: the first offset that is not finished.
+        pending: the records before ``position`` that a queue has not finished.
+        delivered: those of them that a worker has.
+        end: for dead letters, the offset up to which they are redriven.
+        is_blocked: the queue is at a limit, so the records from ``position`` on have to wait.
+    """
+
+    position: int = 0
+    oldest: int = 0
+    pending: int = 0
+    delivered: int = 0
+    end: int | None = None
+    is_blocked: bool = False
+
+    def add_chunk(self, chunk: int, value: bytes, members: Container[int | None]) -> None:
+        """Count the records of a key ``pending``. ``members`` has the tokens of the workers."""
+        if states := states_in(value):
+            self.oldest = min(self.oldest, chunk * CHUNK + min(states)[PLACE])
+            self.pending += len(states)
+            self.delivered += sum(each[HOLDER] in members for each in states if each[HOLDER])
+
+    def lag(self, start: int, end: int) -> int:
+        """The records that are not finished, if the partition has the offsets ``[start, end)``."""
+        unread = (end if self.end is None else self.end) - max(self.position, start)
+        return max(unread, 0) + self.pending

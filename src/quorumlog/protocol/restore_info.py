@@ -1,0 +1,18 @@
+"""The origin of a cluster that was restored from backups."""
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreInfo:
+    """The restore that has created a cluster. Times are in ms since the Unix epoch.
+
+    Attributes:
+        cluster_id: the cluster that was backed up.
+        backup_ms: when the oldest of the backups was complete.
+        restore_ms: when they were restored.
+    """
+
+    cluster_id: str
+    backup_ms: int
+    restore_ms: int

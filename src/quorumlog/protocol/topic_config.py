@@ -1,0 +1,169 @@
+"""The settings of a topic, and the checks of their values."""
+
+from dataclasses import dataclass, fields, replace
+from typing import Any, Final
+
+from google.protobuf.message import Message
+
+from quorumlog.errors import InvalidArgument
+from quorumlog.protocol import table_limits as limits
+from quorumlog.protocol.retention import Retention
+
+FSYNC_MODES: Final = ("always", "interval")
+
+DELETE: Final = "delete"
+COMPACT: Final = "compact"
+SCAVENGE: Final = "scavenge"
+CLEANUP_POLICIES: Final = (DELETE, COMPACT, SCAVENGE)
+
+UNSET: Final = -1
+"""For a limit: there is none. For ``segment_bytes``: the setting of the node."""
+
+_DAY_MS: Final = 86_400_000
+MAX_RETENTION_MS: Final = 1000 * 366 * _DAY_MS
+MIN_SEGMENT_BYTES: Final = 64 * 1024
+MAX_SEGMENT_BYTES: Final = 2 << 30
+_MAX_COUNT: Final = 2**63 - 1
+
+_BOUNDS: Final = {
+    "retention_ms": (1, MAX_RETENTION_MS, "no limit"),
+    # The limit includes the headers of the files: a smaller value would delete everything.
+    "retention_bytes": (MIN_SEGMENT_BYTES, _MAX_COUNT, "no limit"),
+    "retention_records": (1, _MAX_COUNT, "no limit"),
+    "segment_bytes": (MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES, "the setting of the nodes"),
+    "min_compaction_lag_ms": (0, MAX_RETENTION_MS, "no minimum"),
+    "max_compaction_lag_ms": (0, MAX_RETENTION_MS, "no limit"),
+    "tombstone_retention_ms": (0, MAX_RETENTION_MS, "keeping all tombstones"),
+    "max_tombstone_retention_ms": (0, MAX_RETENTION_MS, "no limit"),
+}
+"""The lowest and the highest value of each number in :class:`TopicConfig`, and what ``UNSET``
+means."""
+
+
+@dataclass(frozen=True, slots=True)
+class TopicConfig:
+    """The configuration of a topic. It applies to each of its partitions.
+
+    A segment is deleted as soon as it exceeds one of the three retention limits, with every
+    value of ``cleanup``.
+
+    Attributes:
+        fsync: ``always``: an acknowledged record is on the disks of a majority. ``interval``: it is
+            in the memory of a majority, and on disk within a second.
+        retention_ms: keep the records of this time, in milliseconds; -1: no limit.
+        retention_bytes: keep this size of the newest segments; -1: no limit.
+        retention_records: keep the newest records, up to this number of offsets; -1: no limit.
+        segment_bytes: the size of a segment, the unit of deletion; -1: the setting of the nodes.
+        key_index: keep an index of the keys, with versions.
+        cleanup: ``delete``: only retention deletes records. ``compact``: also remove each record
+            whose key has a newer one. ``scavenge``: also remove the records that a tombstone or
+            ``truncate_key`` has deleted, and keep all others. It is for event stores, needs
+            ``key_index``, and cannot be changed again.
+        min_compaction_lag_ms: do not compact records that are younger than this. A repeated
+            ``append_keyed`` is recognized only as long as its records exist.
+        max_compaction_lag_ms: compact a partition when a record has waited this long, even if there
+            is little to remove or the partition is idle; -1: no limit.
+        tombstone_retention_ms: keep a tombstone for this time after all replicas have removed the
+            older records of its key; -1: forever.
+        max_tombstone_retention_ms: keep it for up to this time if a checkpoint has not passed it;
+            -1: no limit.
+        table: the topic is a table: only ``client.table`` and its locks write to it. A table has
+            one partition, is compacted, and has no retention limit. It cannot be turned off.
+    """
+
+    fsync: str = "always"
+    retention_ms: int = UNSET
+    retention_bytes: int = UNSET
+    retention_records: int = UNSET
+    segment_bytes: int = UNSET
+    key_index: bool = False
+    cleanup: str = DELETE
+    min_compaction_lag_ms: int = 60_000
+    max_compaction_lag_ms: int = _DAY_MS
+    tombstone_retention_ms: int = _DAY_MS
+    max_tombstone_retention_ms: int = 7 * _DAY_MS
+    table: bool = False
+
+    @staticmethod
+    def of_new_topic(message: Message) -> "TopicConfig":
+        """The defaults, with the fields that are set in ``message``. Tables have other defaults."""
+        config = TopicConfig().changed_by(message)
+        return TopicConfig().as_table().changed_by(message) if config.table else config
+
+    def as_table(self) -> "TopicConfig":
+        """This configuration with the defaults of tables."""
+        return replace(
+            self,
+            segment_bytes=limits.SEGMENT_BYTES,
+            cleanup=COMPACT,
+            min_compaction_lag_ms=limits.MIN_COMPACTION_LAG_MS,
+            table=True,
+        )
+
+    @property
+    def retention(self) -> Retention:
+        return Retention(
+            age_s=None if self.retention_ms == UNSET else self.retention_ms / 1000,
+            bytes=None if self.retention_bytes == UNSET else self.retention_bytes,
+            records=None if self.retention_records == UNSET else self.retention_records,
+        )
+
+    def changed_by(self, message: Message) -> "TopicConfig":
+        """This configuration with the fields that are set in ``message``, a TopicConfig message of
+        the metadata or of the API."""
+        named = {field.name: value for field, value in message.ListFields()}
+        return replace(
+            self, **{each.name: named[each.name] for each in _FIELDS if each.name in named}
+        )
+
+
+_FIELDS: Final = fields(TopicConfig)
+
+SETTINGS_BY_LEVEL: Final = {
+    (0, 1): "fsync retention_ms retention_bytes retention_records segment_bytes",
+    (0, 2): "key_index cleanup min_compaction_lag_ms max_compaction_lag_ms "
+    "tombstone_retention_ms max_tombstone_retention_ms table",
+}
+"""The settings that each feature level has added."""
+
+
+def check_topic_config(message: Any) -> None:
+    """Raise InvalidArgument if a field that is set in a TopicConfig message is invalid."""
+    if message.fsync and message.fsync not in FSYNC_MODES:
+        raise InvalidArgument(f"fsync must be {' or '.join(FSYNC_MODES)}, not {message.fsync!r}")
+    if message.cleanup and message.cleanup not in CLEANUP_POLICIES:
+        raise InvalidArgument(
+            f"cleanup must be delete, compact or scavenge, not {message.cleanup!r}; the retention "
+            "limits apply with each of them"
+        )
+    for name, (lowest, highest, otherwise) in _BOUNDS.items():
+        value = getattr(message, name)
+        if message.HasField(name) and value != UNSET and not lowest <= value <= highest:
+            raise InvalidArgument(
+                f"{name} must be {lowest} to {highest}, or {UNSET} for {otherwise}, not {value}"
+            )
+
+
+def check_cleanup(before: TopicConfig, after: TopicConfig) -> None:
+    """Raise InvalidArgument unless a topic's settings can change from ``before`` to ``after``."""
+    if before.cleanup == SCAVENGE and after.cleanup != SCAVENGE:
+        raise InvalidArgument(
+            f"cleanup cannot be changed from scavenge to {after.cleanup}: to pause it, set a long "
+            "min_compaction_lag_ms"
+        )
+    if after.cleanup == SCAVENGE and not after.key_index:
+        raise InvalidArgument("cleanup scavenge needs the key index: set key_index too")
+
+
+def check_table(config: TopicConfig, partitions: int) -> None:
+    """Raise InvalidArgument if the topic is a table, and could lose keys with these settings."""
+    if not config.table:
+        return
+    if partitions != 1:
+        raise InvalidArgument(
+            f"a table must have 1 partition, not {partitions}: use several tables"
+        )
+    if config.cleanup != COMPACT or config.retention != TopicConfig().retention:
+        raise InvalidArgument(
+            "a table must have cleanup compact and no retention limit: give its keys a time to live"
+        )
