@@ -10,6 +10,11 @@ from pathlib import Path
 from typing import Final
 
 from quorumlog import coordination
+from quorumlog.client.blocking.client import Client
+from quorumlog.client.blocking.consumer import SyncConsumer, SyncMultiTopicConsumer
+from quorumlog.client.blocking.group_consumer import SyncGroupConsumer, SyncGroupTransaction
+from quorumlog.client.blocking.producer import SyncProducer
+from quorumlog.client.blocking.queue import SyncJob, SyncQueue
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
@@ -18,15 +23,10 @@ from quorumlog.client.groups.admin import SyncGroup
 from quorumlog.client.groups.consumer import GroupConsumer, GroupTransaction
 from quorumlog.client.groups.jobs import Job
 from quorumlog.client.groups.queue import Queue
-from quorumlog.client.groups.sync_consumer import SyncGroupConsumer, SyncGroupTransaction
-from quorumlog.client.groups.sync_queue import SyncJob, SyncQueue
 from quorumlog.client.permissions import Permissions, SyncPermissions
 from quorumlog.client.producing.producer import Producer
-from quorumlog.client.sync import Client
-from quorumlog.client.sync_consumer import SyncConsumer, SyncMultiTopicConsumer
-from quorumlog.client.sync_producer import SyncProducer
+from quorumlog.coordination.blocking.table import Locks
 from quorumlog.coordination.coordinator import AsyncLocks
-from quorumlog.coordination.sync import Locks
 from quorumlog.eventstore.aio import AsyncEventStore
 from quorumlog.eventstore.aio_subscription import AsyncSubscription
 from quorumlog.eventstore.store import EventStore

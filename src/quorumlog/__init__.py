@@ -108,6 +108,8 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.client.blocking.client import Client
+    from quorumlog.client.blocking.queue import SyncJob
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.consuming.consumed import ConsumedBatch
     from quorumlog.client.consuming.consumer import Consumer
@@ -115,12 +117,10 @@ if TYPE_CHECKING:
     from quorumlog.client.groups.jobs import Job, Reject
     from quorumlog.client.groups.models import TopicPartition
     from quorumlog.client.groups.queue import Queue
-    from quorumlog.client.groups.sync_queue import SyncJob
     from quorumlog.client.metrics import ClientMetrics
     from quorumlog.client.models import ConsumedRecord
     from quorumlog.client.producing.deduplication import AppendedOnce
     from quorumlog.client.producing.producer import Producer
-    from quorumlog.client.sync import Client
     from quorumlog.codec import JSON, Codec
     from quorumlog.coordination.embedded import open_tables, open_tables_async
     from quorumlog.embedded import EmbeddedLog, open
@@ -295,7 +295,7 @@ _LAZY = {
     "AsyncClient": "quorumlog.client.client",
     "AsyncEventStore": "quorumlog.eventstore.aio",
     "AsyncLog": "quorumlog.embedded.aio",
-    "Client": "quorumlog.client.sync",
+    "Client": "quorumlog.client.blocking.client",
     "ClientMetrics": "quorumlog.client.metrics",
     "Codec": "quorumlog.codec",
     "Command": "quorumlog.replicated.machine",
@@ -321,7 +321,7 @@ _LAZY = {
     "Replicated": "quorumlog.replicated.replicated",
     "ReplicatedConfig": "quorumlog.replicated.config",
     "Retention": "quorumlog.protocol.retention",
-    "SyncJob": "quorumlog.client.groups.sync_queue",
+    "SyncJob": "quorumlog.client.blocking.queue",
     "Rule": "quorumlog.permissions.rules",
     "SubjectRule": "quorumlog.permissions.subjects",
     "Tls": "quorumlog.net.tls.settings",

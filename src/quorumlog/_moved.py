@@ -17,6 +17,11 @@ MOVED: Final = {
     "client.producer": "client.producing.producer",
     "client.consumer": "client.consuming.consumer",
     "client.multi_topic": "client.consuming.multi_topic",
+    "client.sync": "client.blocking.client",
+    "client.sync_consumer": "client.blocking.consumer",
+    "client.sync_producer": "client.blocking.producer",
+    "client.groups.sync_consumer": "client.blocking.group_consumer",
+    "client.groups.sync_queue": "client.blocking.queue",
 }
 """Modules and packages that the examples of a release have imported, or that had a class which was
 returned and not exported."""

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.client.sync import Client
+from quorumlog.client.blocking.client import Client
 from quorumlog.errors import CodecUnavailable, InvalidArgument
 from quorumlog.log.batch import CODEC_NONE, CODEC_ZSTD, SPARSE, Batch, BatchHeader, Kind
 from quorumlog.log.compression import shrink

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from quorumlog.client.sync import Client
+from quorumlog.client.blocking.client import Client
 from quorumlog.errors import Closed, InvalidArgument, OutcomeUnknown, RecordTooLarge, UnknownTopic
 from quorumlog.types import RecordData
 from support.fake_cluster import FakeCluster

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 from quorumlog import Node, NodeConfig, Replicated
+from quorumlog.client.blocking.client import Client
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.sync import Client
 from quorumlog.errors import Closed, WrongContext
 from quorumlog.net import channels
 from quorumlog.runtime import affinity

@@ -190,6 +190,6 @@ async def _in_thread(call: Callable[..., Any], *args: Any, **options: Any) -> An
 
 
 def _wrapped(value: Any) -> Any:
-    is_for_threads = type(value).__module__.startswith("quorumlog.coordination.sync")
+    is_for_threads = type(value).__module__.startswith("quorumlog.coordination.blocking")
     is_blocking = is_for_threads or isinstance(value, Iterator | coordination.Transaction)
     return _Awaiting(value) if is_blocking else value

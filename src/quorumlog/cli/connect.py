@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 if TYPE_CHECKING:
+    from quorumlog.client.blocking.client import Client
     from quorumlog.client.client import AsyncClient
-    from quorumlog.client.sync import Client
     from quorumlog.client.transport import Connector
 
 T = TypeVar("T")
@@ -189,7 +189,7 @@ def new_client(context: CliContext) -> "AsyncClient":
 
 def new_sync_client(context: CliContext) -> "Client":
     """Create a client whose leases are renewed while the calling thread blocks."""
-    from quorumlog.client.sync import Client
+    from quorumlog.client.blocking.client import Client
 
     return Client(*servers_of(context), **_client_settings(context))
 

@@ -27,11 +27,11 @@ from quorumlog.client.documents import record_document
 from quorumlog.errors import InvalidArgument, OffsetOutOfRange
 
 if TYPE_CHECKING:
+    from quorumlog.client.blocking.client import Client
+    from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.consuming.consumer import Consumer
-    from quorumlog.client.groups.sync_consumer import SyncGroupConsumer
     from quorumlog.client.models import ConsumedRecord
-    from quorumlog.client.sync import Client
     from quorumlog.types import Start
 
 

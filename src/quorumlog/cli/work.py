@@ -207,7 +207,7 @@ class _Worker:
         run_with_handlers(main(), on_exit)
 
     def run_threads(self, handler: handlers.Handler) -> None:
-        from quorumlog.client.groups.sync_queue import work_in_threads
+        from quorumlog.client.blocking.queue import work_in_threads
 
         stop = threading.Event()
         with (

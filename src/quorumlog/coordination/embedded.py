@@ -13,10 +13,10 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any, Final, Self, TypeVar
 
+from quorumlog.coordination.blocking.table import Coordinator
 from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.embedded_log import EmbeddedTableLog
 from quorumlog.coordination.ports import TablePort
-from quorumlog.coordination.sync import Coordinator
 from quorumlog.embedded.directory import lock_directory, typed_errors
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.opening import open as open_log

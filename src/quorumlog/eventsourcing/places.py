@@ -60,6 +60,6 @@ def _open_topic(
     servers: str, tls: Tls | None, token: str, name: str, compaction: Compaction | None
 ) -> EventLog:
     # Imported here, because most programs do not need gRPC. Topics have no compaction.
-    from quorumlog.client.sync_topic_log import ConnectedTopicLog
+    from quorumlog.client.blocking.topic_log import ConnectedTopicLog
 
     return ConnectedTopicLog(servers, name, tls, token)

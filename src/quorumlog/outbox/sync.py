@@ -5,7 +5,7 @@ from typing import Self
 
 import sqlalchemy as sql
 
-from quorumlog.client.sync import Client
+from quorumlog.client.blocking.client import Client
 from quorumlog.coordination.coordinator import DEFAULT_TTL_S
 from quorumlog.errors import Closed, InvalidArgument
 from quorumlog.outbox.outbox import Outbox

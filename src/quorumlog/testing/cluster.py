@@ -21,8 +21,8 @@ from quorumlog.testing.ports import reserve_port, text_of
 from quorumlog.testing.processes import Process, fork_server, remove_at_end
 
 if TYPE_CHECKING:
+    from quorumlog.client.blocking.client import Client
     from quorumlog.client.client import AsyncClient
-    from quorumlog.client.sync import Client
     from quorumlog.protocol._pb import quorumlog_pb2
 
 _SETTINGS: Final[dict[str, Any]] = {
@@ -87,7 +87,7 @@ class Cluster:
         with ExitStack() as stack:
             self._launch(stack)
             # The time until the nodes are ready is enough for this, which `client` needs.
-            import quorumlog.client.sync  # noqa: F401
+            import quorumlog.client.blocking.client  # noqa: F401
 
             for node in self.nodes:
                 node.wait_ready()
@@ -194,7 +194,7 @@ class Cluster:
     def client(self, **options: Any) -> "Client":
         """Return a new client with these ``options`` of :class:`quorumlog.Client`. It is closed
         with the cluster, if not before."""
-        from quorumlog.client.sync import Client
+        from quorumlog.client.blocking.client import Client
 
         return self._stack.enter_context(Client(*self.servers, **self._as_node(options)))
 

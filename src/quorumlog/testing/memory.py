@@ -5,8 +5,8 @@ from contextlib import AsyncExitStack, ExitStack
 from dataclasses import fields
 from typing import Any, Final, Self
 
+from quorumlog.client.blocking.client import Client
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.sync import Client
 from quorumlog.errors import Closed, ConfigError, WrongContext
 from quorumlog.log.key_index.store import MemoryKeyStore
 from quorumlog.node.access import own_token

@@ -11,6 +11,7 @@ from typing import Generic, Self
 
 from quorumlog.codec import Codec
 from quorumlog.coordination.arguments import HasId
+from quorumlog.coordination.blocking.locks import Election, Lease, Lock, kept
 from quorumlog.coordination.coordinator import (
     DEFAULT_TTL_S,
     AsyncCoordinator,
@@ -18,7 +19,6 @@ from quorumlog.coordination.coordinator import (
     AsyncTable,
 )
 from quorumlog.coordination.models import Change, Entry, Listing, V
-from quorumlog.coordination.sync_locks import Election, Lease, Lock, kept
 from quorumlog.coordination.transactions import Transaction
 from quorumlog.coordination.watches import HOLD_S, AsyncWatch
 from quorumlog.runtime.background_loop import BackgroundLoop

@@ -7,11 +7,11 @@ from types import TracebackType
 from typing import Any, Generic, Self
 
 from quorumlog.client.arguments import number_of_seconds
+from quorumlog.client.blocking.handover import Handover
 from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
 from quorumlog.client.consuming.record_source import RecordSource
-from quorumlog.client.handover import Handover
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, UndecodableValue
 from quorumlog.runtime.background_loop import BackgroundLoop

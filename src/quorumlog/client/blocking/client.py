@@ -11,6 +11,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, overload
 
 from quorumlog.client.admin import Config
+from quorumlog.client.blocking.consumer import SyncConsumer, SyncMultiTopicConsumer
+from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
+from quorumlog.client.blocking.producer import SyncProducer
+from quorumlog.client.blocking.queue import SyncQueue
 from quorumlog.client.client import (
     DEFAULT_CONNECT_TIMEOUT_S,
     DEFAULT_REQUEST_TIMEOUT_S,
@@ -26,8 +30,6 @@ from quorumlog.client.groups.admin import Kind, SyncGroup
 from quorumlog.client.groups.consumer import Callback, GroupConsumer
 from quorumlog.client.groups.joining import DEFAULT_TTL_S
 from quorumlog.client.groups.member import DEFAULT_AUTO_COMMIT_S, DEFAULT_REJOIN_S
-from quorumlog.client.groups.sync_consumer import SyncGroupConsumer
-from quorumlog.client.groups.sync_queue import SyncQueue
 from quorumlog.client.metrics import ClientMetrics
 from quorumlog.client.models import (
     ClusterInfo,
@@ -41,11 +43,9 @@ from quorumlog.client.permissions import SyncPermissions
 from quorumlog.client.producing.accumulator import DEFAULT_BATCH_BYTES
 from quorumlog.client.producing.deduplication import AppendedOnce
 from quorumlog.client.producing.producer import DEFAULT_BUFFER_BYTES, DEFAULT_DELIVERY_TIMEOUT_S
-from quorumlog.client.sync_consumer import SyncConsumer, SyncMultiTopicConsumer
-from quorumlog.client.sync_producer import SyncProducer
 from quorumlog.client.transport import Connector
 from quorumlog.codec import Codec
-from quorumlog.coordination.sync import Coordinator
+from quorumlog.coordination.blocking.table import Coordinator
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.net.tls.settings import Tls
 from quorumlog.permissions.answers import Decision, Identity
@@ -572,7 +572,7 @@ class Client(Coordinator):
             fencing_token: token of the lock under which this store appends, deletes and truncates.
                 Once the topic has a newer token, these calls raise ``StaleFencingToken``.
         """
-        from quorumlog.client.sync_topic_log import TopicLog
+        from quorumlog.client.blocking.topic_log import TopicLog
         from quorumlog.client.topic_log import AsyncTopicLog
         from quorumlog.eventstore.store import EventStore
         from quorumlog.eventstore.subjects import opened_keys
