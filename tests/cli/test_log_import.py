@@ -25,3 +25,12 @@ def test_several_logs_are_imported_together(tmp_path: Path) -> None:
     outcome = run(sources[0], "--topic", "c", "--data-dir", tmp_path / "other", "--json")
     (topic,) = json.loads(outcome.out)["topics"]
     assert topic == {"name": "c", "start_offset": 0, "end_offset": 1, "key_index": False}
+
+
+def test_tables_are_imported_without_a_log(tmp_path: Path) -> None:
+    with quorumlog.open_tables(tmp_path / "tables") as tables:
+        tables.table("config").put("mode", b"fast")
+    target = "--data-dir", tmp_path / "node"
+    assert run(*target).code == 2
+    assert "import it with --tables" in run(tmp_path / "tables", "--topic", "a", *target).err
+    assert "imported table config" in run("--tables", tmp_path / "tables", *target).out

@@ -12,6 +12,7 @@ import pytest
 
 import quorumlog
 from quorumlog import Compaction
+from quorumlog.coordination import embedded
 from quorumlog.errors import (
     Corrupt,
     InvalidArgument,
@@ -218,3 +219,109 @@ def test_what_cannot_be_imported_is_refused(tmp_path: Path) -> None:
     with pytest.raises(Corrupt, match="quorumlog log repair"):
         quorumlog.import_logs({"events": tmp_path / "log"}, tmp_path / "other")
     assert not (tmp_path / "other").exists()
+
+
+@pytest.mark.slow
+async def test_compacted_tables_continue_on_three_nodes(tmp_path, monkeypatch):
+    monkeypatch.setattr(embedded, "SEGMENT_BYTES", 1024)
+    data = tmp_path / "tables"
+    async with quorumlog.open_tables_async(data) as tables:
+        table = tables.table("t")
+        await table.put("expiring", b"", ttl_s=3600)
+        async with tables.lock("job") as held:
+            await table.put("fenced", b"", fencing_token=held.token)
+        for _ in range(20):
+            revision = await table.put("a", bytes(300))
+        async with tables.table("removed").lock("job") as removed:
+            pass
+    shutil.rmtree(data / "3-removed")
+    with quorumlog.open(data / "1-t", compaction=Compaction(min_dirty_ratio=0)) as log:
+        log.housekeep()
+    imported = quorumlog.import_logs({}, tmp_path / "0", tables=data)
+    assert imported.tables == ("quorumlog-locks", "t")
+    async with AsyncExitStack() as stack, asyncio.timeout(60):
+        first = await stack.enter_async_context(Node(config_in(tmp_path / "0")))
+        client = await stack.enter_async_context(quorumlog.AsyncClient(first.address))
+        table = client.table("t")
+        assert 3500 < (await table.get("expiring")).expires_in_s < 3610
+        with pytest.raises(quorumlog.StaleFencingToken):
+            await table.put("fenced", b"", fencing_token=held.token - 1)
+        async with client.lock("job") as one, client.table("removed").lock("job") as other:
+            assert (one.token > held.token, other.token > removed.token) == (True, True)
+        await table.put("a", b"new", if_revision=revision)
+        with pytest.raises(quorumlog.RevisionCompacted) as caught:
+            await table.watch(start_revision=1).poll()
+        assert await table.watch(start_revision=caught.value.resume_revision).poll()
+        for name in "12":
+            joined = config_in(tmp_path / name, bootstrap_expect=0, join=(first.gossip_address,))
+            node = await stack.enter_async_context(Node(joined))
+        while (await client.describe_topic("t")).partitions[0].leader != node.node_id:
+            with suppress(Unavailable, InvalidArgument):
+                await client.transfer_leadership("t", 0, node.node_id)
+            await asyncio.sleep(0.1)
+        # A follower serves reads only if it knows why rows are missing.
+        follower = first.broker.tables.server_of(1).replica
+        await until(lambda: not follower.term and follower.is_whole)
+        assert (await table.get("a")).value == b"new"
+
+
+async def write_unfinished_transaction(directory, monkeypatch):
+    """One target gets its part and changes the key again. The other one does not get its part."""
+    deliver, arrived = embedded._Store.deliver, asyncio.Event()
+
+    async def deliver_one(store, request):
+        if request.parts[0].topic.endswith("reached"):
+            await deliver(store, request)
+            arrived.set()
+        await asyncio.Event().wait()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(embedded._Store, "deliver", deliver_one)
+        async with quorumlog.open_tables_async(directory) as tables:
+            source, reached, missed = tables_of(tables, directory.name)
+            parts = source.transaction().put_in(reached, "k", b"part").put_in(missed, "k", b"part")
+            commit = asyncio.create_task(parts.commit())
+            await arrived.wait()
+            commit.cancel()
+            await reached.put("k", b"later")
+            async with tables.lock("job") as held:
+                return held.token
+
+
+def tables_of(owner, prefix):
+    return [owner.table(f"{prefix}-{name}") for name in ("source", "reached", "missed")]
+
+
+async def test_transactions_of_several_directories_are_completed_once(tmp_path, monkeypatch):
+    directories = [tmp_path / "a", tmp_path / "b"]
+    tokens = [await write_unfinished_transaction(each, monkeypatch) for each in directories]
+    quorumlog.import_logs({}, tmp_path / "node", tables=directories)
+    async with (
+        Node(config_in(tmp_path / "node")) as node,
+        quorumlog.AsyncClient(node.address) as client,
+    ):
+        for prefix in "ab":
+            source, *targets = tables_of(client, prefix)
+            for target in targets:
+                # Parts arrive in order.
+                await source.transaction().put_in(target, "next", b"").commit()
+                assert await target.get("next")
+            assert [(await each.get("k")).value for each in targets] == [b"later", b"part"]
+        async with client.lock("job") as held:
+            assert held.token > max(tokens)
+
+
+def test_tables_that_cannot_be_imported_are_refused(tmp_path):
+    data, log, node = tmp_path / "tables", tmp_path / "log", tmp_path / "node"
+    quorumlog.open(log).close()
+    with quorumlog.open_tables(data) as tables:
+        tables.table("t").put("k", b"")
+        with pytest.raises(LogLocked):
+            quorumlog.import_logs({}, node, tables=data)
+    for logs, directories in (({"t": log}, data), ({}, [data, data])):
+        with pytest.raises(InvalidArgument, match="a name of its own"):
+            quorumlog.import_logs(logs, node, tables=directories)
+    for wrong in (log, tmp_path / "missing"):
+        with pytest.raises(UnusableDirectory, match=wrong.name):
+            quorumlog.import_logs({}, node, tables=wrong)
+    assert not node.exists()

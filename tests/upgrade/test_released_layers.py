@@ -51,15 +51,8 @@ def values(client, topic):
 
 
 @contextmanager
-def running_node(directory, gossip_keys):
-    gossip_keys.chmod(0o600)
-    config = NodeConfig(
-        data_dir=directory,
-        listen="127.0.0.1:0",
-        gossip="127.0.0.1:0",
-        auth_mode="tokens",
-        gossip_keys=gossip_keys,
-    )
+def running_node(directory, **settings):
+    config = NodeConfig(data_dir=directory, listen="127.0.0.1:0", gossip="127.0.0.1:0", **settings)
     background, node = BackgroundLoop(), quorumlog.Node(config)
     try:
         background.run(node.__aenter__())
@@ -91,11 +84,28 @@ def test_embedded_tables(data):
         check_table(tables.table("config", codec=JSON))
 
 
+def test_embedded_data_is_imported(data):
+    logs = {"accounts": data / "store", "plain": data.parent / "embedded"}
+    quorumlog.import_logs(logs, data / "new", tables=data / "tables")
+    with quorumlog.open(logs["plain"]) as log:
+        plain = [record.value for record in log.read()]
+    with running_node(data / "new") as address, Client(address) as client:
+        assert values(client, "plain") == plain
+        check_table(client.table("config", codec=JSON))
+        with client.event_store("accounts", types=TYPES, subject_keys=data / "store.keys") as store:
+            check_events(store)
+            ProjectionRunner(payments(), store, data / "views.db").catch_up()
+    with closing(sqlite3.connect(data / "views.db")) as views:
+        assert views.execute("SELECT position FROM payments").fetchall() == [(0,), (9,)]
+
+
 @pytest.mark.parametrize("directory", ["node", "killed", "restored"])
 def test_a_node(data, directory):
     if directory == "restored":
         quorumlog.restore_node([data / "node-backup"], data / directory)
-    with running_node(data / directory, data / "gossip.json") as address:
+    gossip_keys = data / "gossip.json"
+    gossip_keys.chmod(0o600)
+    with running_node(data / directory, auth_mode="tokens", gossip_keys=gossip_keys) as address:
         with Client(address, token=(data / "shop.token").read_text()) as shop:
             assert shop.can_i("write", "topic:orders").allowed
             with pytest.raises(PermissionDenied):

@@ -11,14 +11,19 @@ from quorumlog.cli.output import print_json
 
 
 @click.command("import")
-@click.argument("sources", metavar="DIR...", nargs=-1, required=True)
+@click.argument("sources", metavar="[DIR]...", nargs=-1)
 @click.option(
     "--topic",
     "topics",
     metavar="NAME",
     multiple=True,
-    required=True,
     help="Import the log as this topic. With several DIRs, name a topic for each, in their order.",
+)
+@click.option(
+    "--tables",
+    metavar="PATH",
+    multiple=True,
+    help="Import all tables of this directory of `open_tables`. Repeat it for several directories.",
 )
 @click.option(
     "--data-dir", metavar="NEW", required=True, help="Create this directory for the new node."
@@ -36,25 +41,34 @@ def import_(
     context: CliContext,
     sources: tuple[str, ...],
     topics: tuple[str, ...],
+    tables: tuple[str, ...],
     data_dir: str,
     keys: tuple[str, ...],
 ) -> None:
-    """Create a new cluster with the records of the embedded log or event store in DIR.
+    """Create a new cluster from the embedded log or event store in DIR, and from tables.
 
     The records keep their offsets, versions and ids. DIR is not changed, and must not be open. NEW
     becomes the data directory of the first node of the cluster. Start it with `quorumlog serve
-    --data-dir NEW`.
+    --data-dir NEW`, or use it without a server at the address `file:NEW`.
     """
     from quorumlog.node.log_import import import_logs
 
+    if not sources and not tables:
+        raise click.UsageError("name a DIR with --topic, or a directory with --tables")
     if not len(sources) == len(topics) == len(set(topics)):
         raise click.UsageError("each DIR needs one --topic with a name of its own")
     print_warnings()
-    imported = import_logs(dict(zip(topics, sources, strict=True)), data_dir, keys=keys)
+    imported = import_logs(
+        dict(zip(topics, sources, strict=True)), data_dir, tables=tables, keys=keys
+    )
     if context.json:
         print_json({"directory": data_dir, **asdict(imported)})
         return
     for topic in imported.topics:
         records = f"offsets [{topic.start_offset}, {topic.end_offset})"
         print(f"imported {records} as topic {topic.name}")
+    for name in imported.tables:
+        print(f"imported table {name}")
     print_next_steps(data_dir, keys)
+    if not keys:
+        print(f'or use it without a server: quorumlog.connect("file:{data_dir}")')

@@ -7,7 +7,6 @@ also has an empty file, which remains if the directory of the table is removed.
 
 import asyncio
 import os
-import re
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import AsyncExitStack
 from functools import partial
@@ -33,12 +32,11 @@ from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, ThreadWorker, real_path
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.tables.commands import TOKENS_PER_TABLE
+from quorumlog.tables.numbers import numbers_of
 from quorumlog.tables.server import TableServer
 
 T = TypeVar("T")
 
-_TABLE: Final = re.compile(r"([1-9][0-9]*)-(.+)")
-_USED_NUMBER: Final = re.compile(r"([1-9][0-9]*)\.used")
 _COMPACTION: Final = Compaction(min_lag_s=MIN_COMPACTION_LAG_MS / 1000, max_lag_s=86_400)
 _TIMEOUT_S: Final = 30.0
 _RETRY_S: Final = 0.01
@@ -164,10 +162,7 @@ class _Store:
     def _lock_and_list(self, directory: str) -> dict[str, int]:
         self._lock = lock_directory(SystemDisk(), directory, os.getpid())
         with typed_errors(directory):
-            names = sorted(os.listdir(directory))
-        tables = {found[2]: int(found[1]) for found in map(_TABLE.fullmatch, names) if found}
-        used = [int(found[1]) for found in map(_USED_NUMBER.fullmatch, names) if found]
-        self._last_number = max([0, *used, *tables.values()])
+            tables, self._last_number = numbers_of(os.listdir(directory))
         return tables
 
     async def create(self, name: str) -> TableServer:

@@ -1,4 +1,4 @@
-"""Creates a new cluster whose topics have the records of embedded logs.
+"""Creates a new cluster whose topics have the records of embedded logs and tables.
 
 The files of an embedded log are those of a replica whose batches all have term 1. So they are
 copied as they are, with the key index. Only a command that repeats the start of the log is
@@ -6,22 +6,26 @@ appended.
 
 A log that was restored from a partition also has the terms, members and producers of another
 cluster. Its records are written again without them.
+
+The number of an embedded table becomes that of its Raft group, so its tokens continue. The tables
+of further directories get greater numbers.
 """
 
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
-from dataclasses import dataclass, replace
-from pathlib import Path
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from os import PathLike
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.snapshot import Contents
+from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
-from quorumlog.errors import ConfigError, LogLocked, OwnedByNode
+from quorumlog.errors import ConfigError, InvalidArgument, LogLocked, OwnedByNode, UnusableDirectory
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
 from quorumlog.log.backup.log_copy import LogCopy
@@ -36,9 +40,11 @@ from quorumlog.log.paths import KEY_INDEX_NAME, LOCK_NAME, first_indexes_of, seg
 from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.node.new_cluster import NewCluster
 from quorumlog.ports import Clock, Disk
-from quorumlog.protocol.names import check_topic_name
+from quorumlog.protocol.names import LOCKS_TABLE, check_topic_name
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog.tables.commands import TOKENS_PER_TABLE
+from quorumlog.tables.numbers import numbers_of, renumber
 from quorumlog.types import Buffer, GroupId, Index, NodeId, Offset, Term
 
 if TYPE_CHECKING:
@@ -61,29 +67,34 @@ class ImportedTopic:
 
 @dataclass(frozen=True, slots=True)
 class ImportedLogs:
-    """The result of an import."""
+    """The result of an import. ``tables`` has the names of the tables."""
 
     node_id: NodeId
     cluster_id: str
     topics: tuple[ImportedTopic, ...]
+    tables: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 def import_logs(
     logs: Mapping[str, PathArgument],
     data_dir: PathArgument,
     *,
+    tables: PathArgument | Sequence[PathArgument] = (),
     keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
 ) -> ImportedLogs:
     """Create the new directory ``data_dir`` for the first node of a new cluster, with the records
-    of embedded logs and event stores.
+    of embedded logs, event stores and tables.
 
-    The files are copied, so offsets, times, versions and record ids stay the same. The logs are not
-    changed. Start the node with :class:`quorumlog.Node` or ``quorumlog serve``. The topics get
-    three replicas as other nodes join.
+    The files are copied, so offsets, times, versions, record ids and revisions stay the same, and
+    fencing tokens continue to grow. The sources are not changed. Use the directory with
+    ``quorumlog.connect("file:...")``, :class:`quorumlog.Node` or ``quorumlog serve``. The topics
+    get three replicas as other nodes join.
 
     Args:
         logs: the directory of the log for each topic. The topic has one partition, and a key index
             if the log has one. Backups of logs can be imported too.
+        tables: a directory of :func:`quorumlog.open_tables`, or a list of them. The tables keep
+            their names. With this argument, ``logs`` may be empty.
         keys: encryption keys, or the path of their file. Required if a log is encrypted. If the
             logs have different ones, pass a list. The node needs only the last of them.
 
@@ -91,63 +102,108 @@ def import_logs(
         LogLocked: a log is open: close it, or import a backup of it.
         OwnedByNode: a directory belongs to a node: use :func:`quorumlog.restore_node`.
         UnusableDirectory: there is no log in a directory, or ``data_dir`` is not empty.
-        InvalidArgument: the name of a topic is invalid.
+        InvalidArgument: the name of a topic is invalid, or two topics or tables have the same.
         Corrupt, KeyMissing, WrongKey, DiskFull, StorageError
     """
-    if not isinstance(logs, Mapping) or not logs:
+    if isinstance(tables, str | PathLike) or not isinstance(tables, Sequence):
+        tables = [tables]
+    if not isinstance(logs, Mapping) or not (logs or tables):
         raise ConfigError(f"logs must map the name of each topic to a directory, not be {logs!r}")
     for name in logs:
         check_topic_name(name)
     sources = {name: real_path("logs", source) for name, source in logs.items()}
     target = real_path("data_dir", data_dir)
-    with typed_errors(target):
-        return _Import(SystemDisk(), SystemClock(), key_files(keys)).run(sources, target)
+    directories = [real_path("tables", each) for each in tables]
+    disk, ring = SystemDisk(), key_files(keys)
+    with typed_errors(target), Destination(disk, target, replaces=False) as destination:
+        imported = _Import(disk, SystemClock(), ring, destination.path).run(sources, directories)
+        destination.finish()
+    return imported
 
 
 class _Import:
-    def __init__(self, disk: Disk, clock: Clock, keys: KeyFiles | None) -> None:
+    def __init__(self, disk: Disk, clock: Clock, keys: KeyFiles | None, data_dir: str) -> None:
         self._disk = disk
         self._keys = keys
         self._clock = clock
+        self._data_dir = data_dir
         # Closing a log syncs all of it.
         self._config = LogConfig(fsync=FSYNC_NEVER, keys=keys)
+        self._cluster = NewCluster(disk, clock, self._config, data_dir)
+        self._topics: dict[str, Topic] = {}
+        self._last_group = 0
 
-    def run(self, sources: Mapping[str, str], data_dir: str) -> ImportedLogs:
-        with Destination(self._disk, data_dir, replaces=False) as destination:
-            cluster = NewCluster(self._disk, self._clock, self._config, destination.path)
-            stores = SqliteKeyStores(f"{destination.path}/{KEY_INDEXES}")
-            imported = []
-            topics = []
-            for number, name in enumerate(sorted(sources), start=1):
-                group = GroupId(number)
-                path, index = cluster.path_of(group), stores.path_of(group)
-                scratch = f"{destination.path}/{_SCRATCH}"
-                imported.append(self._import(name, sources[name], path, index, scratch))
-                cluster.save_term(group, _TERM)
-                config = TopicConfig(key_index=imported[-1].key_index)
-                topics.append(Topic(name, 1, config, (PartitionInfo(0, group, ()),)))
-            metadata = Contents(
-                applied_index=0,
-                next_group=len(topics) + 1,
-                next_producer_id=1,
-                nodes=(),
-                removed=(),
-                voters=(),
-                voters_index=0,
-                topics=tuple(topics),
+    def run(self, logs: Mapping[str, str], tables: Sequence[str]) -> ImportedLogs:
+        for directory in tables:
+            with _kept_closed(self._disk, directory, "close it there"):
+                self._import_tables(directory)
+        table_names = tuple(sorted(self._topics))
+        imported = tuple(self._import_log(name, logs[name]) for name in sorted(logs))
+        metadata = Contents(
+            applied_index=0,
+            next_group=self._last_group + 1,
+            next_producer_id=1,
+            nodes=(),
+            removed=(),
+            voters=(),
+            voters_index=0,
+            topics=tuple(self._topics[name] for name in sorted(self._topics)),
+        )
+        # The snapshot takes the place of batch 1.
+        begin = LogOrigin(Index(2), Offset(0), _TERM, self._clock.wall_ms(), Offset(0))
+        cluster = self._cluster
+        cluster.finish(metadata, begin)
+        return ImportedLogs(cluster.node_id, cluster.cluster_id, imported, tables=table_names)
+
+    def _import_log(self, name: str, source: str) -> ImportedTopic:
+        with suppress(OSError):  # the copy reports it
+            names = self._disk.list_directory(source)
+            if "1.used" in names and not first_indexes_of(names):
+                raise UnusableDirectory(
+                    f"{source} has tables, not a log: import it with --tables, or `tables=`"
+                )
+        self._last_group += 1
+        return self._import(name, source, GroupId(self._last_group), is_table=False)
+
+    def _import_tables(self, directory: str) -> None:
+        disk = self._disk
+        with typed_errors(directory):
+            names = disk.list_directory(directory)
+        numbers, last_number = numbers_of(names)
+        if not last_number and names != [LOCK_NAME]:
+            raise UnusableDirectory(
+                f"{directory} has no tables: pass a directory of `quorumlog.open_tables`"
             )
-            # The snapshot takes the place of batch 1.
-            begin = LogOrigin(Index(2), Offset(0), _TERM, self._clock.wall_ms(), Offset(0))
-            cluster.finish(metadata, begin)
-            destination.finish()
-        return ImportedLogs(cluster.node_id, cluster.cluster_id, tuple(imported))
+        shift = max(self._last_group, last_number) if self._last_group else 0
+        self._last_group = shift + last_number
+        for name, number in numbers.items():
+            check_topic_name(name)
+            source, group = f"{directory}/{number}-{name}", GroupId(shift + number)
+            with typed_errors(source):
+                if set(disk.list_directory(source)) <= {LOCK_NAME}:
+                    continue  # its process ended while it created the table
+            if name == LOCKS_TABLE and (earlier := self._topics.pop(name, None)):
+                # No process holds its locks, and the tokens of the later table are greater.
+                disk.remove_directory(self._cluster.path_of(earlier.partitions[0].group))
+            end = self._import(name, source, group, is_table=True).end_offset
+            # The tokens of a restored table may have reached those of later numbers.
+            self._last_group = max(self._last_group, group + end // TOKENS_PER_TABLE)
+            if shift:
+                with closing(self._open(self._cluster.path_of(group))) as log:
+                    renumber(log, shift)
+                    log.advance_commit_floor(log.last_index)
 
-    def _import(
-        self, name: str, source: str, path: str, index: Path, scratch: str
-    ) -> ImportedTopic:
+    def _import(self, name: str, source: str, group: GroupId, *, is_table: bool) -> ImportedTopic:
+        if name in self._topics:
+            raise InvalidArgument(
+                f"{source} cannot be imported as {name!r}, because a table has this name: each "
+                "topic and table needs a name of its own"
+            )
+        path, scratch = self._cluster.path_of(group), f"{self._data_dir}/{_SCRATCH}"
         disk = self._disk
         disk.make_directory(path)
-        with _kept_closed(disk, source):
+        way_out = "close it there, or import a backup of it, which `quorumlog backup` creates"
+        with _kept_closed(disk, source, way_out):
             copied = LogCopy(disk, source, path).run()
             check_keys(disk, source, self._keys)
             if self._keys is not None:
@@ -157,10 +213,12 @@ class _Import:
                 is_foreign = any(map(_is_of_a_cluster, log.headers(log.start_index)))
                 # Backups of a log do not contain its index.
                 has_index = has_file or _has_versions(log)
+                compaction = _compaction_of(log) if is_table else NOT_COMPACTED
             # On a full disk, SQLite leaves a part of a closed index in its write-ahead log.
             is_whole = has_file and not disk.exists(f"{source}/{KEY_INDEX_NAME}-wal")
             if is_whole and not is_foreign and _is_closed(disk, source):
                 # The node would need minutes to build it. It does so if the copy is damaged.
+                index = SqliteKeyStores(f"{self._data_dir}/{KEY_INDEXES}").path_of(group)
                 index.parent.mkdir(exist_ok=True)
                 shutil.copyfile(f"{source}/{KEY_INDEX_NAME}", index)
         if is_foreign:
@@ -170,7 +228,10 @@ class _Import:
                 _write_records(old, log)
             disk.remove_directory(scratch)
         with closing(self._open(path)) as log:
-            _prepare_for_replication(log, copied.start_offset)
+            _prepare_for_replication(log, copied.start_offset, compaction)
+        self._cluster.save_term(group, _TERM)
+        config = TopicConfig().as_table() if is_table else TopicConfig(key_index=has_index)
+        self._topics[name] = Topic(name, 1, config, (PartitionInfo(0, group, ()),))
         return ImportedTopic(name, copied.start_offset, copied.end_offset, has_index)
 
     def _open(self, directory: str) -> Log:
@@ -195,13 +256,20 @@ def _has_versions(log: Log) -> bool:
     return False
 
 
-def _prepare_for_replication(log: Log, start_offset: Offset) -> None:
+def _compaction_of(log: Log) -> CompactionState:
+    """Followers and watches of a table need to know up to which offset rows may be missing."""
+    return CompactionState(compacted_to=max(each.cleaned_to for each in log.segments()))
+
+
+def _prepare_for_replication(log: Log, start_offset: Offset, compaction: CompactionState) -> None:
     for segment in log.segments():
         if segment.cleaned_to or segment.horizon_ms:
             # The topic may be compacted by other rules than the log was.
             log.maintenance.set_cleaned(segment, 0, 0, 0)
-    if start_offset > 0:
-        command = StartCommand(start_offset, Index(log.start_index - 1), forgotten_through=0)
+    if start_offset > 0 or compaction != NOT_COMPACTED:
+        command = StartCommand(
+            start_offset, Index(log.start_index - 1), forgotten_through=0, compaction=compaction
+        )
         draft = Draft.of(command.encode(), kind=Kind.COMMAND)
         log.append([draft.stamp(log.next_index, _TERM, log.end_offset, log.last_timestamp_ms)])
     log.advance_commit_floor(log.last_index)
@@ -243,7 +311,7 @@ def _append(log: Log, header: BatchHeader, body: Buffer) -> None:
 
 
 @contextmanager
-def _kept_closed(disk: Disk, source: str) -> Iterator[None]:
+def _kept_closed(disk: Disk, source: str, way_out: str) -> Iterator[None]:
     """Let no other process open the log in ``source``: its new records would be missing in the
     cluster."""
     try:
@@ -260,10 +328,7 @@ def _kept_closed(disk: Disk, source: str) -> Iterator[None]:
     except OSError as error:
         # Without the permission to write, it can still be read.
         if disk.is_locked(path):
-            raise LogLocked(
-                f"{source} is open in a process: close it there, or import a backup of it, which "
-                "`quorumlog backup` creates"
-            ) from error
+            raise LogLocked(f"{source} is open in a process: {way_out}") from error
     try:
         yield
     finally:

@@ -1,0 +1,49 @@
+"""The numbers of embedded tables. Tokens begin with them, and transactions name tables by them.
+
+A directory has the log of each table in ``NUMBER-NAME``, and the file ``NUMBER.used`` for each
+number that was given out. In a cluster, the number of a table is that of its Raft group.
+"""
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from quorumlog.log.log import Log
+from quorumlog.tables._pb import stored_pb2 as stored
+from quorumlog.tables.changes import Changes
+from quorumlog.tables.rows import DELIVERED, PARTS, decode_rows, number_in, numbered
+from quorumlog.tables.state import TableState
+
+_TABLE: Final = re.compile(r"([1-9][0-9]*)-(.+)")
+_USED_NUMBER: Final = re.compile(r"([1-9][0-9]*)\.used")
+
+
+def numbers_of(names: Sequence[str]) -> tuple[dict[str, int], int]:
+    """The number of each table in a directory with these ``names``, and the last used number."""
+    tables = {found[2]: int(found[1]) for found in map(_TABLE.fullmatch, sorted(names)) if found}
+    used = [int(found[1]) for found in map(_USED_NUMBER.fullmatch, names) if found]
+    return tables, max([0, *used, *tables.values()])
+
+
+def renumber(log: Log, shift: int) -> None:
+    """Append rows that add ``shift`` to the numbers of other tables, so that unfinished
+    transactions are still delivered once. No new number may be one of the old ones."""
+    state, time_ms = TableState(), 0
+    for batches in log.stream(log.start_index):
+        for each in (row for batch in batches for row in decode_rows(batch, 0)):
+            time_ms = each.time_ms
+            if each.key.startswith((PARTS, DELIVERED)):
+                state.set(each.key, each.row)
+    state.end = log.end_offset
+    for key, row in list(state.rows.items()):
+        changes = Changes(state, time_ms)
+        changes.begin()
+        if key.startswith(DELIVERED):
+            changes.write(numbered(DELIVERED, number_in(key[len(DELIVERED) :]) + shift), row.value)
+        else:
+            transaction = stored.Parts.FromString(row.value or b"")
+            for part in transaction.parts:
+                part.topic_id += shift
+            changes.write(key, transaction.SerializeToString())
+        place = log.next_index, log.last_term, log.end_offset, log.last_timestamp_ms
+        log.append([changes.take_draft().stamp(*place)])
