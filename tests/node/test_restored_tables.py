@@ -92,6 +92,18 @@ async def test_revisions_of_the_lost_time_are_refused(tmp_path):
         assert [change.value async for change in table.history("k")] == [b"new", b"kept"]
 
 
+async def test_a_restored_group_does_not_wait_for_the_members_of_the_lost_cluster(tmp_path):
+    async with client_of(tmp_path / "old") as client:
+        await client.create_topic("t")
+        await client.append_at("t", 0, 0, [b"first"])
+        async with client.group_consumer("t", "g", ttl_s=1000, auto_commit_s=None) as member:
+            await anext(member)
+            back_up_node(tmp_path / "old", tmp_path / "backup")
+    restore_node([tmp_path / "backup"], tmp_path / "new")
+    async with client_of(tmp_path / "new") as client, client.group_consumer("t", "g") as member:
+        assert [record.value for record in await member.getmany(timeout_s=20)] == [b"first"]
+
+
 async def test_a_restored_lease_cannot_be_used_and_keeps_its_lock_until_it_ends(tmp_path):
     async with client_of(tmp_path / "old") as client:
         token = (await client.table("t").lock("l", ttl_s=1000).acquire()).token

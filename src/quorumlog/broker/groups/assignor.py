@@ -83,7 +83,9 @@ def _seated(state: TableState) -> dict[str, tuple[int, Member]]:
     members = []
     for key, row in rows_of(state, keys.MEMBER):
         token, member = keys.number_of(key[len(keys.MEMBER) :]), keys.decode(Member, row.value)
-        if token and member is not None and row.lease and 0 < len(member.seat) < 256:
+        # A member from before a restore can neither read nor commit in this cluster.
+        has_lease = row.lease > state.skipped.stop
+        if token and member is not None and has_lease and 0 < len(member.seat) < 256:
             members.append((row.created_revision, token, member))
     seated: dict[str, tuple[int, Member]] = {}
     for _, token, member in sorted(members):
