@@ -19,11 +19,11 @@ from quorumlog.api.convert import (
     topic_config,
     topic_message,
 )
-from quorumlog.api.limits import Limits
 from quorumlog.api.metadata_commands import apply_command
-from quorumlog.api.status import CallContext, aborting
 from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS
 from quorumlog.broker.metadata.level_raise import available_level
@@ -75,16 +75,14 @@ class AdminService(ClusterChanges):
 
     # ------------------------------------------------------------------------------------ topics
 
-    @aborting
     async def CreateTopic(
-        self, request: quorumlog_pb2.CreateTopicRequest, context: CallContext
+        self, request: quorumlog_pb2.CreateTopicRequest, caller: Caller
     ) -> quorumlog_pb2.Topic:
         await self._apply_command(create_topic(self._broker, request))
         return self._describe(request.name)
 
-    @aborting
     async def AlterTopic(
-        self, request: quorumlog_pb2.AlterTopicRequest, context: CallContext
+        self, request: quorumlog_pb2.AlterTopicRequest, caller: Caller
     ) -> quorumlog_pb2.Topic:
         topic_id = TopicId(request.topic_id)
         if self._guard is not None and not request.force:
@@ -114,9 +112,8 @@ class AdminService(ClusterChanges):
         await self._apply_command(metadata_pb2.Command(alter_topic=command))
         return self._describe(request.name)
 
-    @aborting
     async def DeleteTopic(
-        self, request: quorumlog_pb2.DeleteTopicRequest, context: CallContext
+        self, request: quorumlog_pb2.DeleteTopicRequest, caller: Caller
     ) -> quorumlog_pb2.DeleteTopicResponse:
         topic_id = TopicId(request.topic_id)
         if self._guard is not None and not request.force:
@@ -130,9 +127,8 @@ class AdminService(ClusterChanges):
         await self._apply_command(metadata_pb2.Command(delete_topic=command))
         return quorumlog_pb2.DeleteTopicResponse()
 
-    @aborting
     async def DescribeTopic(
-        self, request: quorumlog_pb2.DescribeTopicRequest, context: CallContext
+        self, request: quorumlog_pb2.DescribeTopicRequest, caller: Caller
     ) -> quorumlog_pb2.Topic:
         topic = self._broker.metadata.topic(request.name)
         states = await self._broker.replica_states([each.group for each in topic.partitions])
@@ -140,9 +136,8 @@ class AdminService(ClusterChanges):
         fill_replica_states(message, topic, states)
         return message
 
-    @aborting
     async def ListTopics(
-        self, request: quorumlog_pb2.ListTopicsRequest, context: CallContext
+        self, request: quorumlog_pb2.ListTopicsRequest, caller: Caller
     ) -> quorumlog_pb2.ListTopicsResponse:
         topics = self._broker.metadata.topics()
         if not request.HasField("cursor"):
@@ -161,9 +156,8 @@ class AdminService(ClusterChanges):
             response.topics.append(message)
         return response
 
-    @aborting
     async def DeleteBefore(
-        self, request: quorumlog_pb2.DeleteBeforeRequest, context: CallContext
+        self, request: quorumlog_pb2.DeleteBeforeRequest, caller: Caller
     ) -> quorumlog_pb2.DeleteBeforeResponse:
         if self._guard is not None and not request.force:
             await self._guard.check_trim(request)
@@ -180,9 +174,8 @@ class AdminService(ClusterChanges):
 
     # ----------------------------------------------------------------------------------- cluster
 
-    @aborting
     async def Status(
-        self, request: quorumlog_pb2.ClusterStatusRequest, context: CallContext
+        self, request: quorumlog_pb2.ClusterStatusRequest, caller: Caller
     ) -> quorumlog_pb2.ClusterStatus:
         """Respond even without a majority, so that operators can find the reason.
 
@@ -232,9 +225,8 @@ class AdminService(ClusterChanges):
         summary.fill_status(status)
         return status
 
-    @aborting
     async def CanStop(
-        self, request: quorumlog_pb2.CanStopRequest, context: CallContext
+        self, request: quorumlog_pb2.CanStopRequest, caller: Caller
     ) -> quorumlog_pb2.CanStopResponse:
         metadata = self._broker.metadata
         node = known_node(metadata, request.node)
@@ -251,9 +243,8 @@ class AdminService(ClusterChanges):
             unavailable_count=check.unavailable_count,
         )
 
-    @aborting
     async def GetMetadata(
-        self, request: quorumlog_pb2.MetadataRequest, context: CallContext
+        self, request: quorumlog_pb2.MetadataRequest, caller: Caller
     ) -> quorumlog_pb2.Metadata:
         metadata = self._broker.metadata
         view = self._broker.cluster_status()
@@ -268,9 +259,8 @@ class AdminService(ClusterChanges):
             restored=_restore_message(metadata.restored),
         )
 
-    @aborting
     async def TransferLeadership(
-        self, request: quorumlog_pb2.TransferLeadershipRequest, context: CallContext
+        self, request: quorumlog_pb2.TransferLeadershipRequest, caller: Caller
     ) -> quorumlog_pb2.TransferLeadershipResponse:
         metadata = self._broker.metadata
         topic_id = TopicId(request.topic_id)

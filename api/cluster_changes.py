@@ -5,8 +5,8 @@ from typing import Final
 
 from quorumlog.api.convert import settings_message, topic_message
 from quorumlog.api.metadata_commands import apply_command
-from quorumlog.api.status import CallContext, aborting
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, raise_command
 from quorumlog.broker.metadata.model import (
     MAX_NAMED_VOTERS,
@@ -29,14 +29,14 @@ from quorumlog.broker.reconcilers.safety import (
     voters_without,
 )
 from quorumlog.errors import InvalidArgument, NotFound, UnsafeChange
-from quorumlog.protocol._pb import quorumlog_pb2, quorumlog_pb2_grpc
+from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.releases import level_text
 from quorumlog.types import METADATA_GROUP, NodeId
 
 _NEWS_TIMEOUT_S: Final = 1.0
 
 
-class ClusterChanges(quorumlog_pb2_grpc.AdminServicer):
+class ClusterChanges:
     """A base class of :class:`~quorumlog.api.admin_service.AdminService`.
 
     Each call checks whether the change is safe in this node's view, commits a metadata command, and
@@ -46,9 +46,8 @@ class ClusterChanges(quorumlog_pb2_grpc.AdminServicer):
 
     _broker: BrokerPort
 
-    @aborting
     async def AssignReplicas(
-        self, request: quorumlog_pb2.AssignReplicasRequest, context: CallContext
+        self, request: quorumlog_pb2.AssignReplicasRequest, caller: Caller
     ) -> quorumlog_pb2.Topic:
         metadata = self._broker.metadata
         partition = metadata.partition(request.topic, request.partition)
@@ -66,9 +65,8 @@ class ClusterChanges(quorumlog_pb2_grpc.AdminServicer):
         await apply_command(self._broker, metadata_pb2.Command(assign_replicas=message))
         return topic_message(self._broker, metadata.topic(request.topic))
 
-    @aborting
     async def AddVoter(
-        self, request: quorumlog_pb2.AddVoterRequest, context: CallContext
+        self, request: quorumlog_pb2.AddVoterRequest, caller: Caller
     ) -> quorumlog_pb2.AddVoterResponse:
         metadata = self._broker.metadata
         while True:
@@ -89,9 +87,8 @@ class ClusterChanges(quorumlog_pb2_grpc.AdminServicer):
             if await self._change_voters(metadata_pb2.Command(set_voters=message), voters_index):
                 return quorumlog_pb2.AddVoterResponse(voters=wanted)
 
-    @aborting
     async def RemoveNode(
-        self, request: quorumlog_pb2.RemoveNodeRequest, context: CallContext
+        self, request: quorumlog_pb2.RemoveNodeRequest, caller: Caller
     ) -> quorumlog_pb2.RemoveNodeResponse:
         metadata, alive = self._broker.metadata, self._broker.alive_nodes()
         if metadata.is_removed(NodeId(request.node)):
@@ -123,9 +120,8 @@ class ClusterChanges(quorumlog_pb2_grpc.AdminServicer):
             if await self._change_voters(metadata_pb2.Command(remove_node=message), voters_index):
                 return quorumlog_pb2.RemoveNodeResponse(moving=len(moves))
 
-    @aborting
     async def DrainNode(
-        self, request: quorumlog_pb2.DrainNodeRequest, context: CallContext
+        self, request: quorumlog_pb2.DrainNodeRequest, caller: Caller
     ) -> quorumlog_pb2.DrainNodeResponse:
         metadata, alive = self._broker.metadata, self._broker.alive_nodes()
         node = known_node(metadata, request.node)
@@ -144,9 +140,8 @@ class ClusterChanges(quorumlog_pb2_grpc.AdminServicer):
         await apply_command(self._broker, metadata_pb2.Command(drain_node=message))
         return quorumlog_pb2.DrainNodeResponse(moving=len(moves))
 
-    @aborting
     async def AlterCluster(
-        self, request: quorumlog_pb2.AlterClusterRequest, context: CallContext
+        self, request: quorumlog_pb2.AlterClusterRequest, caller: Caller
     ) -> quorumlog_pb2.ClusterSettings:
         message = metadata_pb2.SetCluster()
         if request.HasField("replace_failed_after_s"):
@@ -156,9 +151,8 @@ class ClusterChanges(quorumlog_pb2_grpc.AdminServicer):
         await apply_command(self._broker, metadata_pb2.Command(set_cluster=message))
         return settings_message(self._broker.metadata.settings)
 
-    @aborting
     async def RaiseFeatureLevel(
-        self, request: quorumlog_pb2.RaiseFeatureLevelRequest, context: CallContext
+        self, request: quorumlog_pb2.RaiseFeatureLevelRequest, caller: Caller
     ) -> quorumlog_pb2.RaiseFeatureLevelResponse:
         metadata = self._broker.metadata
         if not metadata.has_level(NEWEST):

@@ -5,8 +5,8 @@ from dataclasses import asdict
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.api.limits import Limits
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.model import ClusterSettings, NodeInfo, Topic
 from quorumlog.broker.port import (
     At,

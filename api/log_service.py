@@ -5,19 +5,11 @@ from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
     AsyncIterator,
-    Callable,
-    Mapping,
-    Sequence,
 )
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Final
 
-import grpc
-from google.protobuf.message_factory import GetMessageClass
-
-from quorumlog.api.call_rules import rule_of
-from quorumlog.api.checked_call import CheckedCall
 from quorumlog.api.convert import (
     checkpoint_move_of,
     conditions_of,
@@ -28,15 +20,16 @@ from quorumlog.api.convert import (
     start_of,
 )
 from quorumlog.api.fetch_message import FetchMessage
-from quorumlog.api.gate import Gate
-from quorumlog.api.limits import Limits
-from quorumlog.api.produce_request import parse_request
 from quorumlog.api.produce_stream import METHOD as PRODUCE_STREAM
 from quorumlog.api.produce_stream import ProduceStream
 from quorumlog.api.selection_stream import SelectionStream
-from quorumlog.api.status import CallContext, abort, aborting
 from quorumlog.api.tail_stream import TailStream
 from quorumlog.api.write_attempts import in_its_epoch
+from quorumlog.broker.access.call_rules import rule_of
+from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.access.checked_call import CheckedCall
+from quorumlog.broker.access.gate import Gate
+from quorumlog.broker.limits import Limits
 from quorumlog.broker.port import At, BrokerPort
 from quorumlog.broker.port import Fetch as Fetched
 from quorumlog.errors import (
@@ -50,7 +43,7 @@ from quorumlog.errors import (
     UnknownTopic,
     WrongExpectedOffset,
 )
-from quorumlog.protocol._pb import quorumlog_pb2, quorumlog_pb2_grpc
+from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.doubt import had_no_effect
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
@@ -74,11 +67,8 @@ _RECREATION_CHECK_S: Final = 0.1
 deleted one."""
 
 
-class LogService(quorumlog_pb2_grpc.LogServicer):
-    """Checks requests, converts them and passes them to the broker.
-
-    :func:`add_log_service` adds it to a server.
-    """
+class LogService:
+    """Checks requests, converts them and passes them to the broker."""
 
     def __init__(
         self,
@@ -93,9 +83,8 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
         self._limits = limits or Limits()
         self._messages: TurnCache[tuple[int, int], tuple[Fetched, FetchMessage]] = TurnCache()
 
-    @aborting
     async def Produce(
-        self, request: quorumlog_pb2.ProduceRequest, context: CallContext
+        self, request: quorumlog_pb2.ProduceRequest, caller: Caller
     ) -> quorumlog_pb2.ProduceResponse:
         if request.more:
             raise InvalidArgument("only ProduceStream accepts several requests in a message")
@@ -110,9 +99,8 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
         # If the caller cancels the call, its retry may wait for the same future.
         return produce_response(await shielded(outcome), request.request_id)
 
-    @aborting
     async def ProduceAt(
-        self, request: quorumlog_pb2.ProduceAtRequest, context: CallContext
+        self, request: quorumlog_pb2.ProduceAtRequest, caller: Caller
     ) -> quorumlog_pb2.ProduceResponse:
         batch = request.batch
         ack = await self._broker.append_at(
@@ -126,21 +114,15 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
         return produce_response(ack)
 
     async def ProduceStream(
-        self, requests: AsyncIterable[quorumlog_pb2.ProduceRequest], context: CallContext
+        self, requests: AsyncIterable[quorumlog_pb2.ProduceRequest], caller: Caller
     ) -> AsyncIterator[quorumlog_pb2.ProduceResponse]:
-        try:
-            call = CheckedCall(self._gate, PRODUCE_STREAM, rule_of(PRODUCE_STREAM), context)
-            stream = ProduceStream(self._broker, self._limits, self._metrics, call.check)
-            async with aclosing(stream.responses(requests)) as responses:
-                async for response in responses:
-                    yield response
-        except QuorumlogError as error:
-            await abort(context, error)
+        call = CheckedCall(self._gate, PRODUCE_STREAM, rule_of(PRODUCE_STREAM), caller)
+        stream = ProduceStream(self._broker, self._limits, self._metrics, call.check)
+        async with aclosing(stream.responses(requests)) as responses:
+            async for response in responses:
+                yield response
 
-    @aborting
-    async def Fetch(
-        self, request: quorumlog_pb2.FetchRequest, context: CallContext
-    ) -> FetchMessage:
+    async def Fetch(self, request: quorumlog_pb2.FetchRequest, caller: Caller) -> FetchMessage:
         topic, partition = request.topic, request.partition
         topic_id = self._topic_id(request)
         offset = await self._offset(topic, partition, request.start, topic_id)
@@ -152,10 +134,10 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
         return self._message_of(fetch, topic, offset)
 
     async def Consume(
-        self, request: quorumlog_pb2.ConsumeRequest, context: CallContext
+        self, request: quorumlog_pb2.ConsumeRequest, caller: Caller
     ) -> AsyncIterator[FetchMessage]:
-        """Read from an offset on. At the end of the log, the broker waits for new records. gRPC's
-        flow control limits the reading.
+        """Read from an offset on. At the end of the log, the broker waits for new records. The
+        flow control of the connection limits the reading.
 
         The stream ends if the topic is deleted, even if the client has not passed an id: the same
         offsets have other records in a topic that is created again.
@@ -168,30 +150,24 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
                     yield message
         except QuorumlogError as error:
             if topic_id and not request.topic_id:
-                error = await self._end_of_stream(request.topic, topic_id, error)
-            await abort(context, error)
+                raise await self._end_of_stream(request.topic, topic_id, error) from None
+            raise
 
     async def Tail(
-        self, requests: AsyncIterable[quorumlog_pb2.TailRequest], context: CallContext
+        self, requests: AsyncIterable[quorumlog_pb2.TailRequest], caller: Caller
     ) -> AsyncIterator[quorumlog_pb2.TailResponse]:
         stream = TailStream(lambda request: self._consume(request, self._topic_id(request)))
-        try:
-            async with aclosing(stream.responses(requests)) as responses:
-                async for response in responses:
-                    yield response
-        except QuorumlogError as error:
-            await abort(context, error)
+        async with aclosing(stream.responses(requests)) as responses:
+            async for response in responses:
+                yield response
 
     async def ConsumeSelected(
-        self, requests: AsyncIterable[quorumlog_pb2.ConsumeSelectedRequest], context: CallContext
+        self, requests: AsyncIterable[quorumlog_pb2.ConsumeSelectedRequest], caller: Caller
     ) -> AsyncIterator[quorumlog_pb2.ConsumeSelectedResponse]:
         stream = SelectionStream(self._broker, self._limits)
-        try:
-            async with aclosing(stream.responses(requests)) as responses:
-                async for response in responses:
-                    yield response
-        except QuorumlogError as error:
-            await abort(context, error)
+        async with aclosing(stream.responses(requests)) as responses:
+            async for response in responses:
+                yield response
 
     async def _consume(
         self, request: quorumlog_pb2.ConsumeRequest, topic_id: TopicId
@@ -209,9 +185,8 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             if not follow and offset >= fetch.high_watermark:
                 return
 
-    @aborting
     async def ListOffsets(
-        self, request: quorumlog_pb2.ListOffsetsRequest, context: CallContext
+        self, request: quorumlog_pb2.ListOffsetsRequest, caller: Caller
     ) -> quorumlog_pb2.ListOffsetsResponse:
         found = await self._broker.find_offset(
             request.topic, request.partition, start_of(request.start), TopicId(request.topic_id)
@@ -222,31 +197,27 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             high_watermark=found.high_watermark,
         )
 
-    @aborting
     async def InitProducer(
-        self, request: quorumlog_pb2.InitProducerRequest, context: CallContext
+        self, request: quorumlog_pb2.InitProducerRequest, caller: Caller
     ) -> quorumlog_pb2.InitProducerResponse:
         producer_id, epoch = await self._broker.allocate_producer()
         return quorumlog_pb2.InitProducerResponse(producer_id=producer_id, producer_epoch=epoch)
 
-    @aborting
     async def Fence(
-        self, request: quorumlog_pb2.FenceRequest, context: CallContext
+        self, request: quorumlog_pb2.FenceRequest, caller: Caller
     ) -> quorumlog_pb2.FenceResponse:
         token = await self._broker.fence(
             request.topic, request.partition, request.token, TopicId(request.topic_id)
         )
         return quorumlog_pb2.FenceResponse(token=token)
 
-    @aborting
     async def SetCheckpoint(
-        self, request: quorumlog_pb2.SetCheckpointRequest, context: CallContext
+        self, request: quorumlog_pb2.SetCheckpointRequest, caller: Caller
     ) -> quorumlog_pb2.SetCheckpointResponse:
         return await self._set_checkpoint(request)
 
-    @aborting
     async def SetFencedCheckpoint(
-        self, request: quorumlog_pb2.SetCheckpointRequest, context: CallContext
+        self, request: quorumlog_pb2.SetCheckpointRequest, caller: Caller
     ) -> quorumlog_pb2.SetCheckpointResponse:
         return await self._set_checkpoint(request)
 
@@ -267,18 +238,16 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             offset=ack.offset, previous_consumer_id=ack.previous_consumer_id
         )
 
-    @aborting
     async def ForgetCheckpoint(
-        self, request: quorumlog_pb2.ForgetCheckpointRequest, context: CallContext
+        self, request: quorumlog_pb2.ForgetCheckpointRequest, caller: Caller
     ) -> quorumlog_pb2.ForgetCheckpointResponse:
         await self._broker.forget_checkpoint(
             request.topic, request.partition, request.name, TopicId(request.topic_id)
         )
         return quorumlog_pb2.ForgetCheckpointResponse()
 
-    @aborting
     async def GetNotes(
-        self, request: quorumlog_pb2.NotesRequest, context: CallContext
+        self, request: quorumlog_pb2.NotesRequest, caller: Caller
     ) -> quorumlog_pb2.Notes:
         client_state = await self._broker.client_state(
             request.topic, request.partition, TopicId(request.topic_id)
@@ -288,9 +257,8 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             checkpoints=dict(client_state.checkpoints_of_clients),
         )
 
-    @aborting
     async def AppendKeyed(
-        self, request: quorumlog_pb2.AppendKeyedRequest, context: CallContext
+        self, request: quorumlog_pb2.AppendKeyedRequest, caller: Caller
     ) -> quorumlog_pb2.AppendKeyedResponse:
         kind, append = (
             quorumlog_pb2.AppendKeyedResponse,
@@ -300,9 +268,8 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             self._broker, request.topic, request.partition, request, kind, append
         )
 
-    @aborting
     async def AppendKeyedGroup(
-        self, request: quorumlog_pb2.AppendKeyedGroupRequest, context: CallContext
+        self, request: quorumlog_pb2.AppendKeyedGroupRequest, caller: Caller
     ) -> quorumlog_pb2.AppendKeyedGroupResponse:
         if len(request.appends) > MAX_GROUPED_APPENDS:
             raise InvalidArgument(
@@ -366,9 +333,8 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             is_duplicate=ack.is_duplicate,
         )
 
-    @aborting
     async def ReadKey(
-        self, request: quorumlog_pb2.ReadKeyRequest, context: CallContext
+        self, request: quorumlog_pb2.ReadKeyRequest, caller: Caller
     ) -> quorumlog_pb2.ReadKeyResponse:
         first = MAX_VERSION if request.reverse else 0
         page = await self._broker.read_key(
@@ -385,9 +351,8 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
             records=map(keyed_record_message, page.records), has_more=page.has_more
         )
 
-    @aborting
     async def ListKeys(
-        self, request: quorumlog_pb2.ListKeysRequest, context: CallContext
+        self, request: quorumlog_pb2.ListKeysRequest, caller: Caller
     ) -> quorumlog_pb2.ListKeysResponse:
         page = await self._broker.list_keys(
             request.topic,
@@ -399,9 +364,8 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
         )
         return quorumlog_pb2.ListKeysResponse(keys=page.keys, next_after=page.next_after)
 
-    @aborting
     async def TruncateKey(
-        self, request: quorumlog_pb2.TruncateKeyRequest, context: CallContext
+        self, request: quorumlog_pb2.TruncateKeyRequest, caller: Caller
     ) -> quorumlog_pb2.TruncateKeyResponse:
         await self._broker.truncate_key(
             request.topic,
@@ -461,38 +425,3 @@ class LogService(quorumlog_pb2_grpc.LogServicer):
 
     def _fetch_bytes(self, requested: int) -> int:
         return min(requested or self._limits.fetch_bytes, self._limits.max_fetch_bytes)
-
-
-LOG_SERVICE: Final = quorumlog_pb2.DESCRIPTOR.services_by_name["Log"].full_name
-
-
-class Handlers(Protocol):
-    """A gRPC server, or a ``HandlerRegistry`` for one."""
-
-    def add_generic_rpc_handlers(self, handlers: Sequence[grpc.GenericRpcHandler], /) -> None: ...
-
-
-_REQUESTS: Final[Mapping[str, Callable[[bytes], Any]]] = {
-    "Produce": parse_request,
-    "ProduceStream": parse_request,
-}
-_RESPONSES: Final[Mapping[str, Callable[[Any], bytes]]] = {
-    "Fetch": FetchMessage.SerializeToString,
-    "Consume": FetchMessage.SerializeToString,
-}
-"""The methods that have their own faster decoder or encoder."""
-
-
-def add_log_service(service: LogService, server: Handlers) -> None:
-    """Like the generated ``add_LogServicer_to_server``, with the decoders and encoders above."""
-    handlers: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
-    for method in quorumlog_pb2.DESCRIPTOR.services_by_name["Log"].methods:
-        requests = "stream" if method.client_streaming else "unary"
-        responses = "stream" if method.server_streaming else "unary"
-        make_handler = getattr(grpc, f"{requests}_{responses}_rpc_method_handler")
-        handlers[method.name] = make_handler(
-            getattr(service, method.name),
-            _REQUESTS.get(method.name, GetMessageClass(method.input_type).FromString),
-            _RESPONSES.get(method.name, GetMessageClass(method.output_type).SerializeToString),
-        )
-    server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(LOG_SERVICE, handlers),))

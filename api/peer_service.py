@@ -1,7 +1,7 @@
 """The Peer service: the unary calls between nodes. Replication has its own stream."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Protocol
+from typing import Final, Protocol
 
 from quorumlog.api.peer_messages import (
     introduction_message,
@@ -9,16 +9,18 @@ from quorumlog.api.peer_messages import (
     replacements_reply,
     replica_states_reply,
 )
-from quorumlog.api.status import CallContext, aborting
+from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.status.backlogs import MAX_POSITIONS, Backlog, Position
 from quorumlog.broker.status.led_groups import LedGroup
 from quorumlog.broker.status.replica_states import NodeReport
 from quorumlog.errors import InvalidArgument, OutcomeUnknown
-from quorumlog.protocol._pb import peer_pb2, peer_pb2_grpc, quorumlog_pb2
+from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.runtime.time_slices import TimeSlices
 from quorumlog.types import GroupId
+
+PEER: Final = peer_pb2.DESCRIPTOR.services_by_name["Peer"]
 
 
 class PeerPort(Protocol):
@@ -63,48 +65,44 @@ class PeerPort(Protocol):
     def problems(self) -> Callable[[], Awaitable[Sequence[quorumlog_pb2.Problem]]]: ...
 
 
-class PeerService(peer_pb2_grpc.PeerServicer):
+class PeerService:
     def __init__(self, port: PeerPort) -> None:
         self._port = port
 
-    async def Announce(self, request: peer_pb2.Hello, context: CallContext) -> peer_pb2.HelloReply:
+    async def Announce(self, request: peer_pb2.Hello, caller: Caller) -> peer_pb2.HelloReply:
         return self._port.announce(request)
 
-    @aborting
     async def BootstrapPrepare(
-        self, request: peer_pb2.BootstrapProposal, context: CallContext
+        self, request: peer_pb2.BootstrapProposal, caller: Caller
     ) -> peer_pb2.BootstrapReply:
         return await self._port.bootstrap_prepare(request)
 
     async def BootstrapDecide(
-        self, request: peer_pb2.BootstrapProposal, context: CallContext
+        self, request: peer_pb2.BootstrapProposal, caller: Caller
     ) -> peer_pb2.BootstrapReply:
         return await self._port.bootstrap_decide(request)
 
     async def BootstrapAbort(
-        self, request: peer_pb2.BootstrapProposal, context: CallContext
+        self, request: peer_pb2.BootstrapProposal, caller: Caller
     ) -> peer_pb2.BootstrapReply:
         return await self._port.bootstrap_abort(request)
 
     async def BootstrapStatus(
-        self, request: peer_pb2.BootstrapQuery, context: CallContext
+        self, request: peer_pb2.BootstrapQuery, caller: Caller
     ) -> peer_pb2.BootstrapReply:
         return self._port.bootstrap_status(request.cluster_id, request.node_id)
 
-    @aborting
-    async def Join(self, request: peer_pb2.JoinRequest, context: CallContext) -> peer_pb2.JoinReply:
+    async def Join(self, request: peer_pb2.JoinRequest, caller: Caller) -> peer_pb2.JoinReply:
         return await self._port.join(request)
 
-    @aborting
     async def RequireLevel(
-        self, request: peer_pb2.RequireLevelRequest, context: CallContext
+        self, request: peer_pb2.RequireLevelRequest, caller: Caller
     ) -> peer_pb2.RequireLevelReply:
         await self._port.require_level(request)
         return peer_pb2.RequireLevelReply()
 
-    @aborting
     async def Propose(
-        self, request: peer_pb2.ProposeRequest, context: CallContext
+        self, request: peer_pb2.ProposeRequest, caller: Caller
     ) -> peer_pb2.ProposeReply:
         try:
             return peer_pb2.ProposeReply(result=await self._port.propose(request.command))
@@ -112,37 +110,35 @@ class PeerService(peer_pb2_grpc.PeerServicer):
             raise OutcomeUnknown("the command was not committed in time") from None
 
     async def Replacements(
-        self, request: peer_pb2.ReplacementsRequest, context: CallContext
+        self, request: peer_pb2.ReplacementsRequest, caller: Caller
     ) -> peer_pb2.ReplacementsReply:
         return replacements_reply(self._port.replacements)
 
     async def Identify(
-        self, request: peer_pb2.IdentifyRequest, context: CallContext
+        self, request: peer_pb2.IdentifyRequest, caller: Caller
     ) -> peer_pb2.Introduction:
         return introduction_message(self._port.introduce(request.node_id))
 
     async def LedGroups(
-        self, request: peer_pb2.LedGroupsRequest, context: CallContext
+        self, request: peer_pb2.LedGroupsRequest, caller: Caller
     ) -> peer_pb2.LedGroupsReply:
         groups = [GroupId(group) for group in request.groups]
         return led_groups_reply(self._port.led_groups(groups))
 
     async def ReplicaStates(
-        self, request: peer_pb2.ReplicaStatesRequest, context: CallContext
+        self, request: peer_pb2.ReplicaStatesRequest, caller: Caller
     ) -> peer_pb2.ReplicaStatesReply:
         groups = [GroupId(group) for group in request.groups]
         return replica_states_reply(await self._port.replica_states(groups))
 
-    @aborting
     async def Problems(
-        self, request: peer_pb2.ProblemsRequest, context: CallContext
+        self, request: peer_pb2.ProblemsRequest, caller: Caller
     ) -> peer_pb2.ProblemsReply:
         problems = await self._port.problems()
         return peer_pb2.ProblemsReply(problems=[each.SerializeToString() for each in problems])
 
-    @aborting
     async def Backlogs(
-        self, request: peer_pb2.BacklogsRequest, context: CallContext
+        self, request: peer_pb2.BacklogsRequest, caller: Caller
     ) -> peer_pb2.BacklogsReply:
         if len(request.positions) > MAX_POSITIONS:
             raise InvalidArgument(

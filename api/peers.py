@@ -17,8 +17,8 @@ from typing import Any
 import grpc
 from google.protobuf.message import DecodeError
 
-from quorumlog.api.callers import caller_of
 from quorumlog.api.frames import FORMAT
+from quorumlog.api.grpc_caller import certificate_of
 from quorumlog.api.peer_link import MessageHandler, PeerLink
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.errors import (
@@ -241,7 +241,7 @@ class GrpcPeers:
             return
         stream = _stream_with(peer, context, is_caller=False)
         offering = self._listener.offering(
-            stream, is_node=True, needs_tls=caller_of(context) is not None
+            stream, is_node=True, needs_tls=certificate_of(context) is not None
         )
         with closing(stream), offering as reply.tcp_offer:
             await context.write(reply.SerializeToString())

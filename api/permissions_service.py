@@ -8,12 +8,11 @@ from itertools import accumulate
 from operator import attrgetter
 from typing import Any, Final
 
-from quorumlog.api.callers import credentials_of
-from quorumlog.api.gate import Gate
 from quorumlog.api.metadata_commands import apply_command
-from quorumlog.api.needs import decide
-from quorumlog.api.status import CallContext, aborting
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.access.gate import Gate
+from quorumlog.broker.access.needs import decide
 from quorumlog.broker.metadata.model import NodeInfo
 from quorumlog.broker.metadata.permissions import check_rule_count
 from quorumlog.broker.metadata.proposer import wait_for_metadata
@@ -24,10 +23,7 @@ from quorumlog.permissions.answers import Identity
 from quorumlog.permissions.rules import ANONYMOUS, NODE, check_principal, check_question
 from quorumlog.permissions.tokens import MAX_TTL_S
 from quorumlog.protocol._pb import permissions_pb2 as pb
-from quorumlog.protocol._pb import permissions_pb2_grpc
 from quorumlog.types import PAGE_BYTES
-
-SERVICE: Final = pb.DESCRIPTOR.services_by_name["Permissions"].full_name
 
 AUTH_TAG: Final = "auth"
 """A node has this gossip tag if it can tell other nodes from clients."""
@@ -41,7 +37,7 @@ AwaitChange = Callable[[str, pb.AwaitChangeRequest, float], Awaitable[object]]
 _ORDER: Final = attrgetter("principal", "operation", "resource", "effect")
 
 
-class PermissionsService(permissions_pb2_grpc.PermissionsServicer):
+class PermissionsService:
     def __init__(
         self, broker: BrokerPort, gate: Gate, await_change: AwaitChange, release: str
     ) -> None:
@@ -50,14 +46,12 @@ class PermissionsService(permissions_pb2_grpc.PermissionsServicer):
         self._gate = gate
         self._await_change = await_change
 
-    @aborting
-    async def WhoAmI(self, request: pb.WhoAmIRequest, context: CallContext) -> pb.Identity:
+    async def WhoAmI(self, request: pb.WhoAmIRequest, caller: Caller) -> pb.Identity:
         is_on = self._broker.metadata.policy.is_on
-        identity = asdict(self._identity(context)) | {"permissions": is_on}
+        identity = asdict(self._identity(caller)) | {"permissions": is_on}
         return pb.Identity(**identity, release=self._release)
 
-    @aborting
-    async def Decide(self, request: pb.DecideRequest, context: CallContext) -> pb.DecideResponse:
+    async def Decide(self, request: pb.DecideRequest, caller: Caller) -> pb.DecideResponse:
         if len(request.questions) > MAX_QUESTIONS:
             raise InvalidArgument(
                 f"a call must have at most {MAX_QUESTIONS} questions, not {len(request.questions)}"
@@ -65,7 +59,7 @@ class PermissionsService(permissions_pb2_grpc.PermissionsServicer):
         if request.principal not in ("", ANONYMOUS):
             check_principal(request.principal)
         metadata = self._broker.metadata
-        principal = request.principal or self._identity(context).principal
+        principal = request.principal or self._identity(caller).principal
         response = pb.DecideResponse(principal=principal)
         for question in request.questions:
             check_question(question.operation, question.resource)
@@ -78,8 +72,7 @@ class PermissionsService(permissions_pb2_grpc.PermissionsServicer):
             response.answers.add(allowed=allowed, reason=reason)
         return response
 
-    @aborting
-    async def Describe(self, request: pb.DescribeRequest, context: CallContext) -> pb.Description:
+    async def Describe(self, request: pb.DescribeRequest, caller: Caller) -> pb.Description:
         policy = self._broker.metadata.policy
         rules = sorted(_copies(policy.rules, pb.Rule), key=_ORDER)
         if request.HasField("after"):
@@ -94,41 +87,34 @@ class PermissionsService(permissions_pb2_grpc.PermissionsServicer):
             subject_rules=_copies(policy.subject_rules, pb.SubjectRule),
         )
 
-    @aborting
-    async def CreateToken(self, request: pb.CreateTokenRequest, context: CallContext) -> pb.Changed:
+    async def CreateToken(self, request: pb.CreateTokenRequest, caller: Caller) -> pb.Changed:
         if request.ttl_ms > MAX_TTL_S * 1000:
             raise InvalidArgument(f"a token must expire within 100 years, not {request.ttl_ms} ms")
         (token,) = _copies([request], metadata_pb2.NewToken)
-        return await self._change(context, add_token=token)
+        return await self._change(caller, add_token=token)
 
-    @aborting
-    async def RevokeToken(self, request: pb.RevokeTokenRequest, context: CallContext) -> pb.Changed:
-        return await self._change(context, revoke_token=request.name[:200])
+    async def RevokeToken(self, request: pb.RevokeTokenRequest, caller: Caller) -> pb.Changed:
+        return await self._change(caller, revoke_token=request.name[:200])
 
-    @aborting
-    async def AddRules(self, request: pb.RulesRequest, context: CallContext) -> pb.Changed:
-        return await self._change(context, add_rules=_rules(request.rules, metadata_pb2.Rule))
+    async def AddRules(self, request: pb.RulesRequest, caller: Caller) -> pb.Changed:
+        return await self._change(caller, add_rules=_rules(request.rules, metadata_pb2.Rule))
 
-    @aborting
-    async def RemoveRules(self, request: pb.RulesRequest, context: CallContext) -> pb.Changed:
-        return await self._change(context, remove_rules=_rules(request.rules, metadata_pb2.Rule))
+    async def RemoveRules(self, request: pb.RulesRequest, caller: Caller) -> pb.Changed:
+        return await self._change(caller, remove_rules=_rules(request.rules, metadata_pb2.Rule))
 
-    @aborting
     async def SetSubjectRules(
-        self, request: pb.SetSubjectRulesRequest, context: CallContext
+        self, request: pb.SetSubjectRulesRequest, caller: Caller
     ) -> pb.Changed:
         rules = metadata_pb2.SubjectRules(rules=_rules(request.rules, metadata_pb2.SubjectRule))
-        return await self._change(context, subject_rules=rules)
+        return await self._change(caller, subject_rules=rules)
 
-    @aborting
-    async def SetEnabled(self, request: pb.SetEnabledRequest, context: CallContext) -> pb.Changed:
+    async def SetEnabled(self, request: pb.SetEnabledRequest, caller: Caller) -> pb.Changed:
         if request.enabled and not self._broker.metadata.policy.is_on:
             self._check_nodes_can_prove()
-        return await self._change(context, enabled=request.enabled)
+        return await self._change(caller, enabled=request.enabled)
 
-    @aborting
     async def AwaitChange(
-        self, request: pb.AwaitChangeRequest, context: CallContext
+        self, request: pb.AwaitChangeRequest, caller: Caller
     ) -> pb.AwaitChangeResponse:
         metadata = self._broker.known_metadata
         if not await wait_for_metadata(
@@ -137,8 +123,8 @@ class PermissionsService(permissions_pb2_grpc.PermissionsServicer):
             raise Unavailable("this node has not received the change yet")
         return pb.AwaitChangeResponse()
 
-    def _identity(self, context: CallContext) -> Identity:
-        return self._gate.permit_of(credentials_of(context, self._gate.node_tokens)).identity
+    def _identity(self, caller: Caller) -> Identity:
+        return self._gate.permit_of(caller.credentials(self._gate.node_tokens)).identity
 
     def _check_nodes_can_prove(self) -> None:
         view = self._broker.cluster_status()
@@ -157,11 +143,11 @@ class PermissionsService(permissions_pb2_grpc.PermissionsServicer):
                     "--auth-mode tokens and --gossip-keys"
                 )
 
-    async def _change(self, context: CallContext, **fields: Any) -> pb.Changed:
+    async def _change(self, caller: Caller, **fields: Any) -> pb.Changed:
         """Return when all nodes have applied the change, or have had a second for that."""
         change = metadata_pb2.ChangePermissions(
             now_ms=self._gate.clock.wall_ms(),
-            subject=credentials_of(context, self._gate.node_tokens).subject,
+            subject=caller.credentials(self._gate.node_tokens).subject,
             **fields,
         )
         index = await apply_command(self._broker, metadata_pb2.Command(change_permissions=change))

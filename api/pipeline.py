@@ -12,7 +12,7 @@ from functools import partial
 from time import perf_counter
 from typing import Generic, TypeVar
 
-from quorumlog.api.limits import Limits
+from quorumlog.broker.limits import Limits
 from quorumlog.broker.port import ProduceAck
 from quorumlog.errors import OutcomeUnknown, QuorumlogError
 from quorumlog.log.fast_dataclass import fast_dataclass

@@ -12,9 +12,9 @@ from time import perf_counter
 from typing import Final
 
 from quorumlog.api.convert import draft_of, fill_response
-from quorumlog.api.limits import Limits
 from quorumlog.api.pipeline import Answer, ProducePipeline, Submission
 from quorumlog.api.produce_request import bad_pack
+from quorumlog.broker.limits import Limits
 from quorumlog.broker.port import BrokerPort, ProduceAck
 from quorumlog.errors import QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb

@@ -11,16 +11,16 @@ from collections.abc import AsyncIterable, AsyncIterator, Iterator
 from contextlib import aclosing
 from functools import partial
 from time import perf_counter
-from typing import Final, NoReturn
+from typing import Final
 
 from quorumlog.api.admin_service import create_topic
 from quorumlog.api.append_queue import AppendQueue
 from quorumlog.api.leader_relay import LeaderRelay
-from quorumlog.api.limits import Limits
 from quorumlog.api.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
 from quorumlog.api.pipeline import ProducePipeline, Submission
-from quorumlog.api.status import CallContext, abort
 from quorumlog.api.topic_reader import records_of
+from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.port import BrokerPort, Fetch, ProduceAck
 from quorumlog.errors import (
@@ -32,7 +32,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_record
-from quorumlog.protocol._pb import proglog_pb2, proglog_pb2_grpc, quorumlog_pb2
+from quorumlog.protocol._pb import proglog_pb2, quorumlog_pb2
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.types import DEFAULT_TOPIC, RecordData
@@ -42,7 +42,7 @@ PARTITION: Final = 0
 _POLL_S: Final = 0.02
 
 
-class ProglogService(proglog_pb2_grpc.LogServicer):
+class ProglogService:
     def __init__(
         self,
         broker: BrokerPort,
@@ -58,86 +58,71 @@ class ProglogService(proglog_pb2_grpc.LogServicer):
         """The topic whose first election this node has waited for."""
 
     async def Produce(
-        self, request: proglog_pb2.ProduceRequest, context: CallContext
+        self, request: proglog_pb2.ProduceRequest, caller: Caller
     ) -> proglog_pb2.ProduceResponse:
-        try:
-            topic_id = await self._ensure_topic()
-            draft = Draft.of(self._encoded(request), 1)
-            ack = await self._relay.append(DEFAULT_TOPIC, PARTITION, draft, topic_id)
-        except QuorumlogError as error:
-            await _abort(context, error)
+        topic_id = await self._ensure_topic()
+        draft = Draft.of(self._encoded(request), 1)
+        ack = await self._relay.append(DEFAULT_TOPIC, PARTITION, draft, topic_id)
         return proglog_pb2.ProduceResponse(offset=ack.base_offset)
 
     async def ProduceStream(
-        self, requests: AsyncIterable[proglog_pb2.ProduceRequest], context: CallContext
+        self, requests: AsyncIterable[proglog_pb2.ProduceRequest], caller: Caller
     ) -> AsyncIterator[proglog_pb2.ProduceResponse]:
         """Respond in order. The first error ends the stream."""
-        try:
-            topic_id = await self._ensure_topic()
-            queue = AppendQueue(self._relay, DEFAULT_TOPIC, PARTITION, topic_id)
-            durations = self._metrics.durations["/log.v1.Log/ProduceStream"]
-            pipeline = ProducePipeline(partial(self._accept, queue), self._limits, durations)
-            async with aclosing(queue), aclosing(pipeline.answers(requests)) as answers:
-                async for ready in answers:
-                    for answer in ready:
-                        if isinstance(answer.outcome, QuorumlogError):
-                            raise answer.outcome
-                        yield proglog_pb2.ProduceResponse(offset=answer.outcome.base_offset)
-        except QuorumlogError as error:
-            await _abort(context, error)
+        topic_id = await self._ensure_topic()
+        queue = AppendQueue(self._relay, DEFAULT_TOPIC, PARTITION, topic_id)
+        durations = self._metrics.durations["/log.v1.Log/ProduceStream"]
+        pipeline = ProducePipeline(partial(self._accept, queue), self._limits, durations)
+        async with aclosing(queue), aclosing(pipeline.answers(requests)) as answers:
+            async for ready in answers:
+                for answer in ready:
+                    if isinstance(answer.outcome, QuorumlogError):
+                        raise answer.outcome
+                    yield proglog_pb2.ProduceResponse(offset=answer.outcome.base_offset)
 
     async def Consume(
-        self, request: proglog_pb2.ConsumeRequest, context: CallContext
+        self, request: proglog_pb2.ConsumeRequest, caller: Caller
     ) -> proglog_pb2.ConsumeResponse:
         """Return the record at the offset. If compaction has removed it, return the next one."""
         offset = request.offset
-        try:
-            topic_id = await self._ensure_topic()
-            fetch = await self._fetch(offset, 1, 0.0, topic_id)
-            while (record := next(_records(fetch, offset), None)) is None:
-                offset = fetch.next_offset
-                if offset >= fetch.high_watermark:
-                    raise OffsetOutOfRange(offset, fetch.log_start_offset, fetch.high_watermark)
-                await asyncio.sleep(0)
-                fetch = await self._fetch(offset, self._limits.fetch_bytes, 0.0, topic_id)
-        except QuorumlogError as error:
-            await _abort(context, error)
+        topic_id = await self._ensure_topic()
+        fetch = await self._fetch(offset, 1, 0.0, topic_id)
+        while (record := next(_records(fetch, offset), None)) is None:
+            offset = fetch.next_offset
+            if offset >= fetch.high_watermark:
+                raise OffsetOutOfRange(offset, fetch.log_start_offset, fetch.high_watermark)
+            await asyncio.sleep(0)
+            fetch = await self._fetch(offset, self._limits.fetch_bytes, 0.0, topic_id)
         return proglog_pb2.ConsumeResponse(record=record)
 
     async def ConsumeStream(
-        self, request: proglog_pb2.ConsumeRequest, context: CallContext
+        self, request: proglog_pb2.ConsumeRequest, caller: Caller
     ) -> AsyncIterator[proglog_pb2.ConsumeResponse]:
         """Wait for new records at the end of the log. If the offset is beyond the end, wait until
         the log reaches it, as the server of the book does."""
         offset = request.offset
-        try:
-            await self._ensure_topic()
-            # If the topic is deleted and created again, these offsets have other records.
-            topic_id = self._broker.metadata.topic_id(DEFAULT_TOPIC)
-            while True:
-                fetch = await self._fetch_from(offset, topic_id)
-                for record in _records(fetch, offset):
-                    yield proglog_pb2.ConsumeResponse(record=record)
-                # A long run of removed records has no response, and must not block other tasks.
-                await asyncio.sleep(0)
-                offset = max(offset, fetch.next_offset)
-        except QuorumlogError as error:
-            await _abort(context, error)
+        await self._ensure_topic()
+        # If the topic is deleted and created again, these offsets have other records.
+        topic_id = self._broker.metadata.topic_id(DEFAULT_TOPIC)
+        while True:
+            fetch = await self._fetch_from(offset, topic_id)
+            for record in _records(fetch, offset):
+                yield proglog_pb2.ConsumeResponse(record=record)
+            # A long run of removed records has no response, and must not block other tasks.
+            await asyncio.sleep(0)
+            offset = max(offset, fetch.next_offset)
 
     async def GetServers(
-        self, request: proglog_pb2.GetServersRequest, context: CallContext
+        self, request: proglog_pb2.GetServersRequest, caller: Caller
     ) -> proglog_pb2.GetServersResponse:
         """Return all nodes and the leader: that of the partition, or that of the metadata if the
         topic does not exist yet."""
-        try:
-            metadata = self._broker.metadata
-            if metadata.has_topic(DEFAULT_TOPIC):
-                group = metadata.partition(DEFAULT_TOPIC, PARTITION).group
-                leader = self._broker.partition_status(group).leader
-            else:
-                leader = self._broker.cluster_status().leader
-        except QuorumlogError as error:
-            await _abort(context, error)
+        metadata = self._broker.metadata
+        if metadata.has_topic(DEFAULT_TOPIC):
+            group = metadata.partition(DEFAULT_TOPIC, PARTITION).group
+            leader = self._broker.partition_status(group).leader
+        else:
+            leader = self._broker.cluster_status().leader
         return proglog_pb2.GetServersResponse(
             servers=[
                 proglog_pb2.Server(id=node.id, rpc_addr=node.address, is_leader=node.id == leader)
@@ -218,10 +203,3 @@ class ProglogService(proglog_pb2_grpc.LogServicer):
 def _records(fetch: Fetch, start: int) -> Iterator[proglog_pb2.Record]:
     for record in records_of(fetch, start):
         yield proglog_pb2.Record(value=record.value or b"", offset=record.offset)
-
-
-async def _abort(context: CallContext, error: QuorumlogError) -> NoReturn:
-    localized = None
-    if isinstance(error, OffsetOutOfRange):
-        localized = f"The requested offset is outside the log's range: {error.offset}"
-    await abort(context, error, localized)

@@ -7,24 +7,18 @@ from dataclasses import replace
 from itertools import count
 from typing import Final
 
-import grpc
-
 from quorumlog.api.leader_relay import LeaderRelay
-from quorumlog.api.limits import Limits
-from quorumlog.api.log_service import Handlers
-from quorumlog.api.status import CallContext, abort, aborting
 from quorumlog.api.topic_reader import TopicReader
+from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.port import BrokerPort, ProduceAck
 from quorumlog.errors import InvalidArgument, OutcomeUnknown, QuorumlogError
 from quorumlog.log.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.records import encode_record
 from quorumlog.protocol._pb import plain_pb2 as pb
-from quorumlog.protocol._pb import plain_pb2_grpc
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.types import MAX_BATCH_BYTES, RecordData
-
-RECORDS_SERVICE: Final = pb.DESCRIPTOR.services_by_name["Records"].full_name
 
 _NEW_TOPIC_S: Final = 1.0
 """If a node does not know a topic, it waits for the metadata at most this time: another node may
@@ -34,9 +28,7 @@ _RECORDS_PER_TURN: Final = 1000
 """Number of records that are encoded before other tasks run. This takes about 2 ms."""
 
 
-class RecordsService(plain_pb2_grpc.RecordsServicer):
-    """Implements the service. :func:`add_records_service` adds it to a server."""
-
+class RecordsService:
     def __init__(
         self, broker: BrokerPort, relay: LeaderRelay, limits: Limits | None = None
     ) -> None:
@@ -45,8 +37,7 @@ class RecordsService(plain_pb2_grpc.RecordsServicer):
         self._limits = limits or Limits()
         self._requests = count()
 
-    @aborting
-    async def Append(self, request: pb.AppendRequest, context: CallContext) -> pb.AppendResponse:
+    async def Append(self, request: pb.AppendRequest, caller: Caller) -> pb.AppendResponse:
         if not 1 <= len(request.records) <= MAX_RECORDS_PER_BATCH:
             raise InvalidArgument(
                 f"a request must have 1 to {MAX_RECORDS_PER_BATCH} records, not "
@@ -74,21 +65,15 @@ class RecordsService(plain_pb2_grpc.RecordsServicer):
             next_offsets[partition] += 1
         return response
 
-    async def Read(
-        self, request: pb.ReadRequest, context: CallContext
-    ) -> AsyncIterator[pb.ReadResponse]:
-        try:
-            await self._wait_for_topic(request.topic)
-            reader = TopicReader(self._broker, self._relay, self._limits, request)
-            async with aclosing(reader.responses()) as responses:
-                async for response in responses:
-                    yield response
-        except QuorumlogError as error:
-            await abort(context, error)
+    async def Read(self, request: pb.ReadRequest, caller: Caller) -> AsyncIterator[pb.ReadResponse]:
+        await self._wait_for_topic(request.topic)
+        reader = TopicReader(self._broker, self._relay, self._limits, request)
+        async with aclosing(reader.responses()) as responses:
+            async for response in responses:
+                yield response
 
-    @aborting
     async def NewProducer(
-        self, request: pb.NewProducerRequest, context: CallContext
+        self, request: pb.NewProducerRequest, caller: Caller
     ) -> pb.NewProducerResponse:
         producer_id, _ = await self._broker.allocate_producer()
         return pb.NewProducerResponse(producer_id=producer_id)
@@ -139,30 +124,8 @@ class RecordsService(plain_pb2_grpc.RecordsServicer):
         }
 
 
-def add_records_service(service: RecordsService, server: Handlers) -> None:
-    """Like the generated function, but requests that are too large are refused before parsing."""
-    handlers = {
-        "Append": grpc.unary_unary_rpc_method_handler(
-            service.Append,
-            request_deserializer=_parse_append,
-            response_serializer=pb.AppendResponse.SerializeToString,
-        ),
-        "Read": grpc.unary_stream_rpc_method_handler(
-            service.Read,
-            request_deserializer=pb.ReadRequest.FromString,
-            response_serializer=pb.ReadResponse.SerializeToString,
-        ),
-        "NewProducer": grpc.unary_unary_rpc_method_handler(
-            service.NewProducer,
-            request_deserializer=pb.NewProducerRequest.FromString,
-            response_serializer=pb.NewProducerResponse.SerializeToString,
-        ),
-    }
-    handler = grpc.method_handlers_generic_handler(RECORDS_SERVICE, handlers)
-    server.add_generic_rpc_handlers((handler,))
-
-
-def _parse_append(encoded: bytes) -> pb.AppendRequest:
+def parse_append(encoded: bytes) -> pb.AppendRequest:
+    """Refuse a request that is too large before parsing it."""
     if len(encoded) > MAX_BATCH_BYTES:
         raise InvalidArgument(
             f"the request has {len(encoded)} bytes and the limit is {MAX_BATCH_BYTES}: send its "

@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterable
 from contextlib import aclosing, suppress
 from typing import Final
 
-from quorumlog.api.limits import Limits
+from quorumlog.broker.limits import Limits
 from quorumlog.broker.partition.selections import Selections
 from quorumlog.broker.port import BrokerPort
 from quorumlog.errors import InvalidArgument, NotLeader

@@ -9,14 +9,10 @@ from itertools import islice, pairwise
 from time import perf_counter
 from typing import Any, Final, Protocol, TypeVar
 
-import grpc
-from google.protobuf.message_factory import GetMessageClass
-
 from quorumlog.api.leader_relay import LeaderRelay
-from quorumlog.api.limits import Limits
-from quorumlog.api.log_service import Handlers
-from quorumlog.api.status import CallContext, abort, aborting
 from quorumlog.api.write_attempts import in_its_epoch
+from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.port import BrokerPort
 from quorumlog.broker.table_deletion import pending_parts, refusal
@@ -75,64 +71,47 @@ class TableService:
         self._queue = tables.queue_of
         self._epochs = KnownEpochs()
 
-    @aborting
-    async def Get(self, request: pb.GetRequest, context: CallContext) -> pb.GetResponse:
+    async def Get(self, request: pb.GetRequest, caller: Caller) -> pb.GetResponse:
         return await self._serve("Get", request, TableServer.get)
 
-    @aborting
-    async def List(self, request: pb.ListRequest, context: CallContext) -> pb.ListResponse:
+    async def List(self, request: pb.ListRequest, caller: Caller) -> pb.ListResponse:
         return await self._serve("List", request, TableServer.list)
 
-    @aborting
-    async def History(self, request: pb.HistoryRequest, context: CallContext) -> pb.HistoryResponse:
+    async def History(self, request: pb.HistoryRequest, caller: Caller) -> pb.HistoryResponse:
         return await self._serve("History", request, TableServer.history)
 
-    @aborting
-    async def Watch(self, request: pb.WatchRequest, context: CallContext) -> pb.WatchResponse:
+    async def Watch(self, request: pb.WatchRequest, caller: Caller) -> pb.WatchResponse:
         return await self._serve("Watch", request, TableServer.watch, request.wait_ms)
 
-    @aborting
-    async def ReadLock(
-        self, request: pb.ReadLockRequest, context: CallContext
-    ) -> pb.ReadLockResponse:
+    async def ReadLock(self, request: pb.ReadLockRequest, caller: Caller) -> pb.ReadLockResponse:
         return await self._serve("ReadLock", request, TableServer.read_lock, request.wait_ms)
 
-    @aborting
-    async def ListLocks(
-        self, request: pb.ListLocksRequest, context: CallContext
-    ) -> pb.ListLocksResponse:
+    async def ListLocks(self, request: pb.ListLocksRequest, caller: Caller) -> pb.ListLocksResponse:
         return await self._serve("ListLocks", request, TableServer.list_locks)
 
     async def GetStream(
-        self, requests: AsyncIterable[pb.GetRequest], context: CallContext
+        self, requests: AsyncIterable[pb.GetRequest], caller: Caller
     ) -> AsyncIterator[pb.GetResponse]:
-        try:
-            async for request in requests:
-                arrived_s = perf_counter()
-                try:
-                    response = await self._serve("Get", request, TableServer.get)
-                finally:
-                    self._metrics.durations[_GET_STREAM].observe(perf_counter() - arrived_s)
-                yield response
-        except QuorumlogError as error:
-            await abort(context, error)
+        async for request in requests:
+            arrived_s = perf_counter()
+            try:
+                response = await self._serve("Get", request, TableServer.get)
+            finally:
+                self._metrics.durations[_GET_STREAM].observe(perf_counter() - arrived_s)
+            yield response
 
     async def WriteStream(
-        self, requests: AsyncIterable[pb.WriteRequest], context: CallContext
+        self, requests: AsyncIterable[pb.WriteRequest], caller: Caller
     ) -> AsyncIterator[pb.WriteResponse]:
-        try:
-            async for request in requests:
-                arrived_s = perf_counter()
-                try:
-                    response = await self._serve_write(request)
-                finally:
-                    self._metrics.durations[_WRITE_STREAM].observe(perf_counter() - arrived_s)
-                yield response
-        except QuorumlogError as error:
-            await abort(context, error)
+        async for request in requests:
+            arrived_s = perf_counter()
+            try:
+                response = await self._serve_write(request)
+            finally:
+                self._metrics.durations[_WRITE_STREAM].observe(perf_counter() - arrived_s)
+            yield response
 
-    @aborting
-    async def Write(self, request: pb.WriteRequest, context: CallContext) -> pb.WriteResponse:
+    async def Write(self, request: pb.WriteRequest, caller: Caller) -> pb.WriteResponse:
         return await self._serve_write(request)
 
     async def _serve_write(self, request: pb.WriteRequest) -> pb.WriteResponse:
@@ -185,8 +164,7 @@ class TableService:
             if size_bytes > self._limits.max_record_bytes:
                 raise RecordTooLarge(size_bytes, self._limits.max_record_bytes)
 
-    @aborting
-    async def Receive(self, request: pb.ReceiveRequest, context: CallContext) -> pb.ReceiveResponse:
+    async def Receive(self, request: pb.ReceiveRequest, caller: Caller) -> pb.ReceiveResponse:
         return await self._serve(
             "Receive",
             request,
@@ -194,14 +172,12 @@ class TableService:
             request.wait_ms,
         )
 
-    @aborting
-    async def Settle(self, request: pb.SettleRequest, context: CallContext) -> pb.SettleResponse:
+    async def Settle(self, request: pb.SettleRequest, caller: Caller) -> pb.SettleResponse:
         return await self._serve(
             "Settle", request, lambda table, each: self._queue(table).settle(each), doubt=Doubt()
         )
 
-    @aborting
-    async def Deliver(self, request: pb.DeliverRequest, context: CallContext) -> pb.DeliverResponse:
+    async def Deliver(self, request: pb.DeliverRequest, caller: Caller) -> pb.DeliverResponse:
         revisions = request.revisions
         if not 0 < len(revisions) == len(request.parts) or any(
             before >= after for before, after in pairwise([0, *revisions, limits.MAX_TOKEN])
@@ -213,8 +189,7 @@ class TableService:
         await self._tables.receive(request)
         return pb.DeliverResponse()
 
-    @aborting
-    async def Seal(self, request: pb.SealRequest, context: CallContext) -> pb.SealResponse:
+    async def Seal(self, request: pb.SealRequest, caller: Caller) -> pb.SealResponse:
         return await self._serve("Seal", request, self._seal, doubt=Doubt())
 
     async def _seal(self, server: TableServer, request: pb.SealRequest) -> pb.SealResponse:
@@ -318,20 +293,3 @@ def _failed(outcome: QuorumlogError) -> pb.Result:
         retryable=outcome.retryable,
     )
     return pb.Result(error=error)
-
-
-def add_table_service(service: TableService, server: Handlers) -> None:
-    handlers = {
-        method.name: (
-            grpc.stream_stream_rpc_method_handler
-            if method.client_streaming
-            else grpc.unary_unary_rpc_method_handler
-        )(
-            getattr(service, method.name),
-            GetMessageClass(method.input_type).FromString,
-            GetMessageClass(method.output_type).SerializeToString,
-        )
-        for method in TABLES.methods
-    }
-    generic = grpc.method_handlers_generic_handler(TABLES.full_name, handlers)
-    server.add_generic_rpc_handlers((generic,))

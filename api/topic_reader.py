@@ -6,7 +6,7 @@ from itertools import chain
 from typing import Final
 
 from quorumlog.api.leader_relay import LeaderRelay
-from quorumlog.api.limits import Limits
+from quorumlog.broker.limits import Limits
 from quorumlog.broker.port import At, BrokerPort, Earliest, Fetch, Latest, Since, Start
 from quorumlog.errors import InvalidArgument, PartitionOutOfRange
 from quorumlog.log.batch import Kind, iterate_batches

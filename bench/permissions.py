@@ -17,10 +17,10 @@ import grpc
 
 from bench.figures import Figure, Scale, in_turns
 from quorumlog import Rule, Tls
-from quorumlog.api.call_rules import rule_of
-from quorumlog.api.callers import CALL_DETAILS
-from quorumlog.api.checked_call import CheckedCall
-from quorumlog.api.gate import Gate
+from quorumlog.api.grpc_caller import CALL_DETAILS, GrpcCaller
+from quorumlog.broker.access.call_rules import rule_of
+from quorumlog.broker.access.checked_call import CheckedCall
+from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.net.channels import listen_at, open_channel
 from quorumlog.net.tls.authority import Authority
@@ -42,7 +42,7 @@ Check = Callable[[Gate, Any], Callable[[], object]]
 
 def _in_stream(method: str, request: Any) -> Check:
     def prepare(gate: Gate, context: Any) -> Callable[[], object]:
-        check = CheckedCall(gate, method, rule_of(method), context).check
+        check = CheckedCall(gate, method, rule_of(method), GrpcCaller(context, method)).check
         return lambda: check(request)
 
     return prepare
@@ -55,7 +55,7 @@ def _in_own_call(method: str, request: Any) -> Check:
 
         def check() -> object:
             CALL_DETAILS.set(details)
-            return CheckedCall(gate, method, rule, context).check(request)
+            return CheckedCall(gate, method, rule, GrpcCaller(context, method)).check(request)
 
         return check
 

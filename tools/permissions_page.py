@@ -12,7 +12,7 @@ from google.protobuf.json_format import ParseDict
 from google.protobuf.message_factory import GetMessageClass
 
 import quorumlog.node.server  # noqa: F401  (it imports the descriptors of all services)
-from quorumlog.api.call_rules import (
+from quorumlog.broker.access.call_rules import (
     MISSING_TOPIC,
     RULES,
     SOME_TOPIC,
@@ -20,7 +20,7 @@ from quorumlog.api.call_rules import (
     CallRule,
     Need,
 )
-from quorumlog.api.needs import permission_of
+from quorumlog.broker.access.needs import permission_of
 from quorumlog.http.routes import ROUTES
 from quorumlog.protocol.names import QUEUE_TABLE
 

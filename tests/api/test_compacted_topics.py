@@ -3,10 +3,10 @@
 import pytest
 
 from quorumlog.api.leader_relay import LeaderRelay
-from quorumlog.api.limits import Limits
 from quorumlog.api.log_service import LogService
 from quorumlog.api.proglog_service import ProglogService
 from quorumlog.api.records_service import RecordsService
+from quorumlog.broker.limits import Limits
 from quorumlog.client.consuming.consumed import batches_from
 from quorumlog.errors import OffsetOutOfRange
 from quorumlog.protocol._pb import plain_pb2, proglog_pb2

@@ -2,8 +2,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorumlog.api.fetch_message import FetchMessage
-from quorumlog.api.log_service import LOG_SERVICE, LogService, add_log_service
-from quorumlog.api.produce_request import parse_request
 from quorumlog.broker.port import Fetch
 from quorumlog.log.batch import MAX_GAP, Draft, Kind, iterate_batches, join_batches
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -45,26 +43,3 @@ def test_gaps_cover_the_holes_before_between_and_after_batches() -> None:
         (Kind.GAP, 25, end - 1),
         (Kind.GAP, end - 1, end),
     ]
-
-
-def test_every_method_of_the_service_is_registered() -> None:
-    added: list[object] = []
-
-    class Server:
-        def add_generic_rpc_handlers(self, handlers: tuple[object, ...]) -> None:
-            added.extend(handlers)
-
-    class Details:
-        invocation_metadata = ()
-
-        def __init__(self, method: str) -> None:
-            self.method = method
-
-    add_log_service(LogService(None), Server())
-    for method in pb.DESCRIPTOR.services_by_name["Log"].methods:
-        handler = added[0].service(Details(f"/{LOG_SERVICE}/{method.name}"))
-        assert handler.request_streaming == method.client_streaming
-        assert handler.response_streaming == method.server_streaming
-        name = method.input_type.name
-        deserializer = parse_request if name == "ProduceRequest" else getattr(pb, name).FromString
-        assert handler.request_deserializer == deserializer

@@ -8,7 +8,7 @@ import pytest
 
 from quorumlog import AsyncClient, Client, RecordData, Rule, UnknownTopic, open_event_store
 from quorumlog.api import admin_service, cluster_status, permissions_service
-from quorumlog.api.call_rules import RULES
+from quorumlog.broker.access.call_rules import RULES
 from quorumlog.eventstore import NewEvent
 from quorumlog.log import compression
 from quorumlog.log.key_index import reading

@@ -5,8 +5,8 @@ import pytest
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.api.convert import draft_of
-from quorumlog.api.limits import Limits
 from quorumlog.api.log_service import LogService
+from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     CodecUnavailable,
     ConfigError,
@@ -24,11 +24,10 @@ from quorumlog.errors import (
 from quorumlog.log.batch import CODEC_ZSTD, iterate_batches
 from quorumlog.log.compression import compress
 from quorumlog.log.records import encode_body, encode_record, encode_sparse_body, parse_body
-from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
 from support.fake_broker import FakeBroker
-from support.fake_context import Aborted, FakeContext
+from support.fake_context import FakeContext
 from support.handler_calls import failure, settle
 from support.libraries import without_zstd
 from support.requests import batch, produce, values_of
@@ -560,9 +559,9 @@ async def test_a_consume_stream_ends_with_not_leader_after_a_leader_change(
     responses = aiter(service.Consume(request, context))
     await anext(responses)
     broker.lead_elsewhere("t", "c")
-    with pytest.raises(Aborted) as caught:
+    with pytest.raises(QuorumlogError) as caught:
         await anext(responses)
-    error = error_from_rpc(caught.value)
+    error = caught.value
     assert isinstance(error, NotLeader)
     assert error.leader == "c:7400"
 

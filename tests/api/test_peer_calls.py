@@ -7,9 +7,9 @@ from typing import Any, cast
 import grpc
 import pytest
 
+from quorumlog.api.grpc_handlers import abort
 from quorumlog.api.peer_calls import GrpcPeerCalls
 from quorumlog.api.peer_service import PeerPort, PeerService
-from quorumlog.api.status import CallContext, abort
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.status.led_groups import LedGroup
 from quorumlog.errors import (
@@ -35,9 +35,7 @@ class Leader(peer_pb2_grpc.PeerServicer):
         self.error: QuorumlogError | None = None
         self.cut_off = False
 
-    async def Propose(
-        self, request: peer_pb2.ProposeRequest, context: CallContext
-    ) -> peer_pb2.ProposeReply:
+    async def Propose(self, request: peer_pb2.ProposeRequest, context) -> peer_pb2.ProposeReply:
         if self.error is not None:
             await abort(context, self.error)
         self.applied.append(request.command)

@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator
 import pytest
 from fastcrc.crc32 import iscsi as crc32c
 
-from quorumlog.api.limits import Limits
 from quorumlog.api.log_service import LogService
 from quorumlog.api.produce_stream import ProduceStream
+from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.batch import CODEC_ZSTD
 from quorumlog.log.compression import compress

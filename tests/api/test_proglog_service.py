@@ -9,8 +9,8 @@ from google.rpc.error_details_pb2 import LocalizedMessage
 from google.rpc.status_pb2 import Status
 
 from quorumlog.api.leader_relay import LeaderRelay
-from quorumlog.api.limits import Limits
 from quorumlog.api.proglog_service import ProglogService
+from quorumlog.broker.limits import Limits
 from quorumlog.errors import OffsetOutOfRange, RecordTooLarge, Unavailable
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_body

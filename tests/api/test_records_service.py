@@ -8,9 +8,9 @@ import pytest
 
 from quorumlog.api import leader_relay
 from quorumlog.api.leader_relay import LeaderRelay
-from quorumlog.api.limits import Limits
 from quorumlog.api.records_service import RecordsService
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     InvalidArgument,
     OffsetOutOfRange,
@@ -24,12 +24,11 @@ from quorumlog.errors import (
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_body
-from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.types import RecordData
 from support.fake_broker import FakeBroker
-from support.fake_context import Aborted, FakeContext
+from support.fake_context import FakeContext
 from support.fake_peers import FakeLogCalls
 from support.handler_calls import aborted, failure, settle
 
@@ -319,8 +318,8 @@ async def test_an_append_with_a_stale_fencing_token_is_refused(
         broker.lead_elsewhere("t", "c")
     await append(service, b"by 2", fencing_token=2)
     for producer in ({}, {"producer_id": 77, "request_number": 1}):
-        with pytest.raises(Aborted) as caught:
+        with pytest.raises(QuorumlogError) as caught:
             await append(service, b"late", fencing_token=1, **producer)
-        assert isinstance(error_from_rpc(caught.value), StaleFencingToken)
+        assert isinstance(caught.value, StaleFencingToken)
     await append(service, b"unchecked")
     assert await values(read(service)) == [b"by 2", b"unchecked"]

@@ -12,7 +12,7 @@ from grpc_status import rpc_status
 import quorumlog
 from quorumlog import errors
 from quorumlog.api.convert import error_message
-from quorumlog.api.status import abort
+from quorumlog.api.grpc_handlers import abort
 from quorumlog.errors import QuorumlogError
 from quorumlog.net.rpc_status import code_of, error_from_rpc, status_of
 from quorumlog.protocol.wire_errors import error_from

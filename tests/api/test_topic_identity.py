@@ -12,13 +12,12 @@ from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.log_service import LogService
 from quorumlog.api.proglog_service import ProglogService
 from quorumlog.errors import NotLeader, QuorumlogError, TopicRecreated, UnknownTopic
-from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.protocol._pb import proglog_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id, text_of, topic_id_of
 from quorumlog.protocol.wire_errors import error_from
 from support.fake_broker import FakeBroker
-from support.fake_context import Aborted, FakeContext
+from support.fake_context import FakeContext
 from support.fake_peers import FakeLogCalls
 from support.handler_calls import failure
 from support.requests import batch, produce
@@ -64,8 +63,8 @@ async def error_of(broker: FakeBroker, name: str, request: Any) -> QuorumlogErro
                 pass
         else:
             await answer
-    except Aborted as aborted:
-        return error_from_rpc(aborted)
+    except QuorumlogError as error:
+        return error
     return None
 
 

@@ -7,14 +7,9 @@ from typing import Any
 import grpc
 import pytest
 
-from quorumlog.api.admin_service import AdminService
-from quorumlog.api.handler_registry import HandlerRegistry
-from quorumlog.api.leader_relay import LeaderRelay
-from quorumlog.api.limits import Limits
-from quorumlog.api.log_service import LogService, add_log_service
-from quorumlog.api.proglog_service import ProglogService
-from quorumlog.api.records_service import RecordsService, add_records_service
+from quorumlog.api.grpc_handlers import GrpcHandlers
 from quorumlog.api.reflected_symbols import ReflectedSymbols
+from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     InvalidArgument,
     NotLeader,
@@ -34,7 +29,7 @@ from quorumlog.protocol._pb import (
 )
 from quorumlog.types import MAX_MESSAGE_BYTES
 from support.fake_broker import FakeBroker
-from support.fake_peers import FakeLogCalls
+from support.fake_peers import services_of
 from support.grpc_servers import stop_server
 from support.requests import produce, values_of
 
@@ -42,11 +37,7 @@ from support.requests import produce, values_of
 @pytest.fixture
 async def channel(broker: FakeBroker) -> AsyncIterator[grpc.aio.Channel]:
     server = grpc.aio.server(options=SERVER_OPTIONS)
-    add_log_service(LogService(broker), server)
-    quorumlog_pb2_grpc.add_AdminServicer_to_server(AdminService(broker), server)
-    relay = LeaderRelay(broker, FakeLogCalls(broker))
-    proglog_pb2_grpc.add_LogServicer_to_server(ProglogService(broker, relay), server)
-    add_records_service(RecordsService(broker, relay), HandlerRegistry(server))
+    server.add_generic_rpc_handlers([GrpcHandlers(services_of(broker))])
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     async with open_channel(f"127.0.0.1:{port}") as channel:

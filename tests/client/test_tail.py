@@ -8,7 +8,6 @@ from contextlib import aclosing
 import pytest
 
 from quorumlog.api.log_service import LogService
-from quorumlog.api.status import abort
 from quorumlog.client.consuming import tail
 from quorumlog.errors import InvalidArgument, UnknownTopic
 from sim.process import Process
@@ -193,7 +192,8 @@ def test_a_refused_stream_costs_one_call_for_each_response(monkeypatch):
 
     async def refuse(service, requests, context):
         calls.append(context)
-        yield await abort(context, InvalidArgument("refused"))
+        raise InvalidArgument("refused")
+        yield
 
     monkeypatch.setattr(LogService, "Tail", refuse)
 

@@ -8,7 +8,7 @@ from google.protobuf.message import DecodeError
 
 from fuzz.target import Target, expect, file_with
 from quorumlog.api.convert import draft_of, start_of, topic_config
-from quorumlog.api.limits import Limits
+from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     ConfigError,
     Corrupt,

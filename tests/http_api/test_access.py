@@ -8,8 +8,8 @@ import pytest
 import pytest_asyncio
 
 from quorumlog import AsyncClient, ConfigError, NodeConfig, Rule, Unauthenticated
-from quorumlog.api.call_rules import RULES
-from quorumlog.api.gate import Gate
+from quorumlog.broker.access.call_rules import RULES
+from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.http.routes import ROUTES
 from quorumlog.http.sessions import Pool

@@ -11,17 +11,14 @@ from typing import Any
 
 from google.protobuf.message_factory import GetMessageClass
 
-from quorumlog.api.admin_service import AdminService
-from quorumlog.api.leader_relay import LeaderRelay
-from quorumlog.api.limits import Limits
-from quorumlog.api.log_service import LogService
 from quorumlog.api.peer_messages import introduction_of, led_groups_of, node_report_of
-from quorumlog.api.peer_service import PeerService
-from quorumlog.api.records_service import RecordsService
-from quorumlog.api.table_service import TABLES, TableService
-from quorumlog.api.topic_guard import TopicGuard
+from quorumlog.api.peer_service import PEER, PeerService
+from quorumlog.api.services import Services
+from quorumlog.api.table_service import TABLES
+from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.controller import Controller
+from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import NEWEST
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import Introduction
@@ -32,7 +29,7 @@ from quorumlog.broker.status.led_groups import LedGroup
 from quorumlog.broker.status.replica_states import NodeReport
 from quorumlog.errors import NotLeader, QuorumlogError, StorageError
 from quorumlog.log.config import LogConfig
-from quorumlog.protocol._pb import peer_pb2, plain_pb2, quorumlog_pb2
+from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.replication import saved_state
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
@@ -162,6 +159,9 @@ class SimPeerCalls:
 
     async def call_log(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
         return await self._call_service(_LOG, address, method, request, timeout_s)
+
+    async def await_change(self, address: str, request: Any, timeout_s: float) -> None:
+        raise SimulationError("no client changes the permissions")
 
     async def call_tables(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
         return await self._call_service(TABLES, address, method, request, timeout_s)
@@ -396,22 +396,15 @@ class SimNode:
     def _serve(
         self, process: Process, broker: Broker, controller: Controller, calls: SimPeerCalls
     ) -> None:
-        relay = LeaderRelay(broker, calls)
-        server = RpcServer(process)
         limits = self.world.settings.limits
-        services = quorumlog_pb2.DESCRIPTOR.services_by_name
-        server.add(_LOG, LogService(broker, limits))
-        plain = plain_pb2.DESCRIPTOR.services_by_name["Records"]
-        server.add(plain, RecordsService(broker, relay, limits))
-        tables = TableService(broker, broker.tables, relay, calls.call_tables, limits)
-        server.add(TABLES, tables)
-        guard = TopicGuard(broker, relay, tables)
-        server.add(services["Admin"], AdminService(broker, limits, guard))
-        self.world.loop.spawn(process, tables.run(), "tables")
+        self.services = services = Services(
+            broker, Gate(), limits, calls, self.node_id, release="0"
+        )
+        self.world.loop.spawn(process, services.tables.run(), "tables")
         introduction = Introduction(self.node_id, self.world.cluster_id, self.address)
         port: Any = _PeerPort(controller, introduction)
-        server.add(peer_pb2.DESCRIPTOR.services_by_name["Peer"], PeerService(port))
-        self.world.fabric.listen(self.address, server)
+        services.add(PEER, PeerService(port))
+        self.world.fabric.listen(self.address, RpcServer(process, services))
         self._serving = process
 
     def _replica_event(self, replica: Replica, event: Event) -> None:

@@ -8,25 +8,24 @@ arrive, after its caller has repeated it.
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import aclosing
-from typing import Any, Final, Generic
+from collections.abc import Callable, Sequence
+from typing import Final, Generic
 
 import grpc
-from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message import Message
-from google.protobuf.message_factory import GetMessageClass
 
+from quorumlog.api.methods import MethodTable
+from quorumlog.broker.access.callers import Caller, Credentials
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.transport import Connection, MessageT
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
-from quorumlog.net.rpc_status import error_from_rpc
+from quorumlog.net.rpc_status import error_from_rpc, status_of
 from quorumlog.ports import Clock
 from sim.clock import SimClock
 from sim.network import SimNetwork
 from sim.pipe import Pipe
 from sim.process import Process
-from support.fake_context import Aborted, FakeContext
+from support.fake_context import Aborted
 
 KEEPALIVE_S: Final = 2.0
 """Both sides close a connection without messages after this time."""
@@ -38,14 +37,9 @@ _LATEST_S: Final = 2.0
 class RpcServer:
     """The services of a process at one address."""
 
-    def __init__(self, process: Process) -> None:
+    def __init__(self, process: Process, table: MethodTable) -> None:
         self.process = process
-        self.methods: dict[str, tuple[MethodDescriptor, Any]] = {}
-
-    def add(self, service: ServiceDescriptor, implementation: object) -> None:
-        for method in service.methods:
-            handler = getattr(implementation, method.name)
-            self.methods[f"/{service.full_name}/{method.name}"] = (method, handler)
+        self.methods = table.methods
 
 
 class RpcFabric:
@@ -224,42 +218,34 @@ class Session:
 
     async def _serve(self, server: RpcServer) -> None:
         self._note(f"reaches {server.process.name}")
-        descriptor, handler = server.methods[self._method]
-        request_type = GetMessageClass(descriptor.input_type)
-        context = FakeContext()
+        method, caller = server.methods[self._method], Caller(Credentials(origin=self._client.name))
         try:
-            requests = self._requests(request_type)
-            argument = requests if descriptor.client_streaming else await anext(requests)
-            if descriptor.server_streaming:
-                async with aclosing(handler(argument, context)) as responses:
-                    async for response in responses:
-                        await self._respond(response)
-            else:
-                await self._respond(await handler(argument, context))
-        except (StopAsyncIteration, _ClientGone):
+            if method.is_stream:
+                await method.stream(self._request, self._respond, caller)
+            elif (request := await self._request()) is not None:
+                await self._respond(await method.unary(request, caller))
+        except _ClientGone:
             return
+        except QuorumlogError as error:
+            self._end(Aborted(*status_of(error)))
         except Aborted as status:
             self._end(status)
         else:
             self._end(None)
 
-    async def _requests(self, request_type: type[Message]) -> AsyncIterator[Message]:
-        while True:
-            try:
-                raw = await self.requests.get()
-            except Unavailable as error:
-                raise _ClientGone from error
-            if raw is None:
-                return
-            yield request_type.FromString(raw)
+    async def _request(self) -> bytes | None:
+        try:
+            return await self.requests.get()
+        except Unavailable as error:
+            raise _ClientGone from error
 
-    async def _respond(self, response: Message) -> None:
+    async def _respond(self, response: bytes) -> None:
         try:
             await self.responses.room()
         except Unavailable as error:
             raise _ClientGone from error
         if self._server is not None and self._passes(self._server.process.name, self._client.name):
-            self.responses.put(response.SerializeToString())
+            self.responses.put(response)
 
     def _end(self, status: Aborted | None) -> None:
         if self._server is not None and self._passes(self._server.process.name, self._client.name):

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from quorumlog.api.limits import Limits
+from quorumlog.broker.limits import Limits
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
 from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.log.config import LogConfig

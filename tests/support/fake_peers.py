@@ -2,10 +2,14 @@
 
 import copy
 from typing import Any
+from unittest.mock import Mock
 
 from quorumlog.api.log_service import LogService
+from quorumlog.api.services import Services
+from quorumlog.broker.access.gate import Gate
+from quorumlog.broker.limits import Limits
 from quorumlog.errors import QuorumlogError, Unavailable
-from quorumlog.net.rpc_status import error_from_rpc
+from quorumlog.net.rpc_status import error_from_rpc, status_of
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import NodeId
 from support.fake_broker import FakeBroker
@@ -34,10 +38,16 @@ class FakeLogCalls:
         node.node_id = NodeId(address.partition(":")[0])
         try:
             answer = await getattr(LogService(node), method)(request, FakeContext())
-        except Aborted as error:
-            raise error_from_rpc(error) from error
+        except QuorumlogError as error:
+            raise error_from_rpc(Aborted(*status_of(error))) from error
         if self.lost:
             raise self.lost.pop(0)
         if method == "Fetch":
             return pb.FetchResponse.FromString(answer.SerializeToString())
         return answer
+
+
+def services_of(broker):
+    broker.tables = Mock()
+    calls = Mock(call_log=FakeLogCalls(broker).call_log)
+    return Services(broker, Gate(), Limits(), calls, "a", release="0")

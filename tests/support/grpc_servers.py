@@ -1,8 +1,16 @@
 """Stops the gRPC servers that tests start themselves."""
 
+from contextlib import aclosing
+from functools import partial
+from types import SimpleNamespace
 from typing import Final
 
 import grpc
+
+from quorumlog.api.grpc_handlers import handler_of
+from quorumlog.api.methods import Method
+from quorumlog.broker.access.gate import Gate
+from quorumlog.runtime.metrics import RequestMetrics
 
 _GRACE_S: Final = 0.05
 
@@ -14,3 +22,16 @@ async def stop_server(server: grpc.aio.Server) -> None:
     each connection. A closed channel still has one while an object of its calls exists.
     """
     await server.stop(_GRACE_S)
+
+
+def duplex_handler(behavior, decode, encode, listener):
+    """Serve ``behavior(requests, context)`` as a node serves its duplex methods."""
+
+    async def respond(requests, caller):
+        async with aclosing(behavior(requests, caller.context)) as responses:
+            async for response in responses:
+                yield SimpleNamespace(SerializeToString=partial(encode, response))
+
+    path = "/quorumlog.v1.Log/ProduceStream"
+    method = Method(path, respond, decode, Gate(), RequestMetrics(), is_stream=True, is_duplex=True)
+    return handler_of(method, listener)

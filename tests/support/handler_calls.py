@@ -5,9 +5,10 @@ from collections.abc import AsyncIterator, Awaitable
 
 import pytest
 
+from quorumlog.api.grpc_handlers import abort
 from quorumlog.errors import QuorumlogError
 from quorumlog.net.rpc_status import error_from_rpc
-from support.fake_context import Aborted
+from support.fake_context import Aborted, FakeContext
 
 
 async def aborted(call: Awaitable[object] | AsyncIterator[object]) -> Aborted:
@@ -20,8 +21,10 @@ async def aborted(call: Awaitable[object] | AsyncIterator[object]) -> Aborted:
         else:
             await call
 
-    with pytest.raises(Aborted) as caught:
+    with pytest.raises(QuorumlogError) as raised:
         await finish()
+    with pytest.raises(Aborted) as caught:
+        await abort(FakeContext(), raised.value, "/log.v1.Log/")
     return caught.value
 
 

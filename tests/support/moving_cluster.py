@@ -10,8 +10,8 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from quorumlog.api.limits import Limits
 from quorumlog.broker._pb import metadata_pb2 as pb
+from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.commands import raise_for
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState

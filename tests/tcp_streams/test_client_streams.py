@@ -9,8 +9,7 @@ import grpc
 import pytest
 from structlog.testing import capture_logs
 
-from quorumlog.api.duplex_handler import duplex_handler
-from quorumlog.api.status import abort
+from quorumlog.api.grpc_handlers import abort
 from quorumlog.client.grpc_transport import SWITCH_AFTER_RESPONSES, GrpcConnection
 from quorumlog.errors import NotLeader, QuorumlogError, Unavailable
 from quorumlog.net import channels
@@ -21,6 +20,7 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import had_no_effect
 from quorumlog.testing.ports import reserve_port, text_of
 from quorumlog.types import MAX_MESSAGE_BYTES
+from support.grpc_servers import duplex_handler
 from support.waiting import until
 
 pytestmark = pytest.mark.both_loops

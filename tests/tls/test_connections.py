@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 
 from examples.local_cluster import free_address
 from quorumlog import AsyncClient, PermissionDenied, Tls, Unavailable
-from quorumlog.api.callers import caller_of
+from quorumlog.api.grpc_caller import certificate_of
 from quorumlog.api.peer_calls import GrpcPeerCalls
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.net.channels import SERVER_OPTIONS, diagnosis_of, listen_at, open_channel
@@ -32,7 +32,9 @@ def add_who(server) -> None:
     """The response has the caller as its ``leader``."""
 
     async def who(request, context):
-        return pb.TransferLeadershipResponse(leader=repr(caller_of(context))).SerializeToString()
+        return pb.TransferLeadershipResponse(
+            leader=repr(certificate_of(context))
+        ).SerializeToString()
 
     methods = {"Who": grpc.unary_unary_rpc_method_handler(who)}
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test.Test", methods)])
@@ -94,8 +96,8 @@ async def refusal(address, tls) -> str:
 @pytest.mark.parametrize("mode", ["accept", "require"])
 async def test_a_handler_knows_the_subject_and_whether_it_is_a_node(ours, mode):
     async with serving(ours.node, mode) as address:
-        assert await who(address, ours.client) == "Caller(subject='CN=client', is_node=False)"
-        assert await who(address, ours.node) == "Caller(subject='CN=node', is_node=True)"
+        assert await who(address, ours.client) == "Certificate(subject='CN=client', is_node=False)"
+        assert await who(address, ours.node) == "Certificate(subject='CN=node', is_node=True)"
         assert "is_node=False" in await who(address, ours.issue(NODE_NAME))
         if mode == "accept":
             assert await who(address, None) == "None"

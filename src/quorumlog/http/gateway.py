@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from http import HTTPStatus
 from typing import Any
 
-from quorumlog.api.callers import Credentials
+from quorumlog.broker.access.callers import Credentials
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import InvalidArgument, NotFound, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.http import limits

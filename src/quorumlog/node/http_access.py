@@ -2,8 +2,8 @@
 
 from http import HTTPStatus
 
-from quorumlog.api.callers import Credentials, credentials_of_http
-from quorumlog.api.gate import Gate
+from quorumlog.broker.access.callers import Credentials, credentials_of_http
+from quorumlog.broker.access.gate import Gate
 from quorumlog.errors import Unauthenticated
 from quorumlog.http.origins import check_host, check_origin
 from quorumlog.net.addresses import is_loopback, parse_address

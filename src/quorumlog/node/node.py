@@ -17,11 +17,11 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 import quorumlog
-from quorumlog.api.audit import AuditLog
-from quorumlog.api.callers import Credentials
-from quorumlog.api.gate import Gate
 from quorumlog.api.peer_calls import GrpcPeerCalls
 from quorumlog.api.peers import GrpcPeers
+from quorumlog.broker.access.audit import AuditLog
+from quorumlog.broker.access.callers import Credentials
+from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.capacity import PartitionCapacity

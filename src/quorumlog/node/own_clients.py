@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from quorumlog.api.callers import Credentials
+from quorumlog.broker.access.callers import Credentials
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.transport import Connection, Connector
 from quorumlog.net.addresses import is_wildcard, parse_address

@@ -1,1 +1,1 @@
-"""Principals, tokens and rules, without input or output. ``api/gate.py`` enforces them."""
+"""Principals, tokens and rules, without input or output. ``broker/access/`` enforces them."""

@@ -5,8 +5,9 @@ from dataclasses import replace
 
 import grpc
 
-from quorumlog.api.handler_registry import HandlerRegistry
-from quorumlog.api.peer_service import PeerPort, PeerService
+from quorumlog.api.grpc_handlers import GrpcHandlers
+from quorumlog.api.methods import MethodTable
+from quorumlog.api.peer_service import PEER, PeerPort, PeerService
 from quorumlog.api.peers import GrpcPeers
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.reachability import Reachability
@@ -17,7 +18,7 @@ from quorumlog.broker.status.replica_states import NodeReport
 from quorumlog.errors import IdentityError, Unavailable, WrongCluster
 from quorumlog.net.channels import Endpoint
 from quorumlog.node.bootstrap import Bootstrap
-from quorumlog.protocol._pb import peer_pb2, peer_pb2_grpc, quorumlog_pb2
+from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.replicated.config import name_of
 from quorumlog.types import GroupId, NodeId
 
@@ -102,7 +103,7 @@ class GroupPeerPort:
 async def start_server(
     endpoint: Endpoint, peer_port: PeerPort, replication: grpc.GenericRpcHandler
 ) -> None:
-    registry = HandlerRegistry(endpoint.server)
-    peer_pb2_grpc.add_PeerServicer_to_server(PeerService(peer_port), registry)
-    registry.add_generic_rpc_handlers((replication,))
+    table = MethodTable()
+    table.add(PEER, PeerService(peer_port))
+    endpoint.server.add_generic_rpc_handlers([GrpcHandlers(table, replication)])
     await endpoint.start()

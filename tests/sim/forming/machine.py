@@ -13,7 +13,8 @@ from typing import Any, Final
 
 import grpc
 
-from quorumlog.api.peer_service import PeerService
+from quorumlog.api.methods import MethodTable
+from quorumlog.api.peer_service import PEER, PeerService
 from quorumlog.api.peers import GrpcPeers
 from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.errors import IdentityError, LogLocked, QuorumlogError, Unavailable, WrongCluster
@@ -284,8 +285,9 @@ class Machine:
             self._restart_later()
 
     def _serve(self, process: Process, port: Any) -> None:
-        self.server = RpcServer(process)
-        self.server.add(peer_pb2.DESCRIPTOR.services_by_name["Peer"], PeerService(port))
+        table = MethodTable()
+        table.add(PEER, PeerService(port))
+        self.server = RpcServer(process, table)
         self.world.fabric.listen(self.address, self.server)
 
     def _tags(self, identity: Identity) -> dict[str, str]:

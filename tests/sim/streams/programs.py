@@ -10,9 +10,8 @@ from typing import Any, Final
 import grpc
 from google.protobuf.wrappers_pb2 import BytesValue
 
-from quorumlog.api.duplex_handler import duplex_handler
+from quorumlog.api.grpc_handlers import abort
 from quorumlog.api.peer_link import PeerLink
-from quorumlog.api.status import abort
 from quorumlog.client.grpc_transport import GrpcConnection
 from quorumlog.errors import NotLeader, QuorumlogError, Unavailable
 from quorumlog.runtime.tasks import Tasks
@@ -23,6 +22,7 @@ from sim.streams.hosts import Hosts
 from sim.streams.ledger import Ledger
 from sim.streams.scenario import Scenario
 from sim.streams.sockets import SimSocket
+from support.grpc_servers import duplex_handler
 
 _GROUP: Final = GroupId(1)
 

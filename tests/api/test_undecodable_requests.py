@@ -6,27 +6,24 @@ from typing import Any
 
 import grpc
 import pytest
-from grpc_health.v1 import health, health_pb2, health_pb2_grpc
+from grpc_health.v1 import health_pb2
 from structlog.testing import capture_logs
 
-from quorumlog.api.admin_service import AdminService
-from quorumlog.api.handler_registry import HandlerRegistry
-from quorumlog.api.limits import Limits
-from quorumlog.api.log_service import LogService, add_log_service
-from quorumlog.api.peer_service import PeerService
-from quorumlog.api.proglog_service import ProglogService
+from quorumlog.api.grpc_handlers import GrpcHandlers
+from quorumlog.api.health_service import HEALTH, HealthService
+from quorumlog.api.peer_service import PEER, PeerService
+from quorumlog.api.services import Services
 from quorumlog.errors import InvalidArgument, UnknownTopic
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc
 from quorumlog.protocol._pb import (
     peer_pb2,
-    peer_pb2_grpc,
     proglog_pb2,
-    proglog_pb2_grpc,
     quorumlog_pb2,
     quorumlog_pb2_grpc,
 )
 from support.fake_broker import FakeBroker
+from support.fake_peers import services_of
 from support.grpc_servers import stop_server
 from support.requests import produce
 
@@ -43,20 +40,17 @@ GARBAGE = b"\xff\xff\xff"
 @pytest.fixture
 async def served(
     broker: FakeBroker, caplog: pytest.LogCaptureFixture
-) -> AsyncIterator[tuple[HandlerRegistry, grpc.aio.Channel]]:
+) -> AsyncIterator[tuple[Services, grpc.aio.Channel]]:
     """gRPC itself logs nothing about these requests."""
     server = grpc.aio.server()
-    registry = HandlerRegistry(server)
-    add_log_service(LogService(broker), registry)
-    quorumlog_pb2_grpc.add_AdminServicer_to_server(AdminService(broker), registry)
-    proglog_pb2_grpc.add_LogServicer_to_server(ProglogService(broker, Limits()), registry)
-    never: Any = object()
-    peer_pb2_grpc.add_PeerServicer_to_server(PeerService(never), registry)
-    health_pb2_grpc.add_HealthServicer_to_server(health.aio.HealthServicer(), registry)
+    services = services_of(broker)
+    services.add(PEER, PeerService(object()))
+    services.add(HEALTH, HealthService())
+    server.add_generic_rpc_handlers([GrpcHandlers(services)])
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     async with open_channel(f"127.0.0.1:{port}") as channel:
-        yield registry, channel
+        yield services, channel
     await stop_server(server)
     assert [each for each in caplog.records if each.levelno >= logging.ERROR] == []
 
@@ -77,9 +71,9 @@ async def send(channel: grpc.aio.Channel, method: str, encoded: bytes) -> Any:
 
 @pytest.mark.parametrize("method", METHODS)
 async def test_an_undecodable_request_is_an_invalid_argument(
-    served: tuple[HandlerRegistry, grpc.aio.Channel], method: str
+    served: tuple[Services, grpc.aio.Channel], method: str
 ) -> None:
-    registry, channel = served
+    services, channel = served
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await send(channel, method, GARBAGE)
     assert caught.value.code() is grpc.StatusCode.INVALID_ARGUMENT
@@ -87,11 +81,11 @@ async def test_an_undecodable_request_is_an_invalid_argument(
     assert type(error) is InvalidArgument
     assert not error.retryable
     assert "request" in str(error)
-    assert registry.undecodable == 1
+    assert services.undecodable == 1
 
 
 async def test_the_connection_survives_an_undecodable_request(
-    broker: FakeBroker, served: tuple[HandlerRegistry, grpc.aio.Channel]
+    broker: FakeBroker, served: tuple[Services, grpc.aio.Channel]
 ) -> None:
     _, channel = served
     for _ in range(3):
@@ -110,13 +104,13 @@ async def test_the_connection_survives_an_undecodable_request(
 
 
 async def test_many_undecodable_requests_are_counted_and_rarely_logged(
-    served: tuple[HandlerRegistry, grpc.aio.Channel],
+    served: tuple[Services, grpc.aio.Channel],
 ) -> None:
-    registry, channel = served
+    services, channel = served
     with capture_logs() as lines:
         for _ in range(50):
             with pytest.raises(grpc.aio.AioRpcError):
                 await send(channel, "/quorumlog.v1.Admin/CreateTopic", GARBAGE)
-    assert registry.undecodable == 50
+    assert services.undecodable == 50
     (line,) = [each for each in lines if each["event"] == "request_not_decoded"]
     assert (line["method"], line["size_bytes"]) == ("/quorumlog.v1.Admin/CreateTopic", 3)

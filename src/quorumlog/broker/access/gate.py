@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final
 
-from quorumlog.api.audit import AuditLog
-from quorumlog.api.call_rules import Need
-from quorumlog.api.callers import Credentials, NodeTokens
-from quorumlog.api.needs import HOW_TO_AUTHENTICATE, check_need, check_permission
+from quorumlog.broker.access.audit import AuditLog
+from quorumlog.broker.access.call_rules import Need
+from quorumlog.broker.access.callers import Credentials, NodeTokens
+from quorumlog.broker.access.needs import HOW_TO_AUTHENTICATE, check_need, check_permission
 from quorumlog.broker.metadata.events import Applied, Change, TopicChanged, TopicRemoved
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import InvalidArgument, PermissionDenied, Unauthenticated

@@ -1,6 +1,6 @@
 """Decides the needs of a call by the rules, and by what the names mean in the metadata."""
 
-from quorumlog.api.call_rules import MISSING_TOPIC, NODES_KEY, SOME_TOPIC, STORED, Need
+from quorumlog.broker.access.call_rules import MISSING_TOPIC, NODES_KEY, SOME_TOPIC, STORED, Need
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import PermissionDenied, Unauthenticated, UnknownTopic
 from quorumlog.permissions.rules import (

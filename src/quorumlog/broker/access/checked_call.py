@@ -1,21 +1,23 @@
-"""Applies the rule of its method to one gRPC call, from its beginning to its end."""
+"""Applies the rule of its method to one call, from its beginning to its end."""
 
 import asyncio
 from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from quorumlog.api.call_rules import STORED, Callers, CallRule, Need
-from quorumlog.api.callers import CALL_DETAILS, authorization_of, caller_of, credentials_of
-from quorumlog.api.gate import MAX_REMEMBERED_NAME, STATUS, Gate, Permit
-from quorumlog.api.status import abort, reason_of
+from quorumlog.broker.access.call_rules import STORED, Callers, CallRule, Need
+from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.access.gate import MAX_REMEMBERED_NAME, STATUS, Gate, Permit
 from quorumlog.errors import Overloaded, PermissionDenied, QuorumlogError, Unavailable
 from quorumlog.net.tls.settings import NODE_NAME
 from quorumlog.permissions.answers import Identity
 from quorumlog.permissions.rules import DESCRIBE, NODE
+from quorumlog.protocol.wire_errors import on_wire
 from quorumlog.types import MAX_SUBSCRIPTIONS
 
 T = TypeVar("T")
+
+CANCELLED: Final = "CANCELLED"
 
 _ALL, _NODES = Callers.ALL, Callers.NODES  # an attribute of an enum is slow
 
@@ -30,13 +32,13 @@ class CheckedCall:
     It and its checks raise PermissionDenied, or Unavailable if the node cannot decide yet.
     """
 
-    __slots__ = ("_context", "_ended", "_gate", "_method", "_needs", "_permit", "_rule", "_version")
+    __slots__ = ("_caller", "_ended", "_gate", "_method", "_needs", "_permit", "_rule", "_version")
 
-    def __init__(self, gate: Gate, method: str, rule: CallRule, context: Any) -> None:
+    def __init__(self, gate: Gate, method: str, rule: CallRule, caller: Caller) -> None:
         self._gate = gate
         self._method = method
         self._rule = rule
-        self._context = context
+        self._caller = caller
         self._needs: set[Need] = set()
         """Of all its requests, if the call waits."""
         self._ended: QuorumlogError | None = None
@@ -44,9 +46,7 @@ class CheckedCall:
         """None: the caller may do everything."""
         self._version = gate.version
         if not gate.is_open or rule.callers is _NODES:
-            # Only here: later decisions run in tasks that may have inherited those of another call.
-            details = CALL_DETAILS.get()
-            self._decide(details if details is not None and details.method == method else None)
+            self._decide()
 
     def check(self, request: T) -> T:
         """Return ``request`` if the caller may send it."""
@@ -66,8 +66,7 @@ class CheckedCall:
         loop, timer = asyncio.get_running_loop(), None
 
         def end(error: QuorumlogError) -> None:
-            # With trailing metadata, the call is sending its own status already.
-            if task is not None and not self._context.trailing_metadata():
+            if task is not None:
                 self._ended = error
                 task.cancel()
 
@@ -91,7 +90,7 @@ class CheckedCall:
         except asyncio.CancelledError:
             if task is None or self._ended is None or task.uncancel():
                 raise
-            await abort(self._context, self._ended)
+            raise self._ended from None
         finally:
             stop_observing()
             if timer is not None:
@@ -100,11 +99,11 @@ class CheckedCall:
     async def run_audited(self, request: Any, serving: Awaitable[T]) -> T:
         """Return the result of ``serving``, and write its outcome to the audit log."""
         was_on, outcome = self._gate.is_on, "OK"
-        identity, origin = self._caller()  # now, because the call may revoke its own token
+        identity, origin = self._identity()  # now, because the call may revoke its own token
         try:
             return await serving
         except BaseException as error:
-            outcome = reason_of(error, self._context)
+            outcome = reason_of(error, self._caller)
             raise
         finally:
             if was_on or self._rule.is_about_permissions or self._gate.audit.has_file:
@@ -126,7 +125,7 @@ class CheckedCall:
         if len(self._needs) > MAX_SUBSCRIPTIONS:
             raise Overloaded(f"a stream may name {MAX_SUBSCRIPTIONS} topics: open another stream")
 
-    def _decide(self, details: Any = None) -> None:
+    def _decide(self) -> None:
         """Admit the caller. After an error, the next check does this again."""
         gate, rule = self._gate, self._rule
         version, permit = gate.version, None
@@ -134,7 +133,7 @@ class CheckedCall:
             if rule.callers is _NODES:
                 self._check_node()
             elif rule.callers is not _ALL:
-                permit = self._admit(details)
+                permit = self._admit()
         except PermissionDenied as error:
             self._audit(error)
             raise
@@ -142,35 +141,35 @@ class CheckedCall:
             self._check_needs(permit, rule.always)
         self._permit, self._version = permit, version
 
-    def _admit(self, details: Any) -> Permit | None:
+    def _admit(self) -> Permit | None:
         gate, rule = self._gate, self._rule
         if not gate.is_caught_up and rule.always != STATUS:
             gate.check_caught_up()
         if not gate.is_on:
             return None
-        authorization, on_behalf = authorization_of(self._context, details)
-        permit = None if on_behalf else gate.permits.get(authorization)
+        authorization = self._caller.authorization()
+        permit = gate.permits.get(authorization)
         if permit is not None and gate.clock.wall_ms() < permit.expires_ms:
             return permit
-        credentials = credentials_of(self._context, gate.node_tokens)
+        credentials = self._caller.credentials(gate.node_tokens)
         # Any other spelling of the header would be another key, of any length.
         is_alias = credentials.token and authorization == f"Bearer {credentials.token}"
-        permit = gate.permit_of(credentials, authorization if is_alias and not on_behalf else "")
+        permit = gate.permit_of(credentials, authorization if is_alias else "")
         if rule.callers is Callers.KNOWN:
             gate.check_known(permit, self._method)
         return None if permit.identity.principal == NODE else permit
 
     def _check_node(self) -> None:
-        gate, caller = self._gate, caller_of(self._context)
-        if caller is None and not (gate.needs_node_token or gate.is_on):
+        gate, shown = self._gate, self._caller.certificate()
+        if shown is None and not (gate.needs_node_token or gate.is_on):
             return  # a node accepts clear text only while other nodes may still use it
-        if credentials_of(self._context, gate.node_tokens).is_node:
+        if self._caller.credentials(gate.node_tokens).is_node:
             return
-        if gate.needs_node_token or caller is None:
+        if gate.needs_node_token or shown is None:
             cause = "the caller does not have a key of this node's gossip_keys"
         else:
             cause = (
-                f"the certificate {caller.subject} is not that of a node, because it lacks the DNS "
+                f"the certificate {shown.subject} is not that of a node, because it lacks the DNS "
                 f"name {NODE_NAME}"
             )
         raise PermissionDenied(f"only nodes may call {self._method}, and {cause}")
@@ -183,13 +182,21 @@ class CheckedCall:
             raise
 
     def _audit(self, error: PermissionDenied) -> None:
-        self._gate.audit.denied(self._method, *self._caller(), error)
+        self._gate.audit.denied(self._method, *self._identity(), error)
 
-    def _caller(self) -> tuple[Identity | None, str]:
+    def _identity(self) -> tuple[Identity | None, str]:
         """Return the caller, or None if it is not authenticated, and its address."""
         identity, origin = None, ""
         with suppress(PermissionDenied):
-            credentials = credentials_of(self._context, self._gate.node_tokens)
+            credentials = self._caller.credentials(self._gate.node_tokens)
             origin = credentials.origin
             identity = self._gate.permit_of(credentials).identity
-        return identity, origin or self._context.peer()
+        return identity, origin or self._caller.address()
+
+
+def reason_of(error: BaseException, caller: Caller) -> str:
+    """The reason with which a call has ended, if its handler raised ``error``."""
+    if isinstance(error, QuorumlogError):
+        return on_wire(error).reason
+    is_gone = isinstance(error, (asyncio.CancelledError, caller.GONE))
+    return CANCELLED if is_gone else QuorumlogError.reason

@@ -1,0 +1,84 @@
+"""Reads the credentials of a gRPC call from its metadata and its TLS session."""
+
+import json
+from contextvars import ContextVar
+from typing import Any, Final
+
+import grpc
+
+from quorumlog.broker.access.callers import ON_BEHALF, Caller, Certificate, Credentials, NodeTokens
+from quorumlog.errors import Unauthenticated
+from quorumlog.net.tls.settings import NODE_NAME
+from quorumlog.permissions.tokens import METADATA_KEY, NODE_PREFIX, token_in
+
+CALL_DETAILS: Final[ContextVar[Any]] = ContextVar("call_details", default=None)
+"""What gRPC has passed to find the handler, in the task of the call. Decoding its metadata again
+would take longer than all checks together."""
+
+
+class GrpcCaller(Caller):
+    """Create it in the task of its call. Other tasks may have the details of another call."""
+
+    __slots__ = ("_details", "_method", "context")
+
+    GONE = grpc.aio.BaseError
+
+    def __init__(self, context: Any, method: str) -> None:
+        self.context = context
+        self._method = method
+        self._details = CALL_DETAILS.get()
+
+    def credentials(self, node_tokens: NodeTokens) -> Credentials:
+        """A token counts instead of a certificate."""
+        metadata = dict(iter(self.context.invocation_metadata() or ()))
+        token, on_behalf = token_in(metadata.get(METADATA_KEY, "")), metadata.get(ON_BEHALF)
+        if token and not token.startswith(NODE_PREFIX) and not on_behalf:
+            return Credentials(token)
+        certificate = self.certificate()
+        is_node = (certificate is not None and certificate.is_node) or node_tokens.accepts(token)
+        if on_behalf:
+            forwarded = _forwarded(on_behalf)
+            # A token needs no witness, so it counts even if the node cannot prove what it is.
+            return forwarded if is_node else Credentials(forwarded.token)
+        if is_node:
+            return Credentials(is_node=True)
+        return Credentials(token, certificate.subject or None if certificate else None)
+
+    def authorization(self) -> str:
+        details, authorization = self._details, ""
+        if details is not None and details.method == self._method:
+            metadata = details.invocation_metadata
+        else:
+            metadata = self.context.invocation_metadata()
+        for key, value in metadata or ():
+            if key == METADATA_KEY:
+                authorization = value
+            elif key == ON_BEHALF:
+                return ""
+        return authorization
+
+    def certificate(self) -> Certificate | None:
+        return certificate_of(self.context)
+
+    def address(self) -> str:
+        return str(self.context.peer())
+
+
+def certificate_of(context: Any) -> Certificate | None:
+    """Return the certificate of a gRPC call, or None if it uses clear text."""
+    properties = context.auth_context()
+    if b"ssl" not in properties.get("transport_security_type", ()):
+        return None
+    subject = b"".join(properties.get("x509_subject", ())).decode(errors="replace")
+    return Certificate(subject, NODE_NAME.encode() in properties.get("peer_dns", ()))
+
+
+def _forwarded(encoded: str) -> Credentials:
+    try:
+        fields = json.loads(encoded)
+    except (ValueError, RecursionError):
+        fields = None
+    match fields:
+        case [str(token), str() | None as subject, bool(is_node), str(origin)]:
+            return Credentials(token, subject, is_node, origin)
+    raise Unauthenticated(f"the metadata {ON_BEHALF} is invalid: only nodes set it")

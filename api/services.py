@@ -1,0 +1,81 @@
+"""All services that a node offers to clients, without a transport (decision 0040).
+
+Importing this module loads neither gRPC, TLS nor gossip.
+"""
+
+from typing import Any, Protocol
+
+from quorumlog.api.admin_service import AdminService, AskProblems
+from quorumlog.api.leader_relay import LeaderRelay, LogCalls
+from quorumlog.api.log_service import LogService
+from quorumlog.api.methods import MethodTable
+from quorumlog.api.permissions_service import PermissionsService
+from quorumlog.api.produce_request import parse_request
+from quorumlog.api.proglog_service import ProglogService
+from quorumlog.api.records_service import RecordsService, parse_append
+from quorumlog.api.table_service import TABLES, TableService
+from quorumlog.api.topic_guard import TopicGuard
+from quorumlog.broker.access.gate import Gate
+from quorumlog.broker.broker import Broker
+from quorumlog.broker.limits import Limits
+from quorumlog.protocol._pb import permissions_pb2, plain_pb2, proglog_pb2, quorumlog_pb2
+from quorumlog.runtime.metrics import RequestMetrics
+
+
+class NodeCalls(LogCalls, Protocol):
+    """The calls that the services make to other nodes. A single node makes none."""
+
+    async def call_tables(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
+        """Call ``method`` of the Tables service at ``address``."""
+        ...
+
+    async def await_change(self, address: str, request: Any, timeout_s: float) -> None:
+        """Wait until the node at ``address`` has applied a change of the permissions."""
+        ...
+
+
+class Services(MethodTable):
+    """A connection looks up ``methods[path]``, and calls its ``unary`` or ``stream`` with a
+    ``Caller``, such as ``LOCAL_CALLER``. The node runs ``tables.run()`` in a task."""
+
+    def __init__(
+        self,
+        broker: Broker,
+        gate: Gate,
+        limits: Limits,
+        calls: NodeCalls,
+        name: str,
+        problems: AskProblems | None = None,
+        *,
+        release: str,
+        requests: RequestMetrics | None = None,
+    ) -> None:
+        """``name`` and ``release`` are those of this node."""
+        super().__init__(gate, requests, f"node {name} (release {release})")
+        relay, requests = LeaderRelay(broker, calls), self.requests
+        self.tables = TableService(
+            broker, broker.tables, relay, calls.call_tables, limits, requests
+        )
+        self.add(TABLES, self.tables)
+        self.add(
+            quorumlog_pb2.DESCRIPTOR.services_by_name["Log"],
+            LogService(broker, limits, requests, gate),
+            {"ProduceRequest": parse_request},
+        )
+        self.add(
+            quorumlog_pb2.DESCRIPTOR.services_by_name["Admin"],
+            AdminService(broker, limits, TopicGuard(broker, relay, self.tables), problems),
+        )
+        self.add(
+            plain_pb2.DESCRIPTOR.services_by_name["Records"],
+            RecordsService(broker, relay, limits),
+            {"AppendRequest": parse_append},
+        )
+        self.add(
+            permissions_pb2.DESCRIPTOR.services_by_name["Permissions"],
+            PermissionsService(broker, gate, calls.await_change, release),
+        )
+        self.add(
+            proglog_pb2.DESCRIPTOR.services_by_name["Log"],
+            ProglogService(broker, relay, limits, requests),
+        )

@@ -1,0 +1,1 @@
+"""Identifies callers, checks their permissions and writes the audit log, for every protocol."""

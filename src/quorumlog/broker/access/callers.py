@@ -1,0 +1,115 @@
+"""What a caller shows: a token, a certificate, or both. Also how a node shows that it is one."""
+
+import hmac
+import json
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar, Final, NamedTuple
+
+from quorumlog.net.tls.settings import NODE_NAME
+from quorumlog.permissions.subjects import subject_text
+from quorumlog.permissions.tokens import bearer, node_token, token_in
+
+ON_BEHALF: Final = "quorumlog-on-behalf"
+"""Metadata with the credentials of the caller for which a node makes a call."""
+
+_MAX_FORWARDED_CHARACTERS: Final = 512
+"""Of a token. A longer one is invalid anyway, and gRPC limits the metadata."""
+
+
+@dataclass(frozen=True, slots=True)
+class Certificate:
+    """What the verified certificate of a caller says."""
+
+    subject: str
+    """In the form of RFC 2253, such as ``CN=billing,O=Example``."""
+    is_node: bool
+
+
+class Credentials(NamedTuple):
+    """``token`` is not verified yet. ``subject`` is None without a certificate. ``origin`` is the
+    address of a caller of the HTTP port."""
+
+    token: str = ""
+    subject: str | None = None
+    is_node: bool = False
+    origin: str = ""
+
+    def __repr__(self) -> str:
+        return f"Credentials(subject={self.subject!r}, is_node={self.is_node})"
+
+
+class NodeTokens:
+    """The tokens of the nodes, which come from their gossip keys and change with them."""
+
+    def __init__(self, keys: Callable[[], Sequence[bytes]] = tuple) -> None:
+        """``keys`` returns the primary key first. Without keys, there are no tokens."""
+        self._keys = keys
+        self._known: Sequence[bytes] = ()
+        self._tokens: list[str] = []
+
+    def metadata(self) -> tuple[tuple[str, str], ...]:
+        """Return the metadata of a call to another node."""
+        tokens = self._current()
+        return bearer(tokens[0]) if tokens else ()
+
+    def on_behalf_of(self, credentials: Credentials) -> tuple[tuple[str, str], ...]:
+        """Return the metadata of a call that has only the permissions of ``credentials``."""
+        forwarded = credentials._replace(token=credentials.token[:_MAX_FORWARDED_CHARACTERS])
+        return (*self.metadata(), (ON_BEHALF, json.dumps(forwarded)))
+
+    def accepts(self, token: str) -> bool:
+        return token.isascii() and any(hmac.compare_digest(token, own) for own in self._current())
+
+    def _current(self) -> list[str]:
+        if (keys := self._keys()) is not self._known:
+            self._known, self._tokens = keys, [node_token(key) for key in keys]
+        return self._tokens
+
+
+class Caller:
+    """The sender of a call. A protocol whose credentials are costly to read overrides the methods,
+    because most calls need none of them."""
+
+    __slots__ = ("_credentials",)
+
+    GONE: ClassVar[type[Exception]] = ConnectionError
+    """What a stream raises when the caller has gone. It is not counted as an error."""
+
+    def __init__(self, credentials: Credentials) -> None:
+        self._credentials = credentials
+
+    def credentials(self, node_tokens: NodeTokens) -> Credentials:
+        """Raises Unauthenticated if they are malformed."""
+        return self._credentials
+
+    def authorization(self) -> str:
+        """Return the unparsed header that has the caller's own token, or ``""``."""
+        return ""
+
+    def certificate(self) -> Certificate | None:
+        """Return None if the caller uses clear text."""
+        subject = self._credentials.subject
+        return None if subject is None else Certificate(subject, self._credentials.is_node)
+
+    def address(self) -> str:
+        return self._credentials.origin
+
+
+LOCAL_CALLER: Final = Caller(Credentials(is_node=True, origin="local"))
+"""A process with access to the data directory. Like a node, it may do everything."""
+
+
+def credentials_of_http(
+    authorization: str, certificate: Mapping[str, Any] | None, origin: str = ""
+) -> Credentials:
+    """Return the credentials of an HTTP request.
+
+    Args:
+        authorization: the value of that header, or ``""``.
+        certificate: the verified one of the caller, as ``ssl.SSLSocket.getpeercert`` returns it.
+    """
+    if (token := token_in(authorization)) or not certificate:
+        return Credentials(token, origin=origin)
+    is_node = ("DNS", NODE_NAME) in certificate.get("subjectAltName", ())
+    return Credentials("", subject_text(certificate.get("subject", ())) or None, is_node, origin)
