@@ -82,6 +82,11 @@ class ReplicationConfig:
     heartbeats (``quiescence/rest.py``). Then each request that needs the leader of that group must
     call ``GroupHost.wake``."""
 
+    is_alone: bool = field(default=False, kw_only=True)
+    """The node has no network. A group of which it is the only member elects it when it opens."""
+    is_read_only: bool = field(default=False, kw_only=True)
+    """Leaders refuse all proposals."""
+
     sleep_after_s: InitVar[float | None] = None
     """The name of ``quiesce_after_s`` in release 0.1."""
 

@@ -340,6 +340,8 @@ class GroupHost:
             spec = GroupSpec(members, state_machine, log_config)
             replica = await self._open_or_resync(group, spec, None)
             self._specs[group] = spec
+            if self._config.is_alone and len(replica.core.members.all_nodes) == 1:
+                replica.campaign()
             return replica
 
     def _lock_of(self, group: GroupId) -> asyncio.Lock:

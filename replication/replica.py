@@ -430,6 +430,8 @@ class Replica:
 
     def _check_accepts(self, uses_reserve: bool = False) -> None:
         self._check_usable()
+        if self._config.is_read_only:
+            raise Overloaded("this node only reads its logs")
         if not uses_reserve:
             full = self._driver.persister.full
             if full is not None:

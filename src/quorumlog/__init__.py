@@ -1,5 +1,7 @@
 """quorumlog: a replicated, append-only commit log.
 
+- ``connect`` returns a client of data in memory, in a directory or in a cluster, and
+  ``connect_async`` does so for asyncio.
 - ``open`` opens a log in this process, and ``open_async`` does so for asyncio. ``follow`` reads a
   log that another process has open.
 - ``open_event_store`` opens an event store in this process, and ``open_event_store_async`` does so
@@ -131,6 +133,7 @@ if TYPE_CHECKING:
     from quorumlog.eventstore.aio import AsyncEventStore
     from quorumlog.eventstore.opening import open_event_store, open_event_store_async
     from quorumlog.eventstore.store import EventStore
+    from quorumlog.local.connect import connect, connect_async
     from quorumlog.log.cleaning.compaction_plan import Compaction
     from quorumlog.log.key_ring import KeyRing
     from quorumlog.net.tls.settings import Tls
@@ -275,6 +278,8 @@ __all__ = [
     "__version__",
     "back_up_node",
     "backup",
+    "connect",
+    "connect_async",
     "deliver_after",
     "deliver_at",
     "follow",
@@ -329,6 +334,8 @@ _LAZY = {
     "TopicPartition": "quorumlog.client.groups.models",
     "back_up_node": "quorumlog.node.backup",
     "backup": "quorumlog.embedded.backup",
+    "connect": "quorumlog.local.connect",
+    "connect_async": "quorumlog.local.connect",
     "deliver_after": "quorumlog.protocol.job_headers",
     "deliver_at": "quorumlog.protocol.job_headers",
     "follow": "quorumlog.embedded.following",

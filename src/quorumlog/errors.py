@@ -113,6 +113,8 @@ class QuorumlogError(Exception):
     reason: ClassVar[str] = "INTERNAL"
     is_answer: bool = False
     """Whether a node sent this error. False: possibly no node received the request."""
+    _prevents_connection: bool = False
+    """Whether the node of a directory cannot start. The request was not sent."""
 
     def details(self) -> dict[str, str]:
         """Return the values that a program needs to handle this error. They are sent in

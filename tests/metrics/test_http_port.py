@@ -43,7 +43,7 @@ async def test_serve_has_the_default_port_unless_it_is_off(
         addresses.append(node.http_address)
         node.failed.set()
 
-    monkeypatch.setattr(main, "_tune_garbage_collector", lambda: None)
+    monkeypatch.setattr(main, "tune_garbage_collector", lambda: None)
     monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None)
     config = node_in(tmp_path, http=http, listen=f"{default_address[0]}:0").config
     assert await main._serve(config, False, on_start) == 0

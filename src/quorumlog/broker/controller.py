@@ -527,8 +527,14 @@ class Controller:
         if index is not None and index.replica is not replica:
             # The replica was opened again.
             self._index_loop.trigger()
+        elif index is None and self._has_key_index(replica.group):
+            self._index_loop.trigger()
         if replica.group == METADATA_GROUP:
             asyncio.get_running_loop().call_soon(self._metadata_advanced)
+
+    def _has_key_index(self, group: GroupId) -> bool:
+        metadata = self.metadata
+        return metadata.group(group) is not None and metadata.topic_of(group).config.key_index
 
     def _metadata_advanced(self) -> None:
         self._registration_loop.trigger()

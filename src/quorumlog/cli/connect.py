@@ -146,10 +146,11 @@ def _server_option(command: Command) -> Command:
     return click.option(
         "--server",
         multiple=True,
-        metavar="HOST:PORT",
+        metavar="ADDRESS",
         expose_value=False,
         callback=_store("servers"),
-        help="Address of any running node of the cluster. Repeatable. [default: "
+        help="Connect to any running node at HOST:PORT (repeatable), or use file:DIRECTORY. "
+        "[default: "
         f"${SERVER_VARIABLE} (separated by commas), or {DEFAULT_SERVER}]",
     )(command)
 
@@ -162,40 +163,26 @@ def _store(name: str) -> Callable[[click.Context, click.Parameter, Any], None]:
     return callback
 
 
-def servers_of(context: CliContext) -> list[str]:
-    """Return the servers from the flags, from the environment, or the default.
-
-    Raises:
-        click.BadParameter: a server is not HOST:PORT.
-    """
-    from quorumlog.client.routing.nodes import server_address
-    from quorumlog.errors import InvalidArgument
-
-    listed = os.environ.get(SERVER_VARIABLE, "").split(",")
-    servers = context.servers or [item for item in map(str.strip, listed) if item]
-    try:
-        return [server_address(server) for server in servers or [DEFAULT_SERVER]]
-    except InvalidArgument as error:
-        hint = "--server" if context.servers else SERVER_VARIABLE
-        raise click.BadParameter(str(error), param_hint=hint) from error
-
-
 def new_client(context: CliContext) -> "AsyncClient":
     """Create a client for the running event loop."""
     from quorumlog.client.client import AsyncClient
 
-    return AsyncClient(*servers_of(context), **_client_settings(context))
+    servers, settings = _client_arguments(context)
+    return AsyncClient(*servers, **settings)
 
 
 def new_sync_client(context: CliContext) -> "Client":
     """Create a client whose leases are renewed while the calling thread blocks."""
     from quorumlog.client.blocking.client import Client
 
-    return Client(*servers_of(context), **_client_settings(context))
+    servers, settings = _client_arguments(context)
+    return Client(*servers, **settings)
 
 
-def _client_settings(context: CliContext) -> dict[str, Any]:
+def _client_arguments(context: CliContext) -> tuple[list[str], dict[str, Any]]:
     from quorumlog.client.client import DEFAULT_CONNECT_TIMEOUT_S
+    from quorumlog.errors import InvalidArgument
+    from quorumlog.local.connect import client_arguments, place_of
     from quorumlog.net.tls.settings import tls_of
 
     paths = {
@@ -203,13 +190,15 @@ def _client_settings(context: CliContext) -> dict[str, Any]:
         "--tls-cert": context.tls_cert,
         "--tls-key": context.tls_key,
     }
-    return {
-        "tls": tls_of(paths),
-        "token": None if context.token_file is None else _token_in(context.token_file),
-        "connector": context.connector,
-        "request_timeout_s": context.timeout_s,
-        "connect_timeout_s": min(DEFAULT_CONNECT_TIMEOUT_S, context.timeout_s),
-    }
+    try:
+        place = place_of(*context.servers) if context.servers else place_of(None)
+    except InvalidArgument as error:
+        hint = "--server" if context.servers else SERVER_VARIABLE
+        raise click.BadParameter(str(error), param_hint=hint) from error
+    token = None if context.token_file is None else _token_in(context.token_file)
+    limits_s = context.timeout_s, min(DEFAULT_CONNECT_TIMEOUT_S, context.timeout_s)
+    servers, settings = client_arguments(place, tls_of(paths), token, *limits_s)
+    return servers, {"connector": context.connector} | settings
 
 
 def _token_in(path: str) -> str:

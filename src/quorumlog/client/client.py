@@ -64,7 +64,7 @@ from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import Nodes, server_address
 from quorumlog.client.routing.routes import Routes
 from quorumlog.client.tables import ClusterTable, TableCalls
-from quorumlog.client.transport import LOG_SERVICE, Connector
+from quorumlog.client.transport import LOG_SERVICE, AddressedConnector, Connector
 from quorumlog.codec import Codec
 from quorumlog.coordination.arguments import number
 from quorumlog.coordination.coordinator import AsyncCoordinator
@@ -148,14 +148,15 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         if tls is not None and not isinstance(tls, Tls):
             raise InvalidArgument(f"tls must be a quorumlog.Tls or None, not {type(tls).__name__}")
         # Another process has neither the connector nor the clock of this one.
-        has_renewer = connector is None and clock is None
+        place = connector.address if isinstance(connector, AddressedConnector) else ""
+        has_renewer = (connector is None or place.startswith("file:")) and clock is None
         if connector is None:
             token = chosen_token(token)
             connector = GrpcConnector(tls, partial(bearer, token))
         elif tls is not None or token:
             name = "token" if tls is None else "tls"
             raise InvalidArgument(f"{name} has no effect on a connector: pass only one of them")
-        addresses = [server_address(server) for server in servers or (DEFAULT_SERVER,)]
+        addresses = [place] if place else [*map(server_address, servers or (DEFAULT_SERVER,))]
         self._request_timeout_s = request_timeout_s
         rng = rng or random.Random()
         recorder = recorder_of(metrics)

@@ -21,12 +21,12 @@ import sys
 import threading
 from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass
-from pathlib import Path
 from typing import ClassVar, Final
 
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.net.tls.settings import Tls
 from quorumlog.runtime.affinity import at_fork
+from quorumlog.runtime.interpreter import module_command, module_environment
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import file_in_memory
 
@@ -165,10 +165,9 @@ class _Process:
         cls._lock, cls._shared = threading.RLock(), None
 
     def __init__(self) -> None:
-        name = os.path.basename(sys.executable or "")
-        # In a frozen program or in uWSGI, this would start the program a second time.
-        if sys.platform != "linux" or hasattr(sys, "frozen") or not name.startswith("python"):
-            raise OSError(f"it needs the command python on Linux, not {name!r} on {sys.platform}")
+        if sys.platform != "linux":
+            raise OSError(f"it needs Linux, not {sys.platform}")
+        command = [*module_command("quorumlog.client.renewer_process"), str(os.getpid())]
         with ExitStack() as descriptors:
             memory = descriptors.enter_context(file_in_memory("quorumlog-leases")).fileno()
             os.ftruncate(memory, MEMORY_BYTES)
@@ -178,15 +177,9 @@ class _Process:
             try:
                 # Not `subprocess`, which waits for the GIL many times.
                 self.pid = os.posix_spawn(
-                    sys.executable,
-                    [
-                        sys.executable,
-                        "-P",
-                        "-m",
-                        "quorumlog.client.renewer_process",
-                        str(os.getpid()),
-                    ],
-                    os.environ | {"PYTHONPATH": _module_path()},
+                    command[0],
+                    command,
+                    module_environment(),
                     file_actions=[
                         (os.POSIX_SPAWN_DUP2, reader, 0),
                         (os.POSIX_SPAWN_DUP2, memory, MEMORY_DESCRIPTOR),
@@ -250,15 +243,6 @@ class _Process:
                     os.waitpid(self.pid, 0)
             self._has_ended = True
             os.close(self._input)
-
-
-def _module_path() -> str:
-    """Where this process finds modules. But the directories that a program has put first come last,
-    unless quorumlog is there: its ``token.py`` would replace the one of Python."""
-    path = [os.path.abspath(each) for each in sys.path]
-    library, own = os.path.dirname(os.path.dirname(json.__file__)), str(Path(__file__).parents[2])
-    first = path[: path.index(library)] if library in path else []
-    return os.pathsep.join(sorted(path, key=lambda each: each in first and each != own))
 
 
 at_fork(after_in_child=_Process.forget)

@@ -16,12 +16,14 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.client.client import AsyncClient
+from quorumlog.client.directory import directory_connector
 from quorumlog.client.renewer import MEMORY_BYTES, MEMORY_DESCRIPTOR
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.leases import RENEW_AFTER
 from quorumlog.errors import QuorumlogError
 from quorumlog.net.tls.settings import Tls
 from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.protocol.shared_directory import SCHEME
 from quorumlog.protocol.topic_id import TopicId
 
 _BUSY: Final = 0.02
@@ -56,8 +58,7 @@ async def main(parent: int) -> None:
         async for line in lines:
             match json.loads(line):
                 case "open", client, servers, tls, token:
-                    own = AsyncClient(*servers, tls=tls and Tls(**tls), token=token)
-                    clients[client] = _Client(own)
+                    clients[client] = _Client(_new_client(servers, tls and Tls(**tls), token))
                 case "runs", client:
                     clients[client].ran_s = time.monotonic()
                 case "close", client:
@@ -75,6 +76,13 @@ async def main(parent: int) -> None:
                 case "end", slot:
                     renewing.pop(slot).cancel()
         os._exit(0)
+
+
+def _new_client(servers: list[str], tls: Tls | None, token: str) -> AsyncClient:
+    for server in servers:
+        if server.startswith(f"{SCHEME}/"):
+            return AsyncClient(connector=directory_connector(server.removeprefix(SCHEME)))
+    return AsyncClient(*servers, tls=tls, token=token)
 
 
 async def _renew(

@@ -68,3 +68,9 @@ class Connector(Protocol):
     def connect(self, address: str) -> Connection:
         """Return a connection to ``host:port``. This does not connect yet, so it cannot fail."""
         ...
+
+
+class AddressedConnector:
+    """The base of connectors that lead to one node, whose ``address`` is not ``host:port``."""
+
+    address: str

@@ -61,5 +61,6 @@ def _open_topic(
 ) -> EventLog:
     # Imported here, because most programs do not need gRPC. Topics have no compaction.
     from quorumlog.client.blocking.topic_log import ConnectedTopicLog
+    from quorumlog.local.connect import connect_async
 
-    return ConnectedTopicLog(servers, name, tls, token)
+    return ConnectedTopicLog(connect_async(servers, tls=tls, token=token), name)

@@ -27,10 +27,11 @@ from typing import Any, Protocol
 
 from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3
 from quorumlog.errors import QuorumlogError, StorageError, Unavailable
-from quorumlog.node.identity import IDENTITY_NAME, Identity, Proposal, Seat, random_id
+from quorumlog.node.identity import Identity, Proposal, Seat, random_id
 from quorumlog.ports import Member, Membership, MemberState
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import Level, level_text, release_of
+from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId

@@ -1,16 +1,13 @@
 """The settings of a node: from flags, the environment, a TOML file, or defaults, in this order of
 precedence."""
 
-import difflib
 import os
-import tomllib
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from quorumlog.broker.metadata.levels import LEVELS
-from quorumlog.discovery.seeds import parse_seed
 from quorumlog.errors import ConfigError
 from quorumlog.log.pacer import MIN_BYTES_S
 from quorumlog.net.addresses import check_can_be_dialled, is_wildcard, parse_address
@@ -196,6 +193,9 @@ class NodeConfig:
             if getattr(self, name):
                 check_can_be_dialled(name, getattr(self, name))
         for seed in self.join:
+            # Here, because a node without a network does not need gossip.
+            from quorumlog.discovery.seeds import parse_seed
+
             parse_seed(seed)
         if self.bootstrap_expect is not None:
             _within("bootstrap_expect", self.bootstrap_expect, 0, 9)
@@ -360,6 +360,9 @@ def unknown_variables(environ: Mapping[str, str]) -> list[str]:
 
 
 def _read_file(path: str, known: Mapping[str, Any]) -> dict[str, Any]:
+    import difflib
+    import tomllib
+
     path = absolute_path("config", path)
     try:
         # Editors on Windows begin a file with a byte order mark.

@@ -16,9 +16,9 @@ from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3, NEWEST
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.ports import Disk
 from quorumlog.protocol.releases import Level, level_text
+from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.types import NodeId
 
-IDENTITY_NAME = "node.json"
 _FORMAT = 1
 _WITH_LEVEL = 2
 _WAY_OUT = "Restore the file, or start with an empty directory as a new node"

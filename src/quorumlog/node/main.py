@@ -1,7 +1,6 @@
 """Runs a node as a process: event loop, signals, log output and exit code."""
 
 import asyncio
-import gc
 import logging
 import os
 import signal
@@ -14,6 +13,7 @@ import structlog
 
 from quorumlog.errors import ConfigError, NodeRemoved, QuorumlogError, WrongCluster
 from quorumlog.node.config import HTTP_AUTO, NodeConfig, unknown_variables
+from quorumlog.node.core import tune_garbage_collector
 from quorumlog.node.log_output import print_in_background
 from quorumlog.node.node import Node
 from quorumlog.runtime.logger import get_logger, set_level, text_of, traceback_text
@@ -27,7 +27,6 @@ NOT_A_MEMBER: Final = 78
 DEFAULT_LEVEL: Final = "info"
 
 _STDIN: Final = 0
-_ALLOCATIONS_PER_COLLECTION: Final = 10_000
 
 _EVENT_WIDTH: Final = 22
 """Width of the column for events on a terminal."""
@@ -91,7 +90,7 @@ async def _serve(config: NodeConfig, stop_at_eof: bool, on_start: Callable[[Node
         loop.add_reader(_STDIN, _read_input, loop, stop)
     node = Node(replace(config, http=config.http or HTTP_AUTO))
     await node.start()
-    _tune_garbage_collector()
+    tune_garbage_collector()
     on_start(node)
     waits = [asyncio.create_task(stop.wait()), asyncio.create_task(node.failed.wait())]
     try:
@@ -103,15 +102,6 @@ async def _serve(config: NodeConfig, stop_at_eof: bool, on_start: Callable[[Node
     if node.failure is not None:
         raise node.failure
     return 0
-
-
-def _tune_garbage_collector() -> None:
-    """Keep the pauses of the collector short and rare. Only a node that owns its process does this.
-
-    Modules and the parts of the node live as long as the process, and requests leave few cycles.
-    """
-    gc.freeze()
-    gc.set_threshold(_ALLOCATIONS_PER_COLLECTION)
 
 
 def _read_input(loop: asyncio.AbstractEventLoop, stop: asyncio.Event) -> None:

@@ -22,26 +22,18 @@ from quorumlog.api.peers import GrpcPeers
 from quorumlog.broker.access.audit import AuditLog
 from quorumlog.broker.access.callers import Credentials
 from quorumlog.broker.access.gate import Gate
-from quorumlog.broker.broker import Broker
-from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
 from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, parse_level
 from quorumlog.broker.reconcilers.gossip_view import RUNNING, claims_of
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
-from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
-from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.errors import (
     ConfigError,
-    InvariantViolation,
     NodeRemoved,
     QuorumlogError,
     StorageError,
 )
-from quorumlog.log.cipher import check_library
-from quorumlog.log.key_ring import KeyRing
-from quorumlog.log.log import Log, LogConfig
 from quorumlog.log.paths import parent_of
 from quorumlog.net.http_server.messages import HttpLimits
 from quorumlog.net.tcp_streams.listener import StreamListener
@@ -51,6 +43,15 @@ from quorumlog.node.announcement import announce, check_own_address, loss_tags
 from quorumlog.node.bootstrap import LEVEL_TAG, Bootstrap
 from quorumlog.node.clear_text import warn_if_exposed
 from quorumlog.node.config import NodeConfig
+from quorumlog.node.core import (
+    Machine,
+    NodeCore,
+    Workers,
+    failure_of,
+    load_keys,
+    new_threads,
+    replication_config,
+)
 from quorumlog.node.gossip_settings import gossip_advertise, gossip_config, load_gossip_keys
 from quorumlog.node.http_access import HttpAccess
 from quorumlog.node.http_port import HttpPaths, address_of, bind_http, console_url
@@ -58,29 +59,22 @@ from quorumlog.node.identity import Seat
 from quorumlog.node.lifecycle import Lifecycle
 from quorumlog.node.metrics.node_metrics import NodeMetrics
 from quorumlog.node.peer_port import NodePeerPort
-from quorumlog.node.scrubbing import Scrubbing
 from quorumlog.node.server import Health, bind_server, load_certificates
 from quorumlog.node.storage import hold_directory, unusable
 from quorumlog.ports import Disk, Member, Worker
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import level_text
-from quorumlog.protocol.topic_config import UNSET, TopicConfig
-from quorumlog.replication.config import ReplicationConfig
-from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event
-from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.logger import error_text, get_logger, set_level
+from quorumlog.runtime.logger import get_logger, set_level
 from quorumlog.runtime.system import (
     SystemClock,
     SystemDisk,
-    ThreadWorker,
     descriptor_limit,
-    has_free_descriptor,
 )
 from quorumlog.scalars import argument
-from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, NodeId
 
 if TYPE_CHECKING:
     from quorumlog.client.transport import Connector
@@ -88,14 +82,10 @@ if TYPE_CHECKING:
 
 _log = get_logger(__name__)
 
-_DISK_THREADS = 16
-"""Maximum number of partitions that flush at the same time. With a fast disk, few threads are
-busy."""
 _TRANSFER_S = 2.0
 _STOP_GRACE_S = 0.5
 _HEALTH_S = 0.5
 _LEVEL_RETRY_S = 10.0
-_IDLE_AFTER_S = 5.0
 _LEADERLESS_S = 10.0
 """A node that has not heard from a leader of the metadata for this time is not ready any more."""
 _MAX_UNREGISTERED = 256
@@ -138,7 +128,6 @@ class Node:
             hand_over=self._leave_cluster,
             closed=lambda: _log.info("node_stopped", node=self.node_id),
         )
-        self._keys: KeyRing | None = None
         self._certificates: NodeCertificates | None = None
         self._capacity = PartitionCapacity(descriptor_limit())
         self._initial_level = config.initial_feature_level or level_text(NEWEST)
@@ -163,14 +152,11 @@ class Node:
 
     async def _acquire(self, stack: contextlib.AsyncExitStack) -> None:
         config = self.config
-        worker, hard_state_worker = ThreadWorker(_DISK_THREADS), ThreadWorker(HARD_STATE_THREADS)
-        stack.callback(worker.close)
-        index_worker, compaction_worker = ThreadWorker(1), ThreadWorker(1)
-        stack.callback(index_worker.close)
-        stack.callback(compaction_worker.close)
-        if config.keys:
-            self._keys = await worker.run(lambda: KeyRing.load(config.keys))
-            check_library()
+        threads = new_threads()
+        for each in threads:
+            stack.callback(each.close)
+        worker = threads[0]
+        keys = await worker.run(lambda: load_keys(config))
         gossip_keys = await worker.run(lambda: load_gossip_keys(config))
         certificates = self._certificates = await worker.run(lambda: load_certificates(config))
         access = self._access = Access(config, certificates, gossip_keys)
@@ -178,7 +164,7 @@ class Node:
         await audit.open()
         stack.push_async_callback(audit.close)
         disk = self._new_disk()
-        self._data = await hold_directory(stack, disk, (worker, hard_state_worker), config.data_dir)
+        self._data = await hold_directory(stack, disk, threads, config.data_dir)
         identity = self._data.identity
         self.node_id = identity.node_id
         self.name = config.name or f"node-{identity.node_id[:8]}"
@@ -216,56 +202,31 @@ class Node:
         stack.push_async_callback(self._gossip.close)
         self._gossip.on_failure(self._fail)
         self.gossip_address = "{}:{}".format(*self._gossip.address)
-        self.host = GroupHost(
-            node_id=self.node_id,
-            directory=self._data.groups,
-            disk=disk,
-            clock=SystemClock(),
-            worker=worker,
-            transport=self._peers,
-            rng=self._rng,
-            config=self._replication_config(),
-            events=self._replica_event,
-            hard_state_worker=hard_state_worker,
-        )
-        stack.push_async_callback(self.host.close)
-        self._peers.timeout_slack_s = self.host.timeout_slack_for
-        scrubbing = Scrubbing(
-            self._logs,
+        machine = Machine(
             disk,
             SystemClock(),
-            config.scrub_bytes_s,
-            on_damage=self.host.report_damage,
+            Workers(*threads),
+            self._new_key_stores(),
+            self._rng,
+            self._capacity,
         )
-        stack.push_async_callback(scrubbing.close)
-        self._controller = Controller(
-            node_id=self.node_id,
-            host=self.host,
+        core = NodeCore(
+            stack,
+            config,
+            machine,
+            self._data,
+            keys=keys,
+            replication=replication_config(config),
+            transport=self._peers,
             membership=self._gossip,
             calls=self._calls,
-            log_config=self._log_config,
-            clock=SystemClock(),
-            retention=RetentionConfig(
-                interval_s=config.retention_interval_ms / 1000,
-                max_lag_s=config.retention_max_lag_ms / 1000,
-                compaction_bytes_s=config.compaction_bytes_s,
-            ),
-            balance=BalanceConfig(settle_s=config.leader_return_ms / 1000),
+            on_event=self._replica_event,
             on_failure=self._fail,
-            capacity=self._capacity,
-            can_accept=has_free_descriptor,
             require_level=lambda level: self._bootstrap.require_level(level),
-            key_stores=self._new_key_stores(),
-            index_worker=index_worker,
-            compaction_worker=compaction_worker,
         )
-        stack.push_async_callback(self._controller.close)
-        self.broker = Broker(
-            node_id=self.node_id,
-            host=self.host,
-            controller=self._controller,
-            membership=self._gossip,
-        )
+        core.scrub(stack)
+        self.host, self._controller, self.broker = core.host, core.controller, core.broker
+        self._peers.timeout_slack_s = self.host.timeout_slack_for
         self.gate = Gate(
             self._controller.metadata,
             check_caught_up=(lambda: self.broker.metadata) if access.knows_nodes else None,
@@ -286,16 +247,12 @@ class Node:
         self._metrics = NodeMetrics(
             name=self.name,
             config=config,
-            server=self._server,
-            host=self.host,
-            controller=self._controller,
-            tables=self.broker.tables,
-            gossip=self._gossip,
-            peers=self._peers,
+            core=core,
+            machine=machine,
+            requests=self._server.requests,
+            is_ready=lambda: self._server.is_serving("readiness"),
             calls=self._calls,
-            disk=disk,
-            worker=worker,
-            clock=SystemClock(),
+            network=(self._gossip, self._peers),
             certificates=certificates,
         )
         stack.push_async_callback(self._metrics.close)
@@ -536,15 +493,7 @@ class Node:
         )
 
     def _fail(self, error: BaseException) -> None:
-        is_bug = isinstance(error, InvariantViolation) or not isinstance(error, QuorumlogError)
-        _log.error("node_failed", error=str(error), exc_info=error if is_bug else None)
-        if isinstance(error, QuorumlogError):
-            self.failure = error
-        else:
-            self.failure = InvariantViolation(
-                f"this node cannot continue after {error_text(error)}: restart it"
-            )
-            self.failure.__cause__ = error
+        self.failure = failure_of(error)
         self.failed.set()
 
     def _is_registered(self) -> bool:
@@ -657,25 +606,3 @@ class Node:
 
     def _new_key_stores(self) -> KeyStores:
         return SqliteKeyStores(f"{parent_of(self._data.groups)}/{KEY_INDEXES}")
-
-    def _replication_config(self) -> ReplicationConfig:
-        return ReplicationConfig(
-            raft=RaftConfig(
-                election_timeout_s=self.config.election_timeout_ms / 1000,
-                heartbeat_s=self.config.heartbeat_ms / 1000,
-            ),
-            reserve_bytes=self.config.disk_reserve_bytes,
-            idle_after_s=_IDLE_AFTER_S,
-        )
-
-    def _logs(self) -> dict[GroupId, Log]:
-        return {group: replica.log for group, replica in self.host.replicas.items()}
-
-    def _log_config(self, topic: TopicConfig) -> LogConfig:
-        has_own_size = topic.segment_bytes != UNSET
-        return LogConfig(
-            segment_bytes=topic.segment_bytes if has_own_size else self.config.segment_bytes,
-            fsync=topic.fsync,
-            fsync_interval_s=self.config.fsync_interval_ms / 1000,
-            keys=self._keys,
-        )

@@ -16,8 +16,9 @@ from quorumlog.errors import DiskFull, LogLocked, OwnedByNode, UnusableDirectory
 from quorumlog.log.disk_errors import is_full
 from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.paths import first_indexes_of, parent_of
-from quorumlog.node.identity import IDENTITY_NAME, Identity, IdentityFile, random_id
+from quorumlog.node.identity import Identity, IdentityFile, random_id
 from quorumlog.ports import Disk
+from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.replication.group_list import GroupList, list_path_of
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.logger import get_logger
@@ -26,7 +27,7 @@ from quorumlog.runtime.system import ThreadWorker
 _log = get_logger(__name__)
 
 _ENOSPC = 28
-_LOCK_NAME = "node.lock"
+LOCK_NAME = "node.lock"
 _INNER_LOCK = "lock"
 """The file in the directory ``node.lock``. It is locked too, because a network file system does not
 show the lock of a directory to other machines."""
@@ -71,7 +72,7 @@ class DataDirectory:
             UnusableDirectory, DiskFull, Corrupt.
         """
         _check_is_for_a_node(disk, path)
-        lock_path = f"{path}/{_LOCK_NAME}"
+        lock_path = f"{path}/{LOCK_NAME}"
         with ExitStack() as undo:
             locks = undo.enter_context(ExitStack())
             try:
@@ -82,7 +83,8 @@ class DataDirectory:
                 data = cls(disk, path, locks, prefix, new_id)
             except BlockingIOError as error:
                 raise LogLocked(
-                    f"{path} is in use by another quorumlog process: stop that one, "
+                    f"{path} is in use by another quorumlog process: stop that one, or the "
+                    "programs that have connected to it with file:, "
                     "or give this node a directory of its own with --data-dir"
                 ) from error
             except OSError as error:
@@ -172,7 +174,10 @@ def _check_is_for_a_node(disk: Disk, path: str) -> None:
         return
     way_out = "give this node a directory of its own with --data-dir"
     if first_indexes_of(names):
-        raise UnusableDirectory(f"{path} is the directory of a log: {way_out}")
+        raise UnusableDirectory(
+            f"{path} is the directory of a log: {way_out}. "
+            "`quorumlog import` brings the log into such a directory"
+        )
     try:
         check_not_owned(disk, path)
     except OwnedByNode as error:

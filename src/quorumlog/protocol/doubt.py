@@ -41,6 +41,8 @@ def had_no_effect(error: BaseException) -> bool:
     """
     if isinstance(error, NotLeader | Overloaded | DiskFull):
         return True
+    if isinstance(error, QuorumlogError) and error._prevents_connection:
+        return True
     if isinstance(error, Unavailable):
         return error.is_definite or error.is_tls_failure
     return isinstance(error, QuorumlogError) and not isinstance(

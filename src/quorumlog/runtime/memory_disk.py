@@ -1,23 +1,71 @@
-"""A disk in memory, for logs that tests of programs open. It loses everything with the process."""
+"""A disk in memory. It loses everything with the process."""
 
 import errno
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from threading import Lock
+from typing import Final
 
 from quorumlog.ports import Space
 from quorumlog.types import Buffer
 
+_PAGE_BYTES: Final = 32 * 1024
+
+Read = Callable[[int, int], bytes]
+"""Returns the bytes at a position, up to a size."""
+
 
 @dataclass(slots=True)
 class _Content:
-    """The bytes of a file. Several names and handles can have the same."""
+    """The bytes of a file. Several names and handles can have the same.
 
-    data: bytearray = field(default_factory=bytearray)
+    Only pages that were written take memory. The others have the first ``original_bytes`` of
+    ``original``, and then zeros.
+    """
+
+    size_bytes: int = 0
+    original_bytes: int = 0
+    original: Read | None = None
+    pages: dict[int, bytearray] = field(default_factory=dict)
     changes: int = 0
     lock: Lock = field(default_factory=Lock)
-    """A bytearray cannot be resized while another thread reads from it."""
+
+    def read(self, position: int, end: int) -> bytes:
+        if not self.pages:
+            return self._unwritten(position, end)
+        return b"".join(
+            self.pages[page][at - page : until - page]
+            if page in self.pages
+            else self._unwritten(at, until)
+            for page, at, until in _pieces(position, end)
+        )
+
+    def write(self, position: int, data: bytes) -> None:
+        for page, at, until in _pieces(position, position + len(data)):
+            if page not in self.pages:
+                self.pages[page] = bytearray(self._unwritten(page, page + _PAGE_BYTES))
+            self.pages[page][at - page : until - page] = data[at - position : until - position]
+        self.size_bytes = max(self.size_bytes, position + len(data))
+
+    def resize(self, size_bytes: int) -> None:
+        for page, at, _ in _pieces(size_bytes, self.size_bytes):
+            if (cut := self.pages.pop(page, None)) and at > page:
+                self.pages[page] = cut[: at - page].ljust(_PAGE_BYTES, b"\0")
+        self.size_bytes, self.original_bytes = size_bytes, min(self.original_bytes, size_bytes)
+
+    def _unwritten(self, position: int, end: int) -> bytes:
+        size_bytes = min(end, self.original_bytes) - position
+        data = self.original(position, size_bytes) if self.original and size_bytes > 0 else b""
+        return data.ljust(end - position, b"\0")
+
+
+def _pieces(position: int, end: int) -> Iterator[tuple[int, int, int]]:
+    """Split a range by pages: the position of each page, and its part of the range."""
+    while position < end:
+        page = position - position % _PAGE_BYTES
+        yield page, position, min(end, page + _PAGE_BYTES)
+        position = page + _PAGE_BYTES
 
 
 class MemoryFile:
@@ -30,18 +78,14 @@ class MemoryFile:
 
     def read_at(self, position: int, size_bytes: int) -> bytes:
         content = self._opened()
-        with content.lock, memoryview(content.data) as view:
-            return bytes(view[position : position + size_bytes])
+        with content.lock:
+            return content.read(position, min(position + size_bytes, content.size_bytes))
 
     def write_at(self, position: int, buffers: Sequence[Buffer]) -> None:
         content = self._opened(writes=True)
         with content.lock:
             content.changes += 1
-            _resize(content.data, max(position, len(content.data)))
-            for buffer in buffers:
-                end = position + len(buffer)
-                content.data[position:end] = buffer
-                position = end
+            content.write(position, b"".join(buffers))
 
     def allocate(self, size_bytes: int) -> None:
         self.truncate(max(size_bytes, self.size_bytes()))
@@ -50,10 +94,10 @@ class MemoryFile:
         content = self._opened(writes=True)
         with content.lock:
             content.changes += 1
-            _resize(content.data, size_bytes)
+            content.resize(size_bytes)
 
     def size_bytes(self) -> int:
-        return len(self._opened().data)
+        return self._opened().size_bytes
 
     def sync(self) -> None:
         self._opened()
@@ -99,6 +143,11 @@ class MemoryDisk:
                 self._add(name, _Content())
             return MemoryFile(self._file(name), is_writable=True)
 
+    def add_copy(self, path: str, size_bytes: int, read: Read) -> None:
+        """Add a copy of a file that does not change. It is read only when the copy is read."""
+        with self._lock:
+            self._add(_normal(path), _Content(size_bytes, size_bytes, read))
+
     def open_readonly(self, path: str) -> MemoryFile:
         return MemoryFile(self._file(_normal(path)), is_writable=False)
 
@@ -122,7 +171,7 @@ class MemoryDisk:
 
     def file_stamps(self, paths: Sequence[str]) -> list[int]:
         found = [self._file(_normal(path)) for path in paths]
-        return [number for each in found for number in (len(each.data), each.changes)]
+        return [number for each in found for number in (each.size_bytes, each.changes)]
 
     def make_directory(self, path: str) -> None:
         name = _normal(path)
@@ -224,13 +273,6 @@ def _parent(name: str) -> str:
 
 def _is_in(name: str, directory: str) -> bool:
     return name != "" and _parent(name) == directory
-
-
-def _resize(data: bytearray, size_bytes: int) -> None:
-    if size_bytes > len(data):
-        data.extend(bytes(size_bytes - len(data)))
-    else:
-        del data[size_bytes:]
 
 
 def _error(code: int, name: str) -> OSError:

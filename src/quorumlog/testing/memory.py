@@ -1,6 +1,5 @@
 """A real node inside the process of a test, with its data in memory."""
 
-from collections.abc import Sequence
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import fields
 from typing import Any, Final, Self
@@ -8,20 +7,17 @@ from typing import Any, Final, Self
 from quorumlog.client.blocking.client import Client
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import Closed, ConfigError, WrongContext
-from quorumlog.log.key_index.store import MemoryKeyStore
+from quorumlog.local.memory import SETTINGS, MemoryKeyStores
 from quorumlog.node.access import own_token
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.memory_disk import MemoryDisk
-from quorumlog.types import GroupId
 
 _SETTINGS: Final[dict[str, Any]] = {
-    "data_dir": "/quorumlog-in-memory",
+    **SETTINGS,
     "listen": "127.0.0.1:0",
     "gossip": "127.0.0.1:0",
-    "disk_reserve_bytes": 0,
-    "scrub_bytes_s": 0,
     # A single node waits for its election timeout before it leads.
     "election_timeout_ms": 50,
     "heartbeat_ms": 10,
@@ -130,28 +126,12 @@ def memory_client(**settings: Any) -> MemoryClient:
     return MemoryClient(MemoryNode(**settings))
 
 
-class _MemoryKeyStores:
-    """Implements :class:`~quorumlog.broker.reconcilers.key_indexes.KeyStores`."""
-
-    def __init__(self) -> None:
-        self._stores: dict[GroupId, MemoryKeyStore] = {}
-
-    def open(self, group: GroupId) -> MemoryKeyStore:
-        return self._stores.setdefault(group, MemoryKeyStore())
-
-    def stored(self) -> Sequence[GroupId]:
-        return sorted(self._stores)
-
-    def remove(self, group: GroupId) -> None:
-        self._stores.pop(group, None)
-
-
 class _NodeInMemory(Node):
     def _new_disk(self) -> MemoryDisk:
         return MemoryDisk()
 
-    def _new_key_stores(self) -> _MemoryKeyStores:
-        return _MemoryKeyStores()
+    def _new_key_stores(self) -> MemoryKeyStores:
+        return MemoryKeyStores()
 
     async def _leave_cluster(self) -> None:
         """Do nothing, because there is no other node to tell."""

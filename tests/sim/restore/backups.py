@@ -10,7 +10,8 @@ from typing import Final
 
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.node.backup.copying import copy_node
-from quorumlog.node.identity import IDENTITY_NAME, Identity, IdentityFile
+from quorumlog.node.identity import Identity, IdentityFile
+from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.types import NodeId
 from sim.disk import SimDisk, SimulatedCrash
 from sim.machines import Machines

@@ -21,7 +21,7 @@ from faststream._internal.types import BrokerMiddleware, CustomCallable
 from faststream.specification.schema import BrokerSpec
 from faststream.specification.schema.extra import Tag, TagDict
 
-from quorumlog import AsyncClient, QuorumlogError, Tls
+from quorumlog import AsyncClient, QuorumlogError, Tls, connect_async
 from quorumlog.client.client import DEFAULT_REQUEST_TIMEOUT_S, DEFAULT_SERVER
 from quorumlog.client.models import RecordMetadata
 from quorumlog_faststream.config import Connection, QuorumlogConfig
@@ -39,7 +39,7 @@ class QuorumlogBroker(QuorumlogRegistrator, BrokerUsecase[Delivery, AsyncClient,
     """A FastStream broker for a quorumlog cluster. The other arguments are FastStream's.
 
     Args:
-        servers: ``host:port`` of one or more nodes.
+        servers: ``host:port`` of one or more nodes, or an address of ``quorumlog.connect``.
         tls, token, request_timeout_s: as in ``AsyncClient``.
         graceful_timeout: at the end, wait this number of seconds for the handlers.
     """
@@ -100,8 +100,8 @@ class QuorumlogBroker(QuorumlogRegistrator, BrokerUsecase[Delivery, AsyncClient,
         return self.connection.client
 
     async def _connect(self) -> AsyncClient:
-        client = AsyncClient(
-            *self.connection.servers,
+        client = connect_async(
+            ",".join(self.connection.servers),
             tls=self.connection.tls,
             token=self.connection.token,
             request_timeout_s=self._request_timeout_s,

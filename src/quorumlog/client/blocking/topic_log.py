@@ -8,7 +8,6 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.client.topic_log import AsyncTopicLog, TopicReader
 from quorumlog.errors import Closed, WrongContext
 from quorumlog.log.key_index.selectors import Selector
-from quorumlog.net.tls.settings import Tls
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.types import (
     Appended,
@@ -67,11 +66,8 @@ class TopicLog:
 class ConnectedTopicLog(TopicLog):
     """It has a client of its own, which it closes."""
 
-    def __init__(
-        self, servers: str, topic: str, tls: Tls | None = None, token: str | None = None
-    ) -> None:
-        """``servers`` are addresses of nodes, separated by commas."""
-        self._client = AsyncClient(*servers.split(","), tls=tls, token=token)
+    def __init__(self, client: AsyncClient, topic: str) -> None:
+        self._client = client
         super().__init__(AsyncTopicLog(self._client, topic), BackgroundLoop())
 
     def close(self) -> None:

@@ -12,7 +12,7 @@ from quorumlog.client.metrics import Recorder
 from quorumlog.client.routing.kept_streams import STREAMS, KeptStreams
 from quorumlog.client.routing.loop_clock import LoopClock
 from quorumlog.client.routing.retry import Backoff, can_retry, gave_up
-from quorumlog.client.transport import Connection, Connector, MessageT
+from quorumlog.client.transport import AddressedConnector, Connection, Connector, MessageT
 from quorumlog.errors import (
     Closed,
     InvalidArgument,
@@ -238,7 +238,7 @@ class Nodes:
 
     def exhausted(self, last_error: QuorumlogError, timeout_s: float = 0.0) -> QuorumlogError:
         """Return the error for a call whose attempts have all failed, within ``timeout_s``."""
-        if self._answered:
+        if self._answered or isinstance(self._connector, AddressedConnector):
             return gave_up(last_error, timeout_s) if timeout_s else last_error
         if self._tls_cause:
             # The last attempt may have been at a node that is down.

@@ -55,6 +55,8 @@ def can_retry(error: QuorumlogError) -> bool:
     This includes disk errors of a replica, because another replica will become leader. It excludes
     errors in the request itself.
     """
+    if error._prevents_connection:
+        return False
     return error.retryable or isinstance(error, OutcomeUnknown | StorageError)
 
 

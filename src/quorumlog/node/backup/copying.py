@@ -27,9 +27,10 @@ from quorumlog.log.state_snapshot import (
     load_newest,
 )
 from quorumlog.node.backup.contents import KIND, SCRATCH, copy_states, names_in
-from quorumlog.node.identity import IDENTITY_NAME, Identity, IdentityFile
+from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.node.new_cluster import GROUPS
 from quorumlog.ports import Clock, Disk
+from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import groups_in
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path

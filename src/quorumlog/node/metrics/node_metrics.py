@@ -2,17 +2,14 @@
 
 import time
 from collections import Counter
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Protocol
 
 import quorumlog
-from quorumlog.api.peer_calls import GrpcPeerCalls
-from quorumlog.api.peers import GrpcPeers
-from quorumlog.broker.controller import Controller
 from quorumlog.broker.reconcilers.gossip_view import without_removed
-from quorumlog.broker.tables import NodeTables
-from quorumlog.discovery.gossip import Gossip
-from quorumlog.net.tls.certificates import NodeCertificates
+from quorumlog.broker.status.backlogs import Backlog, Position
 from quorumlog.node.config import NodeConfig
+from quorumlog.node.core import Machine, NodeCore
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.checkpoint_lag import CheckpointLagMetrics
 from quorumlog.node.metrics.expiry import add_certificates, add_tokens
@@ -21,16 +18,26 @@ from quorumlog.node.metrics.group_lag import GroupLagMetrics
 from quorumlog.node.metrics.partitions import PartitionMetrics, peer_labels
 from quorumlog.node.metrics.problems import ProblemWatch
 from quorumlog.node.metrics.scraper import Scraper
-from quorumlog.node.server import NodeServer
-from quorumlog.ports import Clock, Disk, MemberState, Worker
-from quorumlog.replication.host import GroupHost
-from quorumlog.runtime.metrics import Samples
+from quorumlog.ports import MemberState
+from quorumlog.protocol._pb.quorumlog_pb2 import Problem
+from quorumlog.runtime.metrics import RequestMetrics, Samples
 from quorumlog.runtime.system import descriptor_limit
 from quorumlog.runtime.time_slices import TimeSlices
-from quorumlog.types import METADATA_GROUP
+from quorumlog.types import METADATA_GROUP, NodeId
 
 if TYPE_CHECKING:
+    from quorumlog.api.peers import GrpcPeers
+    from quorumlog.discovery.gossip import Gossip
     from quorumlog.net.http_server.server import HttpServer
+    from quorumlog.net.tls.certificates import NodeCertificates
+
+
+class _Calls(Protocol):
+    async def backlogs(
+        self, peer: NodeId, positions: Sequence[Position]
+    ) -> Mapping[Position, Backlog]: ...
+
+    async def problems(self, peer: NodeId) -> Sequence[Problem]: ...
 
 
 class NodeMetrics:
@@ -44,26 +51,24 @@ class NodeMetrics:
         *,
         name: str,
         config: NodeConfig,
-        server: NodeServer,
-        host: GroupHost,
-        controller: Controller,
-        tables: NodeTables,
-        gossip: Gossip,
-        peers: GrpcPeers,
-        calls: GrpcPeerCalls,
-        disk: Disk,
-        worker: Worker,
-        clock: Clock,
-        certificates: NodeCertificates | None,
+        core: NodeCore,
+        machine: Machine,
+        requests: RequestMetrics,
+        is_ready: Callable[[], bool],
+        calls: _Calls,
+        network: "tuple[Gossip, GrpcPeers] | None" = None,
+        certificates: "NodeCertificates | None" = None,
     ) -> None:
+        host, controller, tables = core.host, core.controller, core.broker.tables
+        disk, worker, clock = machine.disk, machine.workers.disk, machine.clock
         self.http: HttpServer | None = None
         self._started_s = time.time()
         self._identity = (host.node_id, name, config.rack, quorumlog.__version__)
-        self._server = server
+        self._counted = requests
+        self._is_ready = is_ready
         self._host = host
         self._controller = controller
-        self._gossip = gossip
-        self._peers = peers
+        self._network = network
         self._clock = clock
         self._certificates = certificates
         limit = config.metrics_max_names
@@ -98,8 +103,10 @@ class NodeMetrics:
         self._read_node(samples)
 
     def _read_node(self, samples: Samples) -> None:
-        for add in (self._process, self._requests, self._metadata, self._disk, self._network):
+        for add in (self._process, self._requests, self._metadata, self._disk):
             add(samples)
+        if self._network is not None:
+            self._peers(samples, *self._network)
         if self._certificates is not None:
             add_certificates(samples, self._certificates, self._clock.wall_ms() / 1000)
 
@@ -109,13 +116,13 @@ class NodeMetrics:
 
     def _process(self, samples: Samples) -> None:
         samples.set(f.NODE_INFO, 1, *self._identity, self._controller.cluster_id)
-        samples.set(f.READY, self._server.is_serving("readiness"))
+        samples.set(f.READY, self._is_ready())
         samples.set(f.CPU, time.process_time())
         samples.set(f.MAX_FDS, descriptor_limit())
         samples.set(f.START_TIME, self._started_s)
 
     def _requests(self, samples: Samples) -> None:
-        requests = self._server.requests
+        requests = self._counted
         requests.collect(samples, f.REQUEST_DURATION, f.REQUEST_ERRORS)
         for method, count in requests.open_streams.items():
             samples.set(f.OPEN_STREAMS, count.value, method.removeprefix("/"))
@@ -152,16 +159,16 @@ class NodeMetrics:
         samples.set(f.COMPACTED_BYTES, cleaned.compacted_bytes)
         samples.set(f.CLEANING_FAILURES, cleaned.failures)
 
-    def _network(self, samples: Samples) -> None:
-        members = without_removed(self._gossip.members(), self._controller.metadata.is_removed)
+    def _peers(self, samples: Samples, gossip: "Gossip", peers: "GrpcPeers") -> None:
+        members = without_removed(gossip.members(), self._controller.metadata.is_removed)
         states = Counter(member.state for member in members)
         for state in MemberState:
             samples.set(f.GOSSIP_MEMBERS, states[state], state.value)
-        for reason, count in self._gossip.rejected.items():
+        for reason, count in gossip.rejected.items():
             samples.set(f.GOSSIP_REJECTED, count, reason)
-        samples.set(f.GOSSIP_UNSENT, self._gossip.unsent_packets)
+        samples.set(f.GOSSIP_UNSENT, gossip.unsent_packets)
         offsets_s = self._host.clock_offsets_s
         for node, peer in peer_labels(self._controller.metadata, self._host.node_id).items():
-            samples.raise_to(f.PEER_CONNECTED, self._peers.connected(node), peer)
+            samples.raise_to(f.PEER_CONNECTED, peers.connected(node), peer)
             if node in offsets_s:
                 samples.set(f.CLOCK_OFFSET, offsets_s[node], peer)

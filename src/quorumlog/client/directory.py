@@ -1,0 +1,208 @@
+"""Connects to the process that serves a directory, and starts one if there is none.
+
+Nothing that a client holds can keep other clients from the directory, so it may be killed or
+suspended at any moment (decision 0043).
+"""
+
+import asyncio
+import os
+import signal
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Final
+from weakref import WeakSet
+
+from quorumlog.client.local_transport import ClientLink, LocalConnector
+from quorumlog.errors import ProtocolError, Unavailable, UnusableDirectory
+from quorumlog.net import local_calls as calls
+from quorumlog.protocol import shared_directory as shared
+from quorumlog.runtime.affinity import at_fork
+from quorumlog.runtime.interpreter import module_command, module_environment
+from quorumlog.runtime.system import SystemDisk, lock_file
+
+_POLL_S: Final = 0.01
+_PATIENT_POLLS: Final = 30
+"""After these, a client starts a process although another client has begun to start one."""
+_WAKE_S: Final = 0.5
+_STARTS: Final = 3
+_MAX_SOCKET_PATH: Final = 100
+
+_sockets: Final[WeakSet[socket.socket]] = WeakSet()
+
+
+def directory_connector(path: str) -> LocalConnector:
+    """``path`` is absolute. Nothing is opened before the first call."""
+    return LocalConnector(shared.SCHEME + path, _Directory(path).attach)
+
+
+class _Directory:
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._disk = SystemDisk()
+
+    async def attach(self, link: ClientLink) -> None:
+        link.describe_node = self._describe
+        waking = asyncio.create_task(self._keep_awake(link))
+        try:
+            connection = await self._connect()
+            await asyncio.get_running_loop().create_unix_connection(lambda: link, sock=connection)
+            await link.ended.wait()
+        except (FileExistsError, NotADirectoryError) as error:
+            raise UnusableDirectory(f"{self._path} must be a directory") from error
+        except ConnectionError as error:
+            raise Unavailable(f"the connection to {self._describe()} has ended") from error
+        except OSError as error:
+            raise UnusableDirectory(f"{self._path} cannot be used: {error}") from error
+        finally:
+            waking.cancel()
+
+    async def _connect(self) -> socket.socket:
+        """Return a connection on which the node has said that it is ready."""
+        self._disk.make_directory(self._path)
+        writes = shared.may_write(self._path)
+        if not writes:
+            self._check_readable()
+        polls = starts = 0
+        while True:
+            connection = None
+            if self._is_served():
+                name = shared.WRITERS_SOCKET if writes else shared.READERS_SOCKET
+                connection = self._dial(name)
+            elif starts == _STARTS:
+                raise Unavailable(
+                    f"the process that serves {self._path} ends as it starts: see "
+                    f"{shared.LOG_NAME} there"
+                )
+            else:
+                polls += 1
+                with ExitStack() as turn:
+                    if not writes or self._take_turn(turn) or polls > _PATIENT_POLLS:
+                        starts += 1
+                        connection = await self._start()
+            if connection is not None and await _is_greeted(connection):
+                return connection
+            await asyncio.sleep(_POLL_S)
+
+    def _check_readable(self) -> None:
+        try:
+            self._disk.open_readonly(f"{self._path}/{shared.IDENTITY_NAME}").close()
+        except FileNotFoundError as error:
+            raise UnusableDirectory(
+                f"{self._path} has no data, and this user has no permission to write to it"
+            ) from error
+
+    def _is_served(self) -> bool:
+        return self._disk.is_locked(f"{self._path}/{shared.LOCK_NAME}")
+
+    def _take_turn(self, turn: ExitStack) -> bool:
+        """This only saves work. Of several processes that are started, one gets the directory."""
+        try:
+            turn.callback(lock_file(self._path).release)
+        except OSError as error:
+            return not isinstance(error, BlockingIOError)
+        return not self._is_served()
+
+    def _dial(self, name: str) -> socket.socket | None:
+        with ExitStack() as undo, _short_path(self._path, name) as path:
+            connection = undo.enter_context(_own(socket.socket(socket.AF_UNIX)))
+            try:
+                connection.connect(path)
+            except (FileNotFoundError, ConnectionError, BlockingIOError):
+                return None
+            undo.pop_all()
+        return connection
+
+    async def _start(self) -> socket.socket:
+        """Return a connection to a new process, once that has tried to lock the directory."""
+        own, other = map(_own, socket.socketpair())
+        with other, ExitStack() as undo:
+            undo.enter_context(own)
+            # Not with asyncio, which would watch for children of the program.
+            process = subprocess.Popen(  # noqa: ASYNC220
+                [*module_command("quorumlog.local.process"), self._path],
+                stdin=other.fileno(),
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                env=module_environment(),
+                start_new_session=True,
+            )
+            undo.callback(process.wait)
+            undo.callback(process.kill)
+            while process.poll() is None:
+                await asyncio.sleep(_POLL_S)
+                process.send_signal(signal.SIGCONT)
+            undo.pop_all()
+        return own
+
+    async def _keep_awake(self, link: ClientLink) -> None:
+        """The serving process has no terminal that would resume it after SIGSTOP."""
+        while True:
+            await asyncio.sleep(_WAKE_S)
+            with suppress(OSError):
+                is_needed = (link.responses or link.streams) and self._is_served()
+                if is_needed and (serving := shared.signature(self._path)):
+                    os.killpg(serving.process_group, signal.SIGCONT)
+
+    def _describe(self) -> str:
+        found = shared.signature(self._path)
+        return f"the process that serves {self._path}" + (
+            f" (pid {found.process})" if found else ""
+        )
+
+
+async def _is_greeted(connection: socket.socket) -> bool:
+    """Otherwise the connection is closed. Raises the error with which the node has failed."""
+    decoder, loop = calls.FrameDecoder(), asyncio.get_running_loop()
+    with ExitStack() as undo, suppress(ConnectionError):
+        undo.enter_context(connection)
+        while data := await loop.sock_recv(connection, 65_536):
+            for kind, _, payload in decoder.feed(data):
+                if kind == calls.ERROR:
+                    raise calls.decode_error(payload)
+                if (kind, payload) != (calls.HELLO, calls.PROTOCOL):
+                    raise ProtocolError(
+                        "a later release serves this directory: use the same release of quorumlog "
+                        "in all of its programs"
+                    )
+                undo.pop_all()
+                return True
+    return False
+
+
+@contextmanager
+def _short_path(directory: str, name: str) -> Iterator[str]:
+    """The address of a socket has little more than 100 bytes."""
+    with ExitStack() as stack:
+        if len(os.fsencode(f"{directory}/{name}")) <= _MAX_SOCKET_PATH:
+            short = directory
+        elif os.path.isdir("/proc/self/fd"):
+            descriptor = os.open(directory, os.O_RDONLY)
+            stack.callback(os.close, descriptor)
+            short = f"/proc/self/fd/{descriptor}"
+        else:
+            from tempfile import TemporaryDirectory
+
+            short = stack.enter_context(TemporaryDirectory(dir="/tmp")) + "/d"
+            os.symlink(directory, short)
+        yield f"{short}/{name}"
+
+
+def _own(connection: socket.socket) -> socket.socket:
+    connection.setblocking(False)
+    _sockets.add(connection)
+    return connection
+
+
+def _disown_after_fork() -> None:
+    """Otherwise the calls of a parent that is killed would last as long as its child. The numbers
+    stay in use, because the objects of the parent may still close them."""
+    with suppress(OSError), open(os.devnull, "rb") as nothing:
+        for connection in _sockets:
+            if connection.fileno() >= 0:
+                os.dup2(nothing.fileno(), connection.fileno(), inheritable=False)
+    _sockets.clear()
+
+
+at_fork(after_in_child=_disown_after_fork)

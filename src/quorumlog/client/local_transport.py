@@ -1,0 +1,196 @@
+"""Implements the client's transport to a node in this process or on this machine."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from copy import copy
+from itertools import count
+from typing import Final, Generic
+
+from google.protobuf.message import Message
+
+from quorumlog.client.transport import AddressedConnector, MessageT, Stream
+from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
+from quorumlog.net import local_calls as calls
+from quorumlog.net.local_calls import Link, Messages
+
+_MAX_UNSENT_BYTES: Final = 128 * 1024 * 1024
+_LEAVE_S: Final = 4.0
+
+
+class ClientLink(Link):
+    """The calls of one connection. Until it is made, their frames wait here."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.responses: dict[int, asyncio.Future[bytes | QuorumlogError]] = {}
+        self.streams: dict[int, Messages] = {}
+        self.describe_node: Callable[[], str] = lambda: "the node"
+        self._unsent: dict[int, bytes] = {}
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        if self.transport is not None and self._unsent:
+            self.transport.write(b"".join(self._unsent.values()))
+            self._unsent.clear()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.end(Unavailable("the connection to the node has ended"))
+
+    def send(self, kind: int, call: int = 0, payload: bytes = b"") -> None:
+        if self.transport is not None:
+            super().send(kind, call, payload)
+        elif kind == calls.CANCEL:
+            self._unsent.pop(call, None)
+        else:
+            self._unsent[call] = self._unsent.get(call, b"") + calls.frame(kind, call, payload)
+
+    def arrived(self, kind: int, call: int, payload: bytes) -> None:
+        if kind == calls.ERROR:
+            self._fail(call, calls.decode_error(payload))
+        elif (response := self.responses.pop(call, None)) is not None:
+            if not response.done():
+                response.set_result(payload)
+        elif (stream := self.streams.get(call)) is not None:
+            stream.arrived(kind, payload)
+            if kind == calls.END:
+                self._fail(call, Unavailable("the stream has ended"))
+
+    def expire(self, call: int) -> None:
+        error: QuorumlogError = OutcomeUnknown(f"{self.describe_node()} has not responded")
+        if self.transport is None:
+            error = Unavailable(f"{self.describe_node()} is not ready")
+            error.is_definite = True
+        self.send(calls.CANCEL, call)
+        self._fail(call, error)
+
+    def cancel(self, call: int) -> None:
+        if self.responses.pop(call, None) or self.streams.pop(call, None):
+            self.send(calls.CANCEL, call)
+
+    def end(self, error: QuorumlogError) -> None:
+        self.fail_calls(error)
+        self.ended.set()
+
+    def fail_calls(self, error: QuorumlogError) -> None:
+        for call in [*self.responses, *self.streams]:
+            self._fail(call, copy(error))
+
+    def _fail(self, call: int, error: QuorumlogError) -> None:
+        if (response := self.responses.pop(call, None)) is not None and not response.done():
+            response.set_result(error)
+        if (stream := self.streams.pop(call, None)) is not None:
+            stream.fail(error)
+
+
+class LocalConnector(AddressedConnector):
+    """A ``Connector`` and its only ``Connection``, because all addresses lead to the same node.
+
+    Args:
+        address: as ``quorumlog.connect`` takes it.
+        attach: connects a link to the node, and returns when that connection has ended. It is
+            called at the first call, and at the first one after each end.
+    """
+
+    def __init__(self, address: str, attach: Callable[[ClientLink], Awaitable[None]]) -> None:
+        self.address = address
+        self._attach = attach
+        self._link: ClientLink | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._numbers = count(1)
+        self._is_closed = False
+
+    def connect(self, address: str) -> "LocalConnector":
+        return self
+
+    async def unary(
+        self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
+    ) -> MessageT:
+        link, call, loop = self._current(), next(self._numbers), asyncio.get_running_loop()
+        link.send(calls.UNARY, call, b"\0".join((method.encode(), request.SerializeToString())))
+        response = link.responses[call] = loop.create_future()
+        timer = loop.call_later(timeout_s, link.expire, call)
+        try:
+            outcome = await response
+        except asyncio.CancelledError:
+            link.cancel(call)
+            raise
+        finally:
+            timer.cancel()
+        if isinstance(outcome, QuorumlogError):
+            raise outcome
+        return response_type.FromString(outcome)
+
+    def stream(
+        self, method: str, response_type: type[MessageT], request: Message | None = None
+    ) -> Stream[MessageT]:
+        link, call = self._current(), next(self._numbers)
+        link.send(calls.OPEN, call, method.encode())
+        if request is not None:
+            link.send(calls.MESSAGE, call, request.SerializeToString())
+            link.send(calls.END, call)
+        return _Stream(link, call, response_type)
+
+    async def close(self) -> None:
+        """If this was the last client of its node, the node has stopped on return."""
+        self._is_closed = True
+        link, self._link = self._link, None
+        if link is None or not self._tasks:
+            return
+        link.fail_calls(Closed("this client is closed"))
+        try:
+            if link.transport is not None:
+                link.send(calls.LEAVE)
+                await asyncio.wait(self._tasks, timeout=_LEAVE_S)
+        finally:
+            for task in self._tasks:
+                task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+
+    def _current(self) -> ClientLink:
+        if self._is_closed:
+            raise Unavailable("this connection is closed")
+        link = self._link
+        if link is None or link.ended.is_set():
+            link = self._link = ClientLink()
+            task = asyncio.create_task(self._run(link), name=f"connection to {self.address}")
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        elif link.transport and link.transport.get_write_buffer_size() > _MAX_UNSENT_BYTES:
+            refusal = Overloaded(f"{link.describe_node()} does not read its requests")
+            refusal.is_definite = True
+            raise refusal
+        return link
+
+    async def _run(self, link: ClientLink) -> None:
+        try:
+            await self._attach(link)
+        except QuorumlogError as error:
+            if link.transport is None:
+                if isinstance(error, Unavailable):
+                    error.is_definite = True
+                else:
+                    error._prevents_connection = True
+                link.end(error)
+        finally:
+            link.abort()
+            link.connection_lost(None)
+
+
+class _Stream(Generic[MessageT]):
+    def __init__(self, link: ClientLink, call: int, response_type: type[MessageT]) -> None:
+        self._link = link
+        self._call = call
+        self._decode = response_type.FromString
+        self._messages = link.streams[call] = Messages(link, call)
+
+    async def send(self, request: Message) -> None:
+        await self._messages.send(request.SerializeToString())
+
+    async def receive(self) -> MessageT | None:
+        encoded = await self._messages.receive()
+        return None if encoded is None else self._decode(encoded)
+
+    def cancel(self) -> None:
+        self._link.cancel(self._call)
+        self._messages.cancel()

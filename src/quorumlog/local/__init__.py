@@ -1,0 +1,1 @@
+"""``quorumlog.connect``, and the node without a network behind ``memory:`` and ``file:``."""

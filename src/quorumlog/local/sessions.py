@@ -1,0 +1,141 @@
+"""The node's side of a connection of ``net/local_calls.py``."""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from quorumlog.api.methods import Method
+from quorumlog.broker.access.callers import LOCAL_CALLER
+from quorumlog.errors import (
+    NodeTooOld,
+    OutcomeUnknown,
+    Overloaded,
+    PermissionDenied,
+    ProtocolError,
+    QuorumlogError,
+)
+from quorumlog.net import local_calls as calls
+from quorumlog.net.local_calls import Link, Messages
+from quorumlog.runtime.logger import error_text, get_logger
+
+_log = get_logger(__name__)
+
+MAX_CALLS: Final = 100_000
+"""That one client has open."""
+
+READING: Final = frozenset(
+    f"/quorumlog.{service}/{name}"
+    for service, names in {
+        "v1.Log": "Fetch Consume Tail ConsumeSelected ListOffsets GetNotes ReadKey ListKeys",
+        "v1.Admin": "DescribeTopic ListTopics GetMetadata Status CanStop",
+        "tables.v1.Tables": "Get GetStream List History Watch ReadLock ListLocks",
+        "permissions.v1.Permissions": "WhoAmI",
+    }.items()
+    for name in names.split()
+)
+"""The methods that a user without write permission may call."""
+
+
+class Session(Link):
+    """Runs a task for each call of one client.
+
+    Args:
+        on_leave: called when the client says that it leaves, and when its connection ends. It has
+            to close the connection.
+    """
+
+    def __init__(
+        self,
+        methods: Mapping[str, Method],
+        on_leave: Callable[["Session"], None] = Link.abort,
+        *,
+        may_write: bool = True,
+    ) -> None:
+        super().__init__()
+        self._methods = methods
+        self._on_leave = on_leave
+        self._may_write = may_write
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._streams: dict[int, Messages] = {}
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._leave()
+
+    def pause_writing(self) -> None:
+        """A client that reads no responses must not be able to ask for more."""
+        if self.transport is not None:
+            self.transport.pause_reading()
+
+    def resume_writing(self) -> None:
+        if self.transport is not None and not self.transport.is_closing():
+            self.transport.resume_reading()
+
+    def arrived(self, kind: int, call: int, payload: bytes) -> None:
+        if self.ended.is_set():
+            return
+        if kind in (calls.UNARY, calls.OPEN):
+            if call in self._tasks:
+                raise ProtocolError(f"call {call} is open already")
+            if kind == calls.OPEN:
+                self._streams[call] = Messages(self, call)
+            self._tasks[call] = asyncio.create_task(self._serve(call, payload))
+        elif kind == calls.CANCEL:
+            if (task := self._tasks.get(call)) is not None:
+                task.add_done_callback(lambda _: self._forget(call))  # it may not have begun
+                task.cancel()
+        elif kind == calls.LEAVE:
+            self._leave()
+        elif (stream := self._streams.get(call)) is not None:
+            stream.arrived(kind, payload)
+
+    async def end_calls(self) -> None:
+        """Cancel all calls, and accept no others."""
+        self._leave()
+        if self._tasks:
+            await asyncio.wait(self._tasks.values())
+
+    def _leave(self) -> None:
+        if not self.ended.is_set():
+            self.ended.set()
+            for task in self._tasks.values():
+                task.cancel()
+            self._on_leave(self)
+
+    async def _serve(self, call: int, payload: bytes) -> None:
+        name, _, request = payload.partition(b"\0")
+        path, stream = name[:200].decode(errors="replace"), self._streams.get(call)
+        try:
+            method = self._method(path, is_stream=stream is not None)
+            if stream is None:
+                self.send(calls.MESSAGE, call, await method.unary(request, LOCAL_CALLER))
+            else:
+                await method.stream(stream.receive, stream.send, LOCAL_CALLER)
+                self.send(calls.END, call)
+        except QuorumlogError as error:
+            self.send(calls.ERROR, call, calls.encode_error(error))
+        except Exception as error:
+            _log.error("call_failed", method=path, error=error_text(error), exc_info=error)
+            unknown = OutcomeUnknown(f"{path} failed with {error_text(error)}")
+            self.send(calls.ERROR, call, calls.encode_error(unknown))
+        finally:
+            self._forget(call)
+
+    def _forget(self, call: int) -> None:
+        self._tasks.pop(call, None)
+        self._streams.pop(call, None)
+
+    def _method(self, path: str, *, is_stream: bool) -> Method:
+        method = self._methods.get(path)
+        if method is None or method.is_stream != is_stream:
+            raise NodeTooOld(
+                f"the process that serves this directory lacks the call {path}: end it with "
+                "`kill`, and the next one runs the installed release"
+            )
+        if not (self._may_write or path in READING):
+            raise PermissionDenied(
+                f"{path.rpartition('/')[2]} needs write permission for the directory and its "
+                "files, and this user can only read them"
+            )
+        if len(self._tasks) > MAX_CALLS:
+            raise Overloaded(f"a client may have {MAX_CALLS} open calls")
+        return method

@@ -1,0 +1,90 @@
+"""Lets a node open a directory that its user cannot write to, while no other node has it."""
+
+import os
+import shutil
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from functools import partial
+from tempfile import TemporaryDirectory
+
+from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
+from quorumlog.log.key_index.store import KeyStore, MemoryKeyStore
+from quorumlog.node.storage import LOCK_NAME
+from quorumlog.protocol import shared_directory as shared
+from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
+from quorumlog.runtime.memory_disk import MemoryDisk
+from quorumlog.runtime.system import SystemDisk
+from quorumlog.types import METADATA_GROUP, GroupId
+
+
+class UnchangedDirectory:
+    """What recovery and elections write stays in memory. It also implements ``KeyStores``, with
+    temporary copies of the key indexes.
+
+    It takes no lock, so a reader never holds up a writer. Instead, what was read counts only if
+    :meth:`has_changed` is False afterwards.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._real = SystemDisk()
+        self._synced: set[str] = set()
+        self._stamp = self._present_stamp()
+        self._copies: TemporaryDirectory[str] | None = None
+
+    def disk(self) -> MemoryDisk:
+        disk, directories = MemoryDisk(), [self._path]
+        for directory in directories:
+            disk.make_directory(directory)
+            for entry in list(os.scandir(directory)):
+                if entry.is_file():
+                    read = partial(self._read, entry.path)
+                    disk.add_copy(entry.path, entry.stat().st_size, read)
+                elif entry.is_dir() and (directory != self._path or entry.name == "groups"):
+                    directories.append(entry.path)
+        return disk
+
+    def has_changed(self) -> bool:
+        """Whether a node has the directory, or has had it since this object was created."""
+        is_open = self._real.is_locked(f"{self._path}/{LOCK_NAME}")
+        return is_open or self._present_stamp() != self._stamp
+
+    def _present_stamp(self) -> bytes:
+        """Each start of a node raises the term of the metadata."""
+        try:
+            identity = self._read(f"{self._path}/{shared.IDENTITY_NAME}", 0, 1 << 14)
+            term = f"{self._path}/groups/{METADATA_GROUP}/{HARD_STATE_NAME}"
+            return identity + self._read(term, 0, 1 << 14)
+        except FileNotFoundError:
+            return b""
+
+    def _read(self, path: str, position: int, size_bytes: int) -> bytes:
+        with closing(self._real.open_readonly(path)) as file:
+            if path not in self._synced:
+                # A killed node may have left records that a power failure would still take back.
+                with suppress(OSError):  # such as on a read-only medium
+                    file.sync()
+                self._synced.add(path)
+            return file.read_at(position, size_bytes)
+
+    def open(self, group: GroupId) -> KeyStore:
+        original = SqliteKeyStores(f"{self._path}/{KEY_INDEXES}").path_of(group)
+        try:
+            self._copies = self._copies or TemporaryDirectory(prefix="quorumlog-")
+            copies = SqliteKeyStores(self._copies.name)
+            for suffix in ("", "-wal"):
+                with suppress(FileNotFoundError):
+                    shutil.copyfile(f"{original}{suffix}", f"{copies.path_of(group)}{suffix}")
+        except OSError:
+            return MemoryKeyStore()  # the node builds it from the log
+        return copies.open(group)
+
+    def stored(self) -> Sequence[GroupId]:
+        return ()
+
+    def remove(self, group: GroupId) -> None:
+        """All copies are removed by :meth:`close`."""
+
+    def close(self) -> None:
+        if self._copies is not None:
+            shutil.rmtree(self._copies.name, ignore_errors=True)

@@ -1,0 +1,192 @@
+"""The parts of a node that need no network: its replicas, its controller and its broker."""
+
+import gc
+import random
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from quorumlog.broker.broker import Broker
+from quorumlog.broker.controller import Controller
+from quorumlog.broker.metadata.capacity import PartitionCapacity
+from quorumlog.broker.peer_calls import PeerCalls
+from quorumlog.broker.reconcilers.key_indexes import KeyStores
+from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
+from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.errors import InvariantViolation, QuorumlogError
+from quorumlog.log.config import LogConfig
+from quorumlog.node.config import NodeConfig
+from quorumlog.node.storage import DataDirectory
+from quorumlog.ports import Clock, Disk, Membership, PeerTransport, Worker
+from quorumlog.protocol.releases import Level
+from quorumlog.protocol.topic_config import UNSET, TopicConfig
+from quorumlog.replication.config import ReplicationConfig
+from quorumlog.replication.core.config import RaftConfig
+from quorumlog.replication.core.ready import Event
+from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
+from quorumlog.replication.replica import Replica
+from quorumlog.runtime.logger import error_text, get_logger
+from quorumlog.runtime.system import ThreadWorker, has_free_descriptor
+
+if TYPE_CHECKING:
+    from quorumlog.log.key_ring import KeyRing
+
+_log = get_logger(__name__)
+
+_DISK_THREADS: Final = 16
+"""Maximum number of partitions that flush at the same time. With a fast disk, few threads are
+busy."""
+_IDLE_AFTER_S: Final = 5.0
+_ALLOCATIONS_PER_COLLECTION: Final = 10_000
+
+
+class Workers(NamedTuple):
+    disk: Worker
+    hard_state: Worker
+    key_index: Worker
+    compaction: Worker
+
+
+def new_threads() -> list[ThreadWorker]:
+    """One for each of :class:`Workers`."""
+    return [ThreadWorker(threads) for threads in (_DISK_THREADS, HARD_STATE_THREADS, 1, 1)]
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """What a node runs on."""
+
+    disk: Disk
+    clock: Clock
+    workers: Workers
+    key_stores: KeyStores
+    rng: random.Random
+    capacity: PartitionCapacity | None = None
+
+
+class NodeCore:
+    """Creates the parts, which ``stack`` closes. ``controller.start`` opens the logs."""
+
+    def __init__(
+        self,
+        stack: AsyncExitStack,
+        config: NodeConfig,
+        machine: Machine,
+        data: DataDirectory,
+        *,
+        keys: "KeyRing | None",
+        replication: ReplicationConfig,
+        transport: PeerTransport,
+        membership: Membership,
+        calls: PeerCalls,
+        on_event: Callable[[Replica, Event], None],
+        on_failure: Callable[[BaseException], None],
+        require_level: Callable[[Level], Awaitable[None]],
+    ) -> None:
+        self._config, self._machine, self._keys = config, machine, keys
+        node_id, workers = data.identity.node_id, machine.workers
+        self.host = GroupHost(
+            node_id=node_id,
+            directory=data.groups,
+            disk=machine.disk,
+            clock=machine.clock,
+            worker=workers.disk,
+            transport=transport,
+            rng=machine.rng,
+            config=replication,
+            events=on_event,
+            hard_state_worker=workers.hard_state,
+        )
+        stack.push_async_callback(self.host.close)
+        self.controller = Controller(
+            node_id=node_id,
+            host=self.host,
+            membership=membership,
+            calls=calls,
+            log_config=self._log_config,
+            clock=machine.clock,
+            retention=RetentionConfig(
+                interval_s=config.retention_interval_ms / 1000,
+                max_lag_s=config.retention_max_lag_ms / 1000,
+                compaction_bytes_s=config.compaction_bytes_s,
+            ),
+            balance=BalanceConfig(settle_s=config.leader_return_ms / 1000),
+            on_failure=on_failure,
+            capacity=machine.capacity,
+            can_accept=has_free_descriptor,
+            require_level=require_level,
+            key_stores=machine.key_stores,
+            index_worker=workers.key_index,
+            compaction_worker=workers.compaction,
+        )
+        stack.push_async_callback(self.controller.close)
+        self.broker = Broker(
+            node_id=node_id, host=self.host, controller=self.controller, membership=membership
+        )
+
+    def scrub(self, stack: AsyncExitStack) -> None:
+        """Check the logs for corruption until ``stack`` is closed."""
+        # Here, because a node that serves one command never gets this far.
+        from quorumlog.node.scrubbing import Scrubbing
+
+        scrubbing = Scrubbing(
+            lambda: {group: replica.log for group, replica in self.host.replicas.items()},
+            self._machine.disk,
+            self._machine.clock,
+            self._config.scrub_bytes_s,
+            on_damage=self.host.report_damage,
+        )
+        stack.push_async_callback(scrubbing.close)
+
+    def _log_config(self, topic: TopicConfig) -> LogConfig:
+        has_own_size = topic.segment_bytes != UNSET
+        return LogConfig(
+            segment_bytes=topic.segment_bytes if has_own_size else self._config.segment_bytes,
+            fsync=topic.fsync,
+            fsync_interval_s=self._config.fsync_interval_ms / 1000,
+            keys=self._keys,
+        )
+
+
+def replication_config(config: NodeConfig) -> ReplicationConfig:
+    return ReplicationConfig(
+        raft=RaftConfig(
+            election_timeout_s=config.election_timeout_ms / 1000,
+            heartbeat_s=config.heartbeat_ms / 1000,
+        ),
+        reserve_bytes=config.disk_reserve_bytes,
+        idle_after_s=_IDLE_AFTER_S,
+    )
+
+
+def load_keys(config: NodeConfig) -> "KeyRing | None":
+    """This blocks. Raises ConfigError."""
+    if not config.keys:
+        return None
+    from quorumlog.log.cipher import check_library
+    from quorumlog.log.key_ring import KeyRing
+
+    keys = KeyRing.load(config.keys)
+    check_library()
+    return keys
+
+
+def failure_of(error: BaseException) -> QuorumlogError:
+    """Log that the node cannot continue after ``error``, and return the error for its user."""
+    is_bug = isinstance(error, InvariantViolation) or not isinstance(error, QuorumlogError)
+    _log.error("node_failed", error=str(error), exc_info=error if is_bug else None)
+    if isinstance(error, QuorumlogError):
+        return error
+    failure = InvariantViolation(f"this node cannot continue after {error_text(error)}: restart it")
+    failure.__cause__ = error
+    return failure
+
+
+def tune_garbage_collector() -> None:
+    """Keep the pauses of the collector short and rare. Only a node that owns its process does this.
+
+    Modules and the parts of the node live as long as the process, and requests leave few cycles.
+    """
+    gc.freeze()
+    gc.set_threshold(_ALLOCATIONS_PER_COLLECTION)
