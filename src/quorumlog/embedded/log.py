@@ -20,7 +20,14 @@ from quorumlog.embedded.directory import IN_MEMORY, lock_directory, unusable
 from quorumlog.embedded.options import Options
 from quorumlog.embedded.reading import Cursor, backward, checked_range
 from quorumlog.embedded.values import Drafter
-from quorumlog.errors import Closed, ConfigError, InvalidArgument, OffsetOutOfRange, WrongContext
+from quorumlog.errors import (
+    Closed,
+    ConfigError,
+    InvalidArgument,
+    OffsetOutOfRange,
+    TimedOut,
+    WrongContext,
+)
 from quorumlog.log.batch import Draft
 from quorumlog.log.config import FSYNC_ALWAYS, FSYNC_INTERVAL, MIN_SEGMENT_BYTES, LogConfig
 from quorumlog.log.disk_errors import is_interruption
@@ -629,12 +636,12 @@ class EmbeddedLog:
 
         Raises:
             LogFenced: the log was fenced first.
-            TimeoutError: this took longer than ``timeout_s``.
+            TimedOut: this took longer than ``timeout_s``.
         """
         if not self._commits.wait_beyond(
             offset, lambda: self._is_closed or self._log.is_fenced or is_stopped(), timeout_s
         ):
-            raise TimeoutError(f"the log has no record at offset {offset} after {timeout_s} s")
+            raise TimedOut(f"the log has no record at offset {offset} after {timeout_s} s")
         if self._is_closed or is_stopped():
             return False
         self._log.check_usable()

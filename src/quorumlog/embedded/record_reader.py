@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from quorumlog.embedded.keyed import KeyedLog
 from quorumlog.embedded.reading import take_page
 from quorumlog.embedded.watches import Watch, Watches
-from quorumlog.errors import Closed, IndexOutOfRange, OffsetOutOfRange
+from quorumlog.errors import Closed, IndexOutOfRange, OffsetOutOfRange, TimedOut
 from quorumlog.log.batch import Kind
 from quorumlog.log.compression import first_batches
 from quorumlog.log.key_index.reading import decode_versioned
@@ -123,7 +123,7 @@ class RecordReader:
         Args:
             limit: returns the end of the log.
             wait_beyond: waits until the log has the record at an offset. Returns False if the log
-                is closed or the function is true after a call of ``wake``. Raises TimeoutError
+                is closed or the function is true after a call of ``wake``. Raises TimedOut
                 after the given number of seconds.
         """
         self._chunks = chunks
@@ -157,7 +157,7 @@ class RecordReader:
         that the log was closed.
 
         Raises:
-            TimeoutError: the log had no new records for ``timeout_s``.
+            TimedOut: the log had no new records for ``timeout_s``.
             OffsetOutOfRange: the next records were deleted.
             Corrupt, StorageError, LogFenced, Closed
         """
@@ -200,7 +200,7 @@ class RecordReader:
                 if not self._wait(remaining_s):
                     return ()
             elif remaining_s == 0:
-                raise TimeoutError(f"the log had no such record for {timeout_s} s")
+                raise TimedOut(f"the log had no such record for {timeout_s} s")
             else:
                 self._woken.wait(remaining_s)
 

@@ -7,7 +7,7 @@ from datetime import datetime
 from functools import partial
 from types import TracebackType
 
-from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange
+from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
 from quorumlog.eventstore.aio_subscription import AsyncSubscription
 from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
@@ -195,14 +195,17 @@ class AsyncEventStore:
         """The first event that :meth:`subscribe` would return. Waits for it if necessary.
 
         Raises:
-            TimeoutError: there was none within ``timeout_s``.
+            TimedOut: there was none within ``timeout_s``.
             Closed: the store was closed.
         """
         subscription = self.subscribe(start, stream=stream, types=types, prefix=prefix)
-        async with asyncio.timeout(argument(timeout_s)), subscription:
-            async for item in subscription:
-                if isinstance(item, Event):
-                    return item
+        try:
+            async with asyncio.timeout(argument(timeout_s)), subscription:
+                async for item in subscription:
+                    if isinstance(item, Event):
+                        return item
+        except TimeoutError:
+            raise TimedOut(f"no such event was appended within {timeout_s} seconds") from None
         raise Closed("the event store was closed")
 
     async def list_streams(self, prefix: str = "") -> AsyncIterator[str]:

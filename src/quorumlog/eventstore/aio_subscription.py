@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
 
-from quorumlog.errors import Closed
+from quorumlog.errors import Closed, TimedOut
 from quorumlog.eventstore.inbox import Inbox, Item
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import AsyncRecordReader
@@ -47,7 +47,7 @@ class AsyncSubscription:
         until there is one. Empty: the subscription has ended.
 
         Raises:
-            TimeoutError: there were no such events for ``timeout_s``. The next call continues to
+            TimedOut: there were no such events for ``timeout_s``. The next call continues to
                 wait.
         """
         return (await self._filled(argument(timeout_s))).take_all()
@@ -63,7 +63,7 @@ class AsyncSubscription:
                     break
                 except TimeoutError:
                     inbox.skip_to(reader.offset)
-                    raise
+                    raise TimedOut(f"no such event was appended for {timeout_s} s") from None
                 if not inbox.add_records(records, reader.offset):
                     break
             inbox.add_events(await self._events_of(inbox.records))

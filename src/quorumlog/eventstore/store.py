@@ -7,7 +7,7 @@ from itertools import islice
 from threading import Timer
 from types import TracebackType
 
-from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange
+from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
 from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
@@ -200,7 +200,7 @@ class EventStore:
         """The first event that :meth:`subscribe` would return. Waits for it if necessary.
 
         Raises:
-            TimeoutError: there was none within ``timeout_s``.
+            TimedOut: there was none within ``timeout_s``.
             Closed: the store was closed.
         """
         with self.subscribe(start, stream=stream, types=types, prefix=prefix) as found:
@@ -216,7 +216,7 @@ class EventStore:
                 if timer is not None:
                     timer.cancel()
         if found.is_stopped:
-            raise TimeoutError(f"no such event was appended within {timeout_s} seconds")
+            raise TimedOut(f"no such event was appended within {timeout_s} seconds")
         raise Closed("the event store was closed")
 
     def list_streams(self, prefix: str = "") -> Iterator[str]:

@@ -42,7 +42,7 @@ class Subscription:
         until there is one. Empty: the subscription has ended.
 
         Raises:
-            TimeoutError: there were no such events for ``timeout_s``. The next call continues to
+            TimedOut: there were no such events for ``timeout_s``. The next call continues to
                 wait.
         """
         self._fill(argument(timeout_s))

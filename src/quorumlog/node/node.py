@@ -33,6 +33,7 @@ from quorumlog.errors import (
     NodeRemoved,
     QuorumlogError,
     StorageError,
+    TimedOut,
 )
 from quorumlog.log.paths import parent_of
 from quorumlog.net.http_server.messages import HttpLimits
@@ -361,7 +362,7 @@ class Node:
         """Wait until the node has joined its cluster and is ready for clients.
 
         Raises:
-            TimeoutError: not ready within ``timeout_s``. The message has the reason.
+            TimedOut: not ready within ``timeout_s``. The message has the reason.
             Closed: the node was not started, or was closed meanwhile.
             QuorumlogError: the node has failed, see ``failure``.
         """
@@ -384,7 +385,7 @@ class Node:
                     "the cluster's metadata has no leader: check that a majority of the voters "
                     "is up"
                 )
-            raise TimeoutError(f"not ready within {timeout_s} s: {missing}")
+            raise TimedOut(f"not ready within {timeout_s} s: {missing}")
         if self.failure is not None:
             raise self.failure
         self._lifecycle.check()

@@ -80,7 +80,7 @@ class ProjectionRunner(RunnerBase[EventStore]):
             events: the result of an append, an event, or the position of one.
 
         Raises:
-            TimeoutError: this took longer than ``timeout_s``.
+            TimedOut: this took longer than ``timeout_s``.
             ProjectionFailed, ProjectionReplaced: the runner has ended for this reason.
             Closed: the runner was stopped, or is not started.
         """

@@ -4,7 +4,7 @@ import asyncio
 from concurrent.futures import Future
 from typing import Any, Generic, TypeVar
 
-from quorumlog.errors import Closed
+from quorumlog.errors import Closed, TimedOut
 from quorumlog.eventstore.models import AppendedEvents, Event
 from quorumlog.projections.database_source import database_source
 from quorumlog.projections.progress import Progress, end_of
@@ -93,9 +93,9 @@ class RunnerBase(Generic[Store]):
         except TimeoutError:
             raise self._timeout(events, timeout_s) from None
 
-    def _timeout(self, events: Applied, timeout_s: float | None) -> TimeoutError:
+    def _timeout(self, events: Applied, timeout_s: float | None) -> TimedOut:
         progress = self.progress
-        return TimeoutError(
+        return TimedOut(
             f"the read model does not contain position {end_of(events) - 1} after {timeout_s} s: "
             f"the next one is {progress.position}, the runner is {progress.state}, and its last "
             f"error is {progress.error!r}"

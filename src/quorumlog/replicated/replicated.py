@@ -14,7 +14,7 @@ from quorumlog.api.peer_calls import GrpcPeerCalls
 from quorumlog.api.peers import GrpcPeers
 from quorumlog.broker.reconcilers.reachability import Peer, Reachability
 from quorumlog.client.arguments import checks_arguments
-from quorumlog.errors import ConfigError, NodeRemoved, QuorumlogError, Unavailable
+from quorumlog.errors import ConfigError, NodeRemoved, QuorumlogError, TimedOut, Unavailable
 from quorumlog.net.addresses import parse_address
 from quorumlog.net.channels import check_grpc, listen_at
 from quorumlog.net.tcp_streams.listener import StreamListener
@@ -266,7 +266,7 @@ class Replicated:
         acknowledged before.
 
         Raises:
-            TimeoutError: not ready within ``timeout_s``. The message has the reason.
+            TimedOut: not ready within ``timeout_s``. The message has the reason.
             Closed: the group was not started, or was closed meanwhile.
             QuorumlogError: this node has failed, see ``failure``.
         """
@@ -280,9 +280,7 @@ class Replicated:
                         return
                     await asyncio.sleep(_READY_POLL_S)
         except TimeoutError:
-            raise TimeoutError(
-                f"not ready within {timeout_s} s: {self._readiness_problem()}"
-            ) from None
+            raise TimedOut(f"not ready within {timeout_s} s: {self._readiness_problem()}") from None
 
     def _readiness_problem(self) -> str:
         try:

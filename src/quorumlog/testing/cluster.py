@@ -12,7 +12,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from quorumlog.errors import ConfigError
+from quorumlog.errors import ConfigError, TimedOut
 from quorumlog.runtime.cancellation import finish
 from quorumlog.scalars import argument
 from quorumlog.testing.messages import Requester, Routes
@@ -217,7 +217,7 @@ class Cluster:
         """Return the node that leads a partition.
 
         Waits until there is a leader that runs and reaches a majority of the replicas. So after a
-        leader has failed, this returns its successor. Raises ``TimeoutError``.
+        leader has failed, this returns its successor. Raises ``TimedOut``.
         """
         deadline_s = time.monotonic() + argument(timeout_s)
         while True:
@@ -233,7 +233,7 @@ class Cluster:
             if terms:
                 return max(terms, key=terms.__getitem__)
             if time.monotonic() > deadline_s:
-                raise TimeoutError(f"{topic}/{partition} has no leader after {timeout_s:g} s")
+                raise TimedOut(f"{topic}/{partition} has no leader after {timeout_s:g} s")
             time.sleep(_POLL_S)
 
     def _reaches_majority(self, node: ClusterNode, replicas: Sequence[str]) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from quorumlog.errors import TimedOut
 from quorumlog.scalars import argument
 from quorumlog.testing.messages import Routes, receive
 from quorumlog.testing.processes import Process
@@ -87,7 +88,7 @@ class ClusterNode:
         """Stop the node as SIGTERM does: it transfers its leaderships and informs the other nodes.
 
         Does nothing if it is stopped. After ``timeout_s``, the node is killed, and this raises
-        ``TimeoutError``.
+        ``TimedOut``.
         """
         if self._process is None:
             return
@@ -102,7 +103,7 @@ class ClusterNode:
         """Start the node with the data that it has, and stop it first if it runs. Returns when it
         accepts connections.
 
-        Raises ``NodeFailed`` if it cannot start, and ``TimeoutError``.
+        Raises ``NodeFailed`` if it cannot start, and ``TimedOut``.
         """
         self.stop(timeout_s)
         self.launch()
@@ -111,7 +112,7 @@ class ClusterNode:
     def wait_ready(self, timeout_s: float = TIMEOUT_S) -> None:
         """Wait until the node has joined its cluster, which needs a majority of the nodes.
 
-        Raises ``NodeFailed`` if it does not run, and ``TimeoutError``.
+        Raises ``NodeFailed`` if it does not run, and ``TimedOut``.
         """
         self._wait_until(lambda: self._is_ready, timeout_s, "is not ready")
 
@@ -143,7 +144,7 @@ class ClusterNode:
                 try:
                     report = receive(connection)
                 except TimeoutError:
-                    raise TimeoutError(
+                    raise TimedOut(
                         f"{self.name} {problem} after {timeout_s:g} s:\n{self.last_output()}"
                     ) from None
                 if report == "ready":

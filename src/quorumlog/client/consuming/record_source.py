@@ -9,7 +9,7 @@ from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.consuming.head_start import HeadStart
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.errors import UndecodableValue, WrongContext
+from quorumlog.errors import TimedOut, UndecodableValue, WrongContext
 from quorumlog.types import V
 
 
@@ -62,15 +62,18 @@ class RecordSource(ABC, Generic[V]):
         """Return the next batch, or None at the end. A cancelled call loses no records.
 
         Raises:
-            TimeoutError: no batch arrived within ``timeout_s``. The next call continues to wait.
+            TimedOut: no batch arrived within ``timeout_s``. The next call continues to wait.
         """
         current, self._current = self._current, None
         if current is not None:
             self.confirm(current.batch)
             if not current.is_finished:
                 return current.take_rest()
-        async with asyncio.timeout(timeout_s):
-            batch = await self.take_batch()
+        try:
+            async with asyncio.timeout(timeout_s):
+                batch = await self.take_batch()
+        except TimeoutError:
+            raise TimedOut(f"no record arrived within {timeout_s} s") from None
         if batch is not None:
             self.confirm(batch)
         return batch
