@@ -22,6 +22,7 @@ from quorumlog.errors import InvalidArgument, InvalidBatch, RecordTooLarge
 from quorumlog.log.batch import CODEC_NONE, MAX_BODY_BYTES, SPARSE, BatchHeader
 from quorumlog.log.compression import decompress
 from quorumlog.log.record_cut import KEY_TAG, RECORD_TAG, VALUE_TAG, Unusual, cut_field, cut_record
+from quorumlog.scalars import as_bytes
 from quorumlog.types import (
     MAX_RECORD_BYTES,
     NO_HEADERS,
@@ -80,7 +81,10 @@ def record_data(record: RecordLike) -> RecordData:
         return RecordData(bytes(record))
     if isinstance(record, tuple) and len(record) == 2:
         key, value = record
-        return RecordData(_bytes_or_none(value), _bytes_or_none(key))
+        return RecordData(
+            _bytes_or_none(value),
+            key if key is None or type(key) is bytes else as_bytes("a key", key),
+        )
     raise InvalidArgument(
         f"a record must be bytes, a tuple (key, value) or a RecordData, not {type(record).__name__}"
     )
@@ -104,7 +108,7 @@ def encode_record(record: RecordData, limit_bytes: int = MAX_RECORD_BYTES) -> by
 def encode_fields(
     value: object,
     key: object,
-    headers: Mapping[str, bytes] | None,
+    headers: Mapping[str, bytes | str] | None,
     limit_bytes: int = MAX_RECORD_BYTES,
 ) -> bytes:
     """As :func:`encode_record`, without a RecordData, which takes longer to create than a value to
@@ -116,7 +120,7 @@ def encode_fields(
     try:
         if key is not None:
             if type(key) is not bytes:
-                key = _as_bytes(key)
+                key = as_bytes("a key", key)
             parts += b"\x0a", _varint(len(key)), key
             size_bytes += len(key)
         if value is not None:
@@ -126,7 +130,7 @@ def encode_fields(
             size_bytes += len(value)
         if headers:
             for name, content in headers.items():
-                raw = content if type(content) is bytes else _as_bytes(content)
+                raw = content if type(content) is bytes else as_bytes("a header value", content)
                 shape = name, len(raw)
                 prefix, header_bytes = _HEADER_PREFIXES.get(shape) or _header_prefix(*shape)
                 parts += prefix, raw
@@ -134,7 +138,7 @@ def encode_fields(
         encoded = b"".join(parts)
     except (TypeError, AttributeError, UnicodeEncodeError) as error:
         raise InvalidArgument(
-            f"key and value must be bytes or None, and headers must map str to bytes: {error}"
+            f"a value must be bytes or None, and headers must map str to bytes or str: {error}"
         ) from error
     if size_bytes > limit_bytes:
         raise RecordTooLarge(size_bytes, limit_bytes)

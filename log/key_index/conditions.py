@@ -5,7 +5,7 @@ from operator import index
 from typing import TypeVar
 
 from quorumlog.errors import ConditionFailed, FailedOffset, InvalidArgument, WrongExpectedOffset
-from quorumlog.scalars import argument
+from quorumlog.scalars import argument, as_bytes
 from quorumlog.types import MAX_VERSION, ExpectedVersions, KeyState
 
 T = TypeVar("T")
@@ -47,13 +47,13 @@ def checked_versions(expected: object) -> ExpectedVersions:
         raise InvalidArgument(
             f"expected must map keys to versions, not be a {type(expected).__name__}"
         )
-    return {_key(key): _version(version) for key, version in expected.items()}
-
-
-def _key(key: object) -> bytes:
-    if isinstance(key, bytes):
-        return key
-    raise InvalidArgument(f"the keys in expected must be bytes, not {type(key).__name__}")
+    checked = {
+        as_bytes("the keys in expected", key): _version(version)
+        for key, version in expected.items()
+    }
+    if len(checked) < len(expected):
+        raise InvalidArgument("expected has the same key as str and as bytes: remove one of them")
+    return checked
 
 
 def _version(version: object) -> int | KeyState:

@@ -3,14 +3,14 @@
 import json
 import re
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Generic
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.read_back import Misfit, cause_of, check_read_back, field_name
 from quorumlog.runtime import callables
 from quorumlog.scalars import builtin
-from quorumlog.types import V
+from quorumlog.types import RecordData, RecordLike, V
 
 
 @dataclass(frozen=True)
@@ -63,6 +63,23 @@ def encoded(codec: Codec[V], value: V | None) -> bytes | None:
                 "Change the value or the codec, or create the codec with verify=False"
             ) from error
     return data
+
+
+def encoded_item(codec: Codec[V], item: Any) -> RecordLike:
+    """Encode the value of a ``ValueItem``. Raises InvalidArgument."""
+    if isinstance(item, RecordData):
+        return replace(item, value=encoded(codec, item.value))
+    if isinstance(item, tuple) and len(item) == 2:
+        key, value = item
+        if type(item) is not tuple and isinstance(key, str):
+            raise InvalidArgument(
+                f"a {type(item).__name__} could be a value or (key, value): pass a RecordData"
+            )
+        return key, encoded(codec, value)
+    value = encoded(codec, item)
+    if value is None:
+        raise InvalidArgument("a record without a value is (key, None) or RecordData(None)")
+    return value
 
 
 def is_verified(codec: Codec[Any]) -> bool:

@@ -19,7 +19,7 @@
     ├── PermissionDenied           has the principal, the operation and the resource
     │   └── Unauthenticated        the caller has no valid token or certificate
     ├── UnsafeChange               the change could lose records or a majority
-    ├── UndecodableValue           a consumer's codec cannot decode a record: has the record
+    ├── UndecodableValue           a codec cannot decode a record: has the record
     ├── UndecodableEvent           the data of an event does not fit the class of its type
     ├── UnknownEventType           no class is registered for the type of an event
     ├── OffsetOutOfRange           has the offset and the range that can be read
@@ -325,25 +325,25 @@ class UnsafeChange(QuorumlogError):
 
 
 class UndecodableValue(QuorumlogError, ValueError):
-    """The codec of a consumer cannot decode the value of ``record``, which has the bytes.
+    """A codec cannot decode the value of ``record``, which has the bytes.
 
     The position of the consumer is after this record, so iterating continues with the next one.
+    So does a read of an embedded log, whose records have no ``topic`` and ``partition``.
     """
 
     reason = "UNDECODABLE_VALUE"
 
-    def __init__(self, record: "LocatedRecord", cause: str) -> None:
+    def __init__(self, record: Any, cause: str) -> None:
         """``cause`` is the name of the codec's exception. Its text may contain the value."""
-        super().__init__(
-            f"the codec cannot decode the value at offset {record.offset} in partition "
-            f"{record.partition} of topic {record.topic!r}: {cause}"
-        )
-        self.record = record
+        where = f"offset {record.offset}"
+        if hasattr(record, "topic"):
+            where += f" in partition {record.partition} of topic {record.topic!r}"
+        super().__init__(f"the codec cannot decode the value at {where}: {cause}")
+        self.record: LocatedRecord = record
 
     def details(self) -> dict[str, str]:
-        record = self.record
-        where = {"partition": str(record.partition), "offset": str(record.offset)}
-        return {"topic": record.topic, **where}
+        names = [name for name in ("topic", "partition", "offset") if hasattr(self.record, name)]
+        return {name: str(getattr(self.record, name)) for name in names}
 
 
 class UndecodableEvent(QuorumlogError, ValueError):

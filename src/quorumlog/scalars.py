@@ -105,6 +105,20 @@ def time_in_ms(time: int | datetime) -> int:
     return max(0, round(time.timestamp() * 1000))
 
 
+def as_bytes(name: str, content: object) -> bytes:
+    """A key or the value of a header as bytes, in UTF-8 if it is a str. Raises InvalidArgument."""
+    if type(content) is bytes:
+        return content
+    if isinstance(content, str):
+        try:
+            return content.encode()
+        except UnicodeEncodeError as error:
+            raise InvalidArgument(f"{name} cannot be encoded as UTF-8: {error.reason}") from None
+    if isinstance(content, bytes | bytearray | memoryview):
+        return bytes(content)
+    raise InvalidArgument(f"{name} must be bytes or str, not {type(content).__name__}")
+
+
 def _numpy_kind(value: Any) -> str | None:
     """Return the letter for the type of a single value of numpy, or None for other values."""
     if getattr(value, "shape", None) != ():

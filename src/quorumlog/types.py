@@ -5,7 +5,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
 from types import GenericAlias, MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, NewType
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, NewType, TypeAlias
+
+from quorumlog.scalars import as_bytes
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -77,7 +79,7 @@ TRACE_HEADERS: Final = (TRACE_PARENT, "tracestate")
 """The headers with the context of a trace (W3C Trace Context)."""
 
 
-class Record(NamedTuple):
+class Record(NamedTuple, Generic[V_co]):
     """A record that was read.
 
     ``timestamp_ms`` is the time at which the leader appended it, in milliseconds since the Unix
@@ -87,7 +89,7 @@ class Record(NamedTuple):
     # A tuple, because it takes half the time of a frozen dataclass, and readers create millions.
 
     offset: Offset
-    value: bytes | None
+    value: V_co
     key: bytes | None = None
     headers: Mapping[str, bytes] = NO_HEADERS
     timestamp_ms: int = 0
@@ -107,13 +109,31 @@ def _record_of(kind: type[tuple[Any, ...]], fields: tuple[Any, ...]) -> tuple[An
     return tuple.__new__(kind, (*fields[:3], headers, *fields[4:]))
 
 
-@dataclass(frozen=True, slots=True)
+_set = object.__setattr__
+
+
+@dataclass(frozen=True, slots=True, init=False)
 class RecordData(Generic[V_co]):
-    """A record to write. The log assigns the offset and the timestamp."""
+    """A record to write. The log assigns the offset and the timestamp.
+
+    A key or the value of a header may be a str, which is stored as UTF-8 and read back as bytes.
+    """
 
     value: V_co
     key: bytes | None = None
-    headers: Mapping[str, bytes] | None = None
+    headers: Mapping[str, bytes | str] | None = None
+
+    def __init__(
+        self,
+        value: V_co,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
+    ) -> None:
+        if key is not None and type(key) is not bytes and isinstance(key, str):
+            key = as_bytes("a key", key)
+        _set(self, "value", value)
+        _set(self, "key", key)
+        _set(self, "headers", headers)
 
     # That of Generic does not support `RecordData[Order](...)`, because instances are frozen and
     # have slots.
@@ -145,6 +165,9 @@ PRESENT: Final = KeyState.PRESENT
 
 ExpectedVersions = Mapping[bytes, int | KeyState]
 """Conditions of an append: the version of the newest record of each key, or a :class:`KeyState`."""
+
+Conditions = ExpectedVersions | Mapping[str, int | KeyState] | Mapping[bytes | str, int | KeyState]
+"""``ExpectedVersions`` as a program passes them: a key may be a str."""
 
 
 Start = Literal["earliest", "latest"] | int | datetime
@@ -179,12 +202,12 @@ class Appended(NamedTuple):
     is_duplicate: bool = False
 
 
-class VersionedRecord(NamedTuple):
+class VersionedRecord(NamedTuple, Generic[V_co]):
     """A :class:`Record`, and its version among the records of its key. A record without a key has
     the version -1."""
 
     offset: Offset
-    value: bytes | None
+    value: V_co
     key: bytes | None = None
     headers: Mapping[str, bytes] = NO_HEADERS
     timestamp_ms: int = 0
@@ -194,5 +217,8 @@ class VersionedRecord(NamedTuple):
         return reduced_record(self, self.headers)
 
 
-RecordLike = RecordData | Buffer | tuple[Buffer | None, Buffer | None]
+RecordLike = RecordData | Buffer | tuple[Buffer | str | None, Buffer | None]
 """A record to write: a ``RecordData``, a value, or ``(key, value)``."""
+
+ValueItem: TypeAlias = RecordData[V] | tuple[Buffer | str | None, V | None] | V
+"""Like ``RecordLike``, with a value that a codec encodes."""

@@ -143,6 +143,6 @@ def test_the_partition_of_a_key_is_public() -> None:
                 assert (await producer.send(b"v", key=key)).partition == partition_of_key(key, 7)
 
     run(scenario())
-    for wrong in (("key", 3), (b"key", 0), (None, 3)):
+    for wrong in ((7, 3), (b"key", 0), (None, 3)):
         with pytest.raises(InvalidArgument):
             partition_of_key(*wrong)

@@ -193,7 +193,7 @@ def test_bad_input_is_refused_and_changes_nothing() -> None:
     refused: list[object] = [
         lambda: log.append("text"),
         lambda: log.append(b"x", key=3),
-        lambda: log.append(b"x", headers={"h": "text"}),
+        lambda: log.append(b"x", headers={"h": 3}),
         lambda: log.append_batch([]),
         lambda: log.append_batch([b"x", 3]),
         lambda: log.append_batch([b"x" * 1_000_000] * 5),

@@ -409,7 +409,10 @@ def test_bytes_of_other_types_are_stored_as_bytes() -> None:
     for kind in (bytearray, memoryview, type("Own", (bytes,), {})):
         given = RecordData(kind(b"value"), kind(b"key"), {"h": kind(b"content")})
         assert encode_record(given) == expected
-    for wrong in ("text", 3, [1, 2], object()):
+    assert encode_record(RecordData(b"value", "key", {"h": "content"})) == expected
+    with pytest.raises(InvalidArgument, match="bytes"):
+        encode_record(RecordData("text"))
+    for wrong in (3, [1, 2], object()):
         for data in (
             RecordData(wrong),
             RecordData(b"", wrong),

@@ -62,12 +62,20 @@ async def test_many_and_large_rows_keep_their_order(shop) -> None:
     assert await shop.values() == values
 
 
+async def test_keys_and_header_values_may_be_text(shop) -> None:
+    with shop.engine.begin() as connection:
+        shop.outbox.add(connection, shop.topic, b"", key="é", headers={"h": "ü"})
+    await shop.relay().drain()
+    (record,) = await shop.records()
+    assert (record.key, record.headers) == ("é".encode(), {"h": "ü".encode()})
+
+
 async def test_wrong_arguments_add_no_row(shop) -> None:
     with shop.engine.begin() as connection:
         for topic, value, options in [
             ("no spaces", b"v", {}),
             ("t", "text", {}),
-            ("t", b"v", {"key": "text"}),
+            ("t", b"v", {"key": 7}),
             ("t", b"v", {"headers": {"h": 1}}),
             ("t", object(), {"codec": JSON}),
         ]:

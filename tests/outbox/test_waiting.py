@@ -122,10 +122,11 @@ async def test_damaged_rows_are_refused(shop) -> None:
     damaged += [{"topic": each} for each in ("", "a b", "\0", "ü" * 300)]
     insert(shop, [{"topic": shop.topic, "record_headers": None} | each for each in damaged])
     with shop.engine.begin() as connection:
-        for column in ("record_key", "record_value", "record_headers"):
+        wrong = {"record_key": "7", "record_value": "'text'", "record_headers": "'text'"}
+        for column, content in wrong.items():
             connection.exec_driver_sql(
                 f"INSERT INTO quorumlog_outbox (uuid, topic, {column}) "
-                f"VALUES ('', '{shop.topic}', 'text')"
+                f"VALUES ('', '{shop.topic}', {content})"
             )
     shop.add(b"good")
     assert await shop.relay().drain() == 1

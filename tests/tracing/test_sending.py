@@ -114,7 +114,7 @@ def test_a_record_keeps_the_context_that_the_program_has_set(spans, client, topi
 
 def test_invalid_records_are_refused_as_without_tracing(spans, client, topic):
     with client.producer(topic) as producer:
-        for headers in ("text", [("h", b"1")], {"h": "text"}, {"traceparent": "text"}):
+        for headers in ("text", [("h", b"1")], {"h": 7}, {"traceparent": 7}):
             with pytest.raises(InvalidArgument):
                 producer.send(b"v", headers=headers)
             with pytest.raises(InvalidArgument):

@@ -40,6 +40,7 @@ from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal
 from quorumlog.protocol.leader_epochs import forgotten_outcome
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
+from quorumlog.scalars import as_bytes
 from quorumlog.types import (
     MAX_GROUPED_APPENDS,
     PAGE_BYTES,
@@ -465,7 +466,7 @@ def _add_id(records: list[RecordData]) -> bytes:
     keyed = [number for number, record in enumerate(records) if record.key is not None]
     for number in keyed:
         if RECORD_ID in (headers := records[number].headers or {}):
-            return bytes(headers[RECORD_ID])
+            return as_bytes("a record id", headers[RECORD_ID])
     if not keyed:
         return b""
     first, record_id = records[keyed[0]], uuid.uuid4().bytes

@@ -21,6 +21,7 @@ from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.scalars import as_bytes
 from quorumlog.tracing import hooks
 
 W = TypeVar("W")
@@ -139,8 +140,8 @@ class TransactionBuilder(Generic[V]):
         topic: str,
         value: bytes | None,
         *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
         partition: int | None = None,
     ) -> Self:
         """Append a record to a topic, which must exist.
@@ -152,7 +153,7 @@ class TransactionBuilder(Generic[V]):
         if headers is not None and not isinstance(headers, Mapping):
             raise InvalidArgument(f"headers must be a dict, not {type(headers).__name__}")
         if key is not None and type(key) is not bytes:
-            key = arguments.raw("the key of a record", key)
+            key = as_bytes("the key of a record", key)
         if value is not None and type(value) is not bytes:
             value = arguments.raw("the value of a record", value)
         if partition is not None:

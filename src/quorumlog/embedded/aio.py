@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from quorumlog.embedded.byte_semaphore import ByteSemaphore
 from quorumlog.embedded.commit import Ticket
@@ -41,21 +41,26 @@ from quorumlog.runtime.tasks import shielded
 from quorumlog.scalars import argument, time_in_ms
 from quorumlog.types import (
     Appended,
+    Conditions,
     ExpectedVersions,
     Offset,
     Record,
     RecordLike,
     Start,
+    V,
+    ValueItem,
     VersionedRecord,
 )
 
 if TYPE_CHECKING:
     from quorumlog.embedded.aio_record_reader import AsyncRecordReader
+    from quorumlog.embedded.coder import Coder
     from quorumlog.embedded.keyed import KeyedAppend
     from quorumlog.embedded.record_reader import Chunks
     from quorumlog.log.backup.log_copy import CopiedLog
 
 T = TypeVar("T")
+_Read = Callable[[int | str | None], AsyncIterator[Any]]
 
 _COMPRESSED_HERE_BYTES = 4096
 """Smaller bodies are compressed in the event loop, because that takes less time than a switch to
@@ -88,7 +93,7 @@ class _Append:
     """Gets ``state`` when the append has succeeded."""
 
 
-class AsyncLog:
+class AsyncLog(Generic[V]):
     """A log for the tasks of one event loop. No method blocks the event loop on the disk.
 
     The guarantees are those of :class:`quorumlog.EmbeddedLog`. A cancelled append may still append
@@ -105,12 +110,15 @@ class AsyncLog:
         workers: Workers,
         max_waiting_bytes: int,
         threads: Iterable[ThreadWorker] = (),
+        *,
+        coder: "Coder | None" = None,
     ) -> None:
         """Use :func:`quorumlog.open_async`. ``close`` also closes ``threads``."""
         self._loop = asyncio.get_running_loop()
         self._affinity = Affinity("this log")
         self._affinity.check_loop(self._loop)
         self._log = log
+        self._coder = coder
         self._workers = workers
         self._threads = threads
         self._waiting_bytes = ByteSemaphore(max_waiting_bytes)
@@ -162,10 +170,10 @@ class AsyncLog:
 
     async def append(
         self,
-        value: bytes | None,
+        value: V | None,
         *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
         expected_end: int | None = None,
     ) -> Offset:
         """Append one record, and return its offset when the record is durable (see ``fsync``).
@@ -178,68 +186,76 @@ class AsyncLog:
                 :meth:`EmbeddedLog.append`.
         """
         self._check_open()
-        body = encode_fields(value, key, headers)
+        content = value if self._coder is None else self._coder.encode(value)
+        body = encode_fields(content, key, headers)
         return (await self._append(body, 1, expected_end)).base_offset
 
     async def append_batch(
-        self, records: Iterable[RecordLike], expected_end: int | None = None
+        self, records: Iterable[RecordLike | ValueItem[V]], expected_end: int | None = None
     ) -> Offset:
         """Append ``records`` as one atomic batch, and return the offset of the first. Otherwise as
         ``append``."""
         self._check_open()
-        body, count = self._log.drafter.joined(records)
+        body, count = self._log.drafter.joined(self._encoded(records))
         return (await self._append(body, count, expected_end)).base_offset
 
     async def append_keyed(
         self,
-        records: Iterable[RecordLike],
+        records: Iterable[RecordLike | ValueItem[V]],
         *,
-        expected: ExpectedVersions | None = None,
+        expected: Conditions | None = None,
         expected_end: int | None = None,
     ) -> Appended:
         """See :meth:`quorumlog.EmbeddedLog.append_keyed`."""
         self._log.require_keyed()
         conditions = checked_versions(expected)
-        body, count = self._log.drafter.joined(records)
+        body, count = self._log.drafter.joined(self._encoded(records))
         return (await self._append(body, count, expected_end, conditions)).appended
 
-    async def newest(self, key: bytes) -> VersionedRecord | None:
+    async def newest(self, key: bytes | str) -> VersionedRecord[V] | None:
         """See :meth:`quorumlog.EmbeddedLog.newest`."""
-        return await self._run_read(partial(self._log.newest, key))
+        record: VersionedRecord[Any] | None = await self._run_read(partial(self._log.newest, key))
+        return record if record is None or self._coder is None else self._coder.decode(record)
 
     def read_key(
-        self, key: bytes, start_version: int | None = None, *, reverse: bool = False
-    ) -> AsyncIterator[VersionedRecord]:
+        self, key: bytes | str, start_version: int | None = None, *, reverse: bool = False
+    ) -> AsyncIterator[VersionedRecord[V]]:
         """See :meth:`quorumlog.EmbeddedLog.read_key`."""
-        return self._read_pages(self._log.read_key(key, start_version, reverse=reverse))
+        records = self._log.read_key(key, start_version, reverse=reverse)
+        return self._decoded(self._read_pages(records))
 
-    async def version_at(self, key: bytes, offset: int) -> int:
+    async def version_at(self, key: bytes | str, offset: int) -> int:
         """See :meth:`quorumlog.EmbeddedLog.version_at`."""
         return await self._run_read(partial(self._log.version_at, key, offset))
 
-    def list_keys(self, prefix: bytes = b"") -> AsyncIterator[bytes]:
+    def list_keys(self, prefix: bytes | str = b"") -> AsyncIterator[bytes]:
         """See :meth:`quorumlog.EmbeddedLog.list_keys`."""
         return self._read_pages(self._log.list_keys(prefix))
 
-    async def truncate_key(self, key: bytes, before_version: int) -> None:
+    async def truncate_key(self, key: bytes | str, before_version: int) -> None:
         """See :meth:`quorumlog.EmbeddedLog.truncate_key`."""
         self._check_open()
         await self._workers.flush.run(partial(self._log.truncate_key, key, before_version))
 
     def read(
         self,
-        start: int | None = None,
+        start: Start | None = None,
         *,
         end: int | None = None,
         follow: bool = False,
         reverse: bool = False,
-    ) -> AsyncIterator[Record]:
+    ) -> AsyncIterator[Record[V]]:
         """Read records with ``async for``. Arguments and errors are those of
         :meth:`quorumlog.EmbeddedLog.read`; an invalid range raises at once.
 
         Any number of tasks may follow the log. Each holds about 1 MiB of batches.
         """
         self._check_open()
+        return self._read_from(start, partial(self._records, end, follow, reverse))
+
+    def _records(
+        self, end: int | None, follow: bool, reverse: bool, start: int | str | None
+    ) -> AsyncIterator[Record]:
         log_range = self.start_offset, self.end_offset
         begin, stop = checked_range(start, end, log_range, follow=follow, reverse=reverse)
         if reverse and stop is not None:
@@ -247,10 +263,15 @@ class AsyncLog:
         return self._read(Cursor(self._log.source, begin), stop, follow)
 
     def read_versioned(
-        self, start: int | None = None, *, end: int | None = None, follow: bool = False
-    ) -> AsyncIterator[VersionedRecord]:
+        self, start: Start | None = None, *, end: int | None = None, follow: bool = False
+    ) -> AsyncIterator[VersionedRecord[V]]:
         """See :meth:`quorumlog.EmbeddedLog.read_versioned`."""
         self._log.require_keyed()
+        return self._read_from(start, partial(self._versioned_records, end, follow))
+
+    def _versioned_records(
+        self, end: int | None, follow: bool, start: int | str | None
+    ) -> AsyncIterator[VersionedRecord]:
         log_range = self.start_offset, self.end_offset
         begin, stop = checked_range(start, end, log_range, follow=follow, reverse=False)
         return self._read_versioned(self._reader(self._log.open_chunks(None), begin), stop, follow)
@@ -319,7 +340,7 @@ class AsyncLog:
             self._check_loop()
         await shielded(closing)
 
-    async def __aenter__(self) -> "AsyncLog":
+    async def __aenter__(self) -> "AsyncLog[V]":
         self._check_open()
         return self
 
@@ -407,6 +428,22 @@ class AsyncLog:
             else:
                 append.outcome.set_result(state)
         self._wake_readers()
+
+    def _encoded(self, records: Iterable[Any]) -> Iterable[RecordLike]:
+        return records if self._coder is None else self._coder.encode_all(records)
+
+    def _decoded(self, records: AsyncIterator[Any]) -> AsyncIterator[Any]:
+        return records if self._coder is None else self._coder.decode_async(records)
+
+    def _read_from(self, start: Start | None, read: _Read) -> AsyncIterator[Any]:
+        start = argument(start)
+        if isinstance(start, datetime):
+            return self._decoded(self._read_since(time_in_ms(start), read))
+        return self._decoded(read(start))
+
+    async def _read_since(self, time_ms: int, read: _Read) -> AsyncIterator[Any]:
+        async for record in read(await self.offset_for_time(time_ms)):
+            yield record
 
     def _wake_from_thread(self) -> None:
         with suppress(RuntimeError):

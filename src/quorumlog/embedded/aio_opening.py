@@ -4,16 +4,22 @@ import asyncio
 import os
 from collections.abc import Callable, Generator, Iterable
 from types import TracebackType
-from typing import Final, Unpack
+from typing import TYPE_CHECKING, Final, Generic, Unpack
 
 from quorumlog.embedded.aio import AsyncLog, Workers
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.opening import Settings
 from quorumlog.embedded.opening import open as open_log
+from quorumlog.embedded.options import coder_of
 from quorumlog.log.config import check_whole
 from quorumlog.runtime.affinity import check_threads
 from quorumlog.runtime.system import PathArgument, ThreadWorker, absolute_path
 from quorumlog.scalars import argument
+from quorumlog.types import V
+
+if TYPE_CHECKING:
+    from quorumlog.codec import Codec
+    from quorumlog.embedded.coder import Coder
 
 DEFAULT_MAX_WAITING_BYTES: Final = 8 * 1024 * 1024
 
@@ -22,8 +28,9 @@ def open_async(
     path: PathArgument | None,
     *,
     max_waiting_bytes: int = DEFAULT_MAX_WAITING_BYTES,
+    codec: "Codec[V] | None" = None,
     **settings: Unpack[Settings],
-) -> "Opening":
+) -> "Opening[V]":
     """Open the log in directory ``path``. Settings and errors are those of :func:`quorumlog.open`.
 
     With ``async with quorumlog.open_async(path) as log`` the log is closed at the end of the block.
@@ -40,21 +47,27 @@ def open_async(
     keys = settings.get("keys")
     if isinstance(keys, str | os.PathLike):
         settings["keys"] = absolute_path("keys", keys)
-    return Opening(lambda: open_log(directory, **settings), max_waiting_bytes)
+    return Opening(lambda: open_log(directory, **settings), max_waiting_bytes, coder_of(codec))
 
 
-class Opening:
+class Opening(Generic[V]):
     """A log that is not open yet: use ``await`` or ``async with``."""
 
-    def __init__(self, opener: Callable[[], EmbeddedLog], max_waiting_bytes: int) -> None:
+    def __init__(
+        self,
+        opener: Callable[[], EmbeddedLog],
+        max_waiting_bytes: int,
+        coder: "Coder | None" = None,
+    ) -> None:
         self._opener = opener
+        self._coder = coder
         self._max_waiting_bytes = max_waiting_bytes
-        self._log: AsyncLog | None = None
+        self._log: AsyncLog[V] | None = None
 
-    def __await__(self) -> Generator[object, None, "AsyncLog"]:
+    def __await__(self) -> Generator[object, None, AsyncLog[V]]:
         return self._open().__await__()
 
-    async def __aenter__(self) -> "AsyncLog":
+    async def __aenter__(self) -> AsyncLog[V]:
         self._log = await self._open()
         return self._log
 
@@ -67,7 +80,7 @@ class Opening:
         if self._log is not None:
             await self._log.close()
 
-    async def _open(self) -> "AsyncLog":
+    async def _open(self) -> AsyncLog[V]:
         check_threads("this log")
         threads = [ThreadWorker(1) for _ in range(4)]
         workers = Workers(*threads)
@@ -82,7 +95,7 @@ class Opening:
             for thread in threads:
                 thread.close()
             raise
-        return AsyncLog(opened[0], workers, self._max_waiting_bytes, threads)
+        return AsyncLog(opened[0], workers, self._max_waiting_bytes, threads, coder=self._coder)
 
 
 def _close_all(logs: Iterable[EmbeddedLog]) -> None:

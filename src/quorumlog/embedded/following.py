@@ -4,25 +4,31 @@ import os
 from collections.abc import Iterator
 from datetime import datetime
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Generic
 
 from quorumlog.embedded.background import Stop
-from quorumlog.embedded.options import key_ring
-from quorumlog.embedded.reading import Cursor, backward, checked_range
+from quorumlog.embedded.options import coder_of, key_ring
+from quorumlog.embedded.reading import Cursor, backward, checked_range, resolved
 from quorumlog.errors import Closed
 from quorumlog.log.config import check_number
 from quorumlog.log.following.follower import FollowedLog
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, absolute_path
 from quorumlog.scalars import argument, time_in_ms
-from quorumlog.types import Offset, Record
+from quorumlog.types import Offset, Record, Start, V
 
 if TYPE_CHECKING:
+    from quorumlog.codec import Codec
+    from quorumlog.embedded.coder import Coder
     from quorumlog.log.key_ring import KeyRing
 
 
 def follow(
-    path: PathArgument, *, poll_s: float = 0.05, keys: "KeyRing | PathArgument | None" = None
-) -> "LogFollower":
+    path: PathArgument,
+    *,
+    poll_s: float = 0.05,
+    keys: "KeyRing | PathArgument | None" = None,
+    codec: "Codec[V] | None" = None,
+) -> "LogFollower[V]":
     """Read the log in directory ``path``, whether a process is writing it or not.
 
     Args:
@@ -31,6 +37,7 @@ def follow(
             Other processes cannot notify a follower. A check takes a few microseconds.
         keys: the encryption keys, or the path of their file. The file is read again when a segment
             uses a key that is not known yet, because the writer may have a new key.
+        codec: decodes the values. None: they are bytes.
 
     Raises:
         UnusableDirectory: the directory cannot be read, or contains no log.
@@ -39,9 +46,10 @@ def follow(
     """
     poll_s = argument(poll_s)
     check_number("poll_s", poll_s, 0.001, 3600)
+    coder = coder_of(codec)
     directory = absolute_path("path", path)
     log = FollowedLog(SystemDisk(), directory, SystemClock(), _reloading_ring(keys))
-    return LogFollower(log, poll_s, Stop())
+    return LogFollower(log, poll_s, Stop(), coder=coder)
 
 
 def _reloading_ring(keys: "KeyRing | PathArgument | None") -> "KeyRing | None":
@@ -56,7 +64,7 @@ def _reloading_ring(keys: "KeyRing | PathArgument | None") -> "KeyRing | None":
     return ReloadingKeyRing(lambda: KeyRing.load(path))
 
 
-class LogFollower:
+class LogFollower(Generic[V]):
     """A log that another process writes, for any number of threads. A follower locks and writes
     nothing.
 
@@ -66,11 +74,14 @@ class LogFollower:
     ``flush``, ``close`` or the end of a segment.
     """
 
-    def __init__(self, log: FollowedLog, poll_s: float, stop: Stop) -> None:
+    def __init__(
+        self, log: FollowedLog, poll_s: float, stop: Stop, *, coder: "Coder | None" = None
+    ) -> None:
         """Use :func:`quorumlog.follow`. ``stop`` ends reads that wait; ``close`` sets it."""
         self._log = log
         self._poll_s = poll_s
         self._stop = stop
+        self._coder = coder
 
     @property
     def start_offset(self) -> Offset:
@@ -85,12 +96,12 @@ class LogFollower:
 
     def read(
         self,
-        start: int | None = None,
+        start: Start | None = None,
         *,
         end: int | None = None,
         follow: bool = False,
         reverse: bool = False,
-    ) -> Iterator[Record]:
+    ) -> Iterator[Record[V]]:
         """Read records. Arguments and errors are those of :meth:`quorumlog.EmbeddedLog.read`. With
         ``follow``, the read ends when this follower is closed.
 
@@ -98,11 +109,12 @@ class LogFollower:
         last three seconds. That takes 5 ms with 1000 segments.
         """
         self._log.refresh_listing()
+        first = resolved(start, self.offset_for_time)
         log_range = self._log.start_offset, self._log.end_offset
-        begin, stop = checked_range(start, end, log_range, follow=follow, reverse=reverse)
+        begin, stop = checked_range(first, end, log_range, follow=follow, reverse=reverse)
         if reverse and stop is not None:
-            return backward(self._log, begin, stop)
-        return self._read(Cursor(self._log, begin), stop, follow)
+            return self._decoded(backward(self._log, begin, stop))
+        return self._decoded(self._read(Cursor(self._log, begin), stop, follow))
 
     def offset_for_time(self, timestamp_ms: int | datetime) -> Offset:
         """The offset of the first record with a timestamp of at least ``timestamp_ms``
@@ -116,7 +128,7 @@ class LogFollower:
         self._stop.set()
         self._log.close()
 
-    def __enter__(self) -> "LogFollower":
+    def __enter__(self) -> "LogFollower[V]":
         if self._stop.is_set():
             raise Closed("the follower is closed")
         return self
@@ -128,6 +140,9 @@ class LogFollower:
         traceback: TracebackType | None,
     ) -> None:
         self.close()
+
+    def _decoded(self, records: Iterator[Any]) -> Iterator[Any]:
+        return records if self._coder is None else self._coder.decode_all(records)
 
     def _read(self, cursor: Cursor, end: int | None, follow: bool) -> Iterator[Record]:
         while end is None or cursor.offset < end:

@@ -6,7 +6,7 @@ from datetime import datetime
 from functools import partial
 from threading import Lock
 from types import TracebackType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from quorumlog.embedded.background import (
     MaintenanceThread,
@@ -18,7 +18,7 @@ from quorumlog.embedded.background import (
 from quorumlog.embedded.commit import GroupCommit
 from quorumlog.embedded.directory import IN_MEMORY, lock_directory, unusable
 from quorumlog.embedded.options import Options
-from quorumlog.embedded.reading import Cursor, backward, checked_range
+from quorumlog.embedded.reading import Cursor, backward, checked_range, resolved
 from quorumlog.embedded.values import Drafter
 from quorumlog.errors import (
     Closed,
@@ -37,19 +37,22 @@ from quorumlog.log.records import encode_fields
 from quorumlog.log.recovery import RecoveryReport
 from quorumlog.ports import Clock, Disk
 from quorumlog.runtime.system import PathArgument
-from quorumlog.scalars import argument, time_in_ms, whole
+from quorumlog.scalars import argument, as_bytes, time_in_ms, whole
 from quorumlog.types import (
     MAX_VERSION,
     Appended,
-    ExpectedVersions,
+    Conditions,
     Offset,
     Record,
     RecordLike,
     Start,
+    V,
+    ValueItem,
     VersionedRecord,
 )
 
 if TYPE_CHECKING:
+    from quorumlog.embedded.coder import Coder
     from quorumlog.embedded.keyed import KeyedLog
     from quorumlog.embedded.record_reader import Chunks, RecordReader
     from quorumlog.log.backup.log_copy import CopiedLog
@@ -60,7 +63,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class EmbeddedLog:
+class EmbeddedLog(Generic[V]):
     """A log for any number of threads. All methods block.
 
     Concurrent appends share one fdatasync. A record becomes visible to readers when it is as
@@ -84,6 +87,8 @@ class EmbeddedLog:
         options: Options | None = None,
         process_id: Callable[[], int] = lambda: 0,
         open_key_store: "Callable[[], KeyStore] | None" = None,
+        *,
+        coder: "Coder | None" = None,
     ) -> None:
         """Use :func:`quorumlog.open`.
 
@@ -96,6 +101,7 @@ class EmbeddedLog:
         if options.compaction and options.compaction.keeps_history and open_key_store is None:
             raise ConfigError("compaction with keeps_history requires key_index=True")
         self._directory = directory
+        self._coder = coder
         self._process_id = process_id
         self._opened_by = process_id()
         self._drafter = Drafter(options.compression, options.compression_level)
@@ -237,10 +243,10 @@ class EmbeddedLog:
 
     def append(
         self,
-        value: bytes | None,
+        value: V | None,
         *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
         expected_end: int | None = None,
     ) -> Offset:
         """Append one record, and return its offset when the record is durable (see ``fsync``).
@@ -258,11 +264,12 @@ class EmbeddedLog:
             Closed
         """
         self.check_open()
-        draft = self._drafter.draft(encode_fields(value, key, headers), 1)
+        content = value if self._coder is None else self._coder.encode(value)
+        draft = self._drafter.draft(encode_fields(content, key, headers), 1)
         return self._append(draft, expected_end)
 
     def append_batch(
-        self, records: Iterable[RecordLike], expected_end: int | None = None
+        self, records: Iterable[RecordLike | ValueItem[V]], expected_end: int | None = None
     ) -> Offset:
         """Append ``records`` as one atomic batch, and return the offset of the first. Errors as
         ``append``.
@@ -273,13 +280,13 @@ class EmbeddedLog:
             InvalidArgument: also if there are no records, or more than 4 MiB of them.
         """
         self.check_open()
-        return self._append(self._drafter.of_values(records), expected_end)
+        return self._append(self._drafter.of_values(self._encoded(records)), expected_end)
 
     def append_keyed(
         self,
-        records: Iterable[RecordLike],
+        records: Iterable[RecordLike | ValueItem[V]],
         *,
-        expected: "ExpectedVersions | None" = None,
+        expected: Conditions | None = None,
         expected_end: int | None = None,
     ) -> Appended:
         """Append ``records`` as one atomic batch if all conditions are met. Needs ``key_index``.
@@ -299,17 +306,18 @@ class EmbeddedLog:
             WrongExpectedOffset, InvalidArgument, DiskFull, LogFenced, Closed: see ``append``.
         """
         keyed = self.require_keyed()
-        draft = self._drafter.of_values(records)
+        draft = self._drafter.of_values(self._encoded(records))
         conditions = checked_versions(expected)
         return self._waking(lambda: keyed.append(draft, expected_end, conditions))
 
-    def newest(self, key: bytes) -> VersionedRecord | None:
+    def newest(self, key: bytes | str) -> VersionedRecord[V] | None:
         """The newest record of ``key``, or None. Needs ``key_index``."""
-        return self.require_keyed().newest(key)
+        record: VersionedRecord[Any] | None = self.require_keyed().newest(as_bytes("key", key))
+        return record if record is None or self._coder is None else self._coder.decode(record)
 
     def read_key(
-        self, key: bytes, start_version: int | None = None, *, reverse: bool = False
-    ) -> Iterator[VersionedRecord]:
+        self, key: bytes | str, start_version: int | None = None, *, reverse: bool = False
+    ) -> Iterator[VersionedRecord[V]]:
         """The records of ``key`` in the order of their versions. Needs ``key_index``.
 
         Records before the newest tombstone of the key are not returned. Versions are missing where
@@ -323,19 +331,21 @@ class EmbeddedLog:
         version = MAX_VERSION if reverse else 0
         if start_version is not None:
             version = whole("start_version", start_version)
-        return self.require_keyed().read(key, version, reverse=reverse)
+        return self._decoded(
+            self.require_keyed().read(as_bytes("key", key), version, reverse=reverse)
+        )
 
-    def version_at(self, key: bytes, offset: int) -> int:
+    def version_at(self, key: bytes | str, offset: int) -> int:
         """The version of the first record of ``key`` that is not before ``offset``. If there is
         none, the version that the next record gets. Needs ``key_index``."""
-        return self.require_keyed().version_at(key, whole("offset", offset))
+        return self.require_keyed().version_at(as_bytes("key", key), whole("offset", offset))
 
-    def list_keys(self, prefix: bytes = b"") -> Iterator[bytes]:
+    def list_keys(self, prefix: bytes | str = b"") -> Iterator[bytes]:
         """The keys that begin with ``prefix``, sorted. Without those whose newest record is a
         tombstone. Needs ``key_index``."""
-        return self.require_keyed().keys(prefix)
+        return self.require_keyed().keys(as_bytes("prefix", prefix))
 
-    def truncate_key(self, key: bytes, before_version: int) -> None:
+    def truncate_key(self, key: bytes | str, before_version: int) -> None:
         """Delete the records of ``key`` before ``before_version``, durably. Needs ``key_index``.
 
         They cannot be read by key any more. ``read`` still returns them. The newest record of the
@@ -346,19 +356,20 @@ class EmbeddedLog:
         """
         keyed = self.require_keyed()
         version = whole("before_version", before_version)
-        self._waking(lambda: keyed.truncate(key, version))
+        self._waking(lambda: keyed.truncate(as_bytes("key", key), version))
 
     def read_versioned(
-        self, start: int | None = None, *, end: int | None = None, follow: bool = False
-    ) -> Iterator[VersionedRecord]:
+        self, start: Start | None = None, *, end: int | None = None, follow: bool = False
+    ) -> Iterator[VersionedRecord[V]]:
         """As ``read``, with the version of each record. Needs ``key_index``.
 
         The version is -1 if the record has no key, or was appended before the log had an index.
         """
         self.require_keyed()
+        first = resolved(start, self.offset_for_time)
         log_range = self.start_offset, self.end_offset
-        begin, stop = checked_range(start, end, log_range, follow=follow, reverse=False)
-        return self._read_versioned(self.open_reader(begin), stop, follow)
+        begin, stop = checked_range(first, end, log_range, follow=follow, reverse=False)
+        return self._decoded(self._read_versioned(self.open_reader(begin), stop, follow))
 
     def open_reader(self, start: Start, key: bytes | None = None) -> "RecordReader":
         """Read records with their versions. With ``key``, only its records. For
@@ -386,12 +397,6 @@ class EmbeddedLog:
         start = argument(start)
         if isinstance(start, datetime):
             return self._log.offset_for_time(time_in_ms(start), end_offset)
-        if isinstance(start, str):
-            if start in ("earliest", "latest"):
-                return self.start_offset if start == "earliest" else end_offset
-            raise InvalidArgument(
-                f"a start must be 'earliest', 'latest', a number or a datetime, not {start!r}"
-            )
         log_range = self.start_offset, end_offset
         return checked_range(start, None, log_range, follow=True, reverse=False)[0]
 
@@ -403,12 +408,12 @@ class EmbeddedLog:
 
     def read(
         self,
-        start: int | None = None,
+        start: Start | None = None,
         *,
         end: int | None = None,
         follow: bool = False,
         reverse: bool = False,
-    ) -> Iterator[Record]:
+    ) -> Iterator[Record[V]]:
         """Read the records ``[start, end)`` in order, at least up to the end of the log at the time
         of the call.
 
@@ -416,7 +421,8 @@ class EmbeddedLog:
         during the read, the reader can finish that segment.
 
         Args:
-            start: the first offset to read. None: the start of the log.
+            start: the first offset to read, ``earliest``, ``latest``, or a datetime with a time
+                zone. None: the start of the log.
             end: the offset to stop before. It may be greater than the end of the log. None: the end
                 of the log.
             follow: wait for new records. The read ends at ``end``, or when the log is closed.
@@ -429,13 +435,15 @@ class EmbeddedLog:
                 number.
             LogFenced: also while the read waits for new records.
             Corrupt: the stored data is damaged.
+            UndecodableValue: the codec fails. The iterator continues with the next record.
         """
         self.check_open()
+        first = resolved(start, self.offset_for_time)
         log_range = self.start_offset, self.end_offset
-        begin, stop = checked_range(start, end, log_range, follow=follow, reverse=reverse)
+        begin, stop = checked_range(first, end, log_range, follow=follow, reverse=reverse)
         if reverse and stop is not None:
-            return backward(self._log, begin, stop)
-        return self._read(Cursor(self._log, begin), stop, follow)
+            return self._decoded(backward(self._log, begin, stop))
+        return self._decoded(self._read(Cursor(self._log, begin), stop, follow))
 
     def offset_for_time(self, timestamp_ms: int | datetime) -> Offset:
         """The offset of the first record with a timestamp of at least ``timestamp_ms``
@@ -527,7 +535,7 @@ class EmbeddedLog:
                     if self._log.is_closed:
                         self._directory_lock.release()
 
-    def __enter__(self) -> "EmbeddedLog":
+    def __enter__(self) -> "EmbeddedLog[V]":
         self.check_open()
         return self
 
@@ -554,6 +562,12 @@ class EmbeddedLog:
                 f"{self._directory} has no key index: open the log with key_index=True"
             )
         return self._keyed
+
+    def _encoded(self, records: Iterable[Any]) -> Iterable[RecordLike]:
+        return records if self._coder is None else self._coder.encode_all(records)
+
+    def _decoded(self, records: Iterator[Any]) -> Iterator[Any]:
+        return records if self._coder is None else self._coder.decode_all(records)
 
     def _check_process(self) -> None:
         if self._process_id() != self._opened_by:

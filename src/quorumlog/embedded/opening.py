@@ -7,15 +7,17 @@ from typing import TYPE_CHECKING, TypedDict
 
 from quorumlog.embedded.directory import IN_MEMORY
 from quorumlog.embedded.log import EmbeddedLog
-from quorumlog.embedded.options import Options, key_ring
+from quorumlog.embedded.options import Options, coder_of, key_ring, retention_of
 from quorumlog.errors import StorageError
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.log.config import DEFAULT_SEGMENT_BYTES, FSYNC_ALWAYS, LogConfig
 from quorumlog.log.paths import KEY_INDEX_NAME
 from quorumlog.ports import Disk
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog.types import V
 
 if TYPE_CHECKING:
+    from quorumlog.codec import Codec
     from quorumlog.log.cleaning.compaction_plan import Compaction
     from quorumlog.log.key_index.store import KeyStore
     from quorumlog.log.key_ring import KeyRing
@@ -35,6 +37,9 @@ class Settings(TypedDict, total=False):
     scrub_bytes_s: int | None
     keys: "KeyRing | PathArgument | None"
     key_index: bool
+    retention_ms: int | None
+    retention_bytes: int | None
+    retention_records: int | None
 
 
 def open(
@@ -50,7 +55,11 @@ def open(
     scrub_bytes_s: int | None = None,
     keys: "KeyRing | PathArgument | None" = None,
     key_index: bool = False,
-) -> EmbeddedLog:
+    retention_ms: int | None = None,
+    retention_bytes: int | None = None,
+    retention_records: int | None = None,
+    codec: "Codec[V] | None" = None,
+) -> EmbeddedLog[V]:
     """Open the log in directory ``path`` for reading and writing. Create it if it does not exist.
 
     Args:
@@ -73,6 +82,9 @@ def open(
             :meth:`EmbeddedLog.read_key`, :meth:`EmbeddedLog.newest` and
             :meth:`EmbeddedLog.list_keys`. It is a file in the directory, and is created again if it
             is missing or damaged.
+        retention_ms, retention_bytes, retention_records: the limits of ``retention``, with the
+            names and units of a topic. None or -1: no limit.
+        codec: encodes and decodes the values, for example ``quorumlog.JSON``. None: they are bytes.
 
     Raises:
         LogLocked: the log is already open, in this process or another one. Several processes can
@@ -89,7 +101,7 @@ def open(
     options = Options(
         compression,
         compression_level,
-        retention,
+        retention_of(retention, retention_ms, retention_bytes, retention_records),
         compaction,
         housekeeping_interval_s,
         scrub_bytes_s,
@@ -113,6 +125,7 @@ def open(
         options,
         os.getpid,
         open_key_store if key_index else None,
+        coder=coder_of(codec),
     )
 
 

@@ -3,16 +3,18 @@
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from quorumlog.errors import ConfigError
 from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, MAX_LEVEL
 from quorumlog.log.config import check_number, check_whole
 from quorumlog.log.pacer import MIN_BYTES_S
 from quorumlog.runtime.system import PathArgument
-from quorumlog.scalars import convert_fields
+from quorumlog.scalars import argument, convert_fields
 
 if TYPE_CHECKING:
+    from quorumlog.codec import Codec
+    from quorumlog.embedded.coder import Coder
     from quorumlog.log.backup.key_files import KeyFiles
     from quorumlog.log.cleaning.compaction_plan import Compaction
     from quorumlog.log.key_ring import KeyRing
@@ -63,6 +65,33 @@ class Options:
             raise ConfigError(f"retention must be a Retention or None, not {self.retention!r}")
         if not isinstance(self.compaction, Compaction | None):
             raise ConfigError(f"compaction must be a Compaction or None, not {self.compaction!r}")
+
+
+def retention_of(
+    retention: "Retention | None", age_ms: int | None, size_bytes: int | None, records: int | None
+) -> "Retention | None":
+    """``retention``, or one with the limits that a topic would have. Raises ConfigError."""
+    given = {"retention_ms": age_ms, "retention_bytes": size_bytes, "retention_records": records}
+    limits = {name: argument(limit) for name, limit in given.items() if limit not in (None, -1)}
+    if not limits:
+        return retention
+    from quorumlog.protocol.retention import Retention
+
+    for name, limit in limits.items():
+        if retention is not None:
+            raise ConfigError(f"retention and {name} must not both be set: remove one of them")
+        check_whole(name, limit, 1, 2**63 - 1)
+    age_ms, size_bytes, records = map(limits.get, given)
+    return Retention(None if age_ms is None else age_ms / 1000, size_bytes, records)
+
+
+def coder_of(codec: "Codec[Any] | None") -> "Coder | None":
+    """Raises ConfigError if ``codec`` is not a codec."""
+    if codec is None:
+        return None
+    from quorumlog.embedded.coder import Coder
+
+    return Coder(codec)
 
 
 def key_ring(keys: "KeyRing | PathArgument | None") -> "KeyRing | None":

@@ -1,13 +1,14 @@
 """Reads the records of a log, oldest or newest first."""
 
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
+from datetime import datetime
 from typing import Final, Protocol, TypeVar
 
 from quorumlog.errors import IndexOutOfRange, InvalidArgument, OffsetOutOfRange
 from quorumlog.log.batch import Batch, Kind
 from quorumlog.log.records import decode_records
-from quorumlog.scalars import whole
-from quorumlog.types import PAGE_BYTES, Index, Offset, Record, VersionedRecord
+from quorumlog.scalars import argument, whole
+from quorumlog.types import PAGE_BYTES, Index, Offset, Record, Start, VersionedRecord
 
 Item = TypeVar("Item", bytes, VersionedRecord)
 
@@ -33,7 +34,7 @@ class Source(Protocol):
 
 
 def checked_range(
-    start: int | None,
+    start: int | str | None,
     end: int | None,
     log_range: tuple[Offset, Offset],
     *,
@@ -51,6 +52,12 @@ def checked_range(
             "backwards"
         )
     first, next_offset = log_range
+    if isinstance(start, str):
+        if start not in ("earliest", "latest"):
+            raise InvalidArgument(
+                f"a start must be 'earliest', 'latest', a whole number or a datetime, not {start!r}"
+            )
+        start = first if start == "earliest" else next_offset
     begin = first if start is None else whole("start", start)
     if not first <= begin <= next_offset:
         raise OffsetOutOfRange(begin, first, next_offset)
@@ -58,6 +65,12 @@ def checked_range(
     if reverse:
         stop = next_offset if stop is None else min(stop, next_offset)
     return begin, stop
+
+
+def resolved(start: Start | None, offset_for_time: Callable[[datetime], int]) -> int | str | None:
+    """``start``, with an offset in place of a time."""
+    start = argument(start)
+    return offset_for_time(start) if isinstance(start, datetime) else start
 
 
 class Cursor:

@@ -20,7 +20,7 @@ import hmac
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from types import ModuleType
-from typing import Final
+from typing import Final, cast
 
 from quorumlog.errors import ConfigError, Corrupt
 from quorumlog.eventstore.models import SUBJECT
@@ -52,7 +52,7 @@ def _library() -> ModuleType:
 def subjects_of(records: Iterable[RecordData | VersionedRecord]) -> Collection[str]:
     """The subjects of events whose data is, or has to be, encrypted."""
     return {
-        record.headers[SUBJECT].decode()
+        cast(bytes, record.headers[SUBJECT]).decode()
         for record in records
         if record.headers and SUBJECT in record.headers
     }
@@ -64,7 +64,8 @@ def encrypted(records: Iterable[RecordData], keys: Mapping[str, SubjectKey]) -> 
 
 
 def _encrypted(record: RecordData, keys: Mapping[str, SubjectKey]) -> RecordData:
-    headers, value = record.headers or {}, record.value
+    # The headers of events are always bytes.
+    headers, value = cast("Mapping[str, bytes]", record.headers or {}), record.value
     if SUBJECT not in headers or value is None:
         return record
     key = keys[headers[SUBJECT].decode()]

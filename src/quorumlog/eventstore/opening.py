@@ -34,9 +34,9 @@ def open_event_store(
         subject_keys: the keys of subjects, see :meth:`EventStore.forget`: the path of a SQLite
             file, which must not be in ``path``, or another store for keys. Needs
             ``quorumlog[encryption]``. None: events cannot have a subject.
-        settings: those of :func:`quorumlog.open`, except ``key_index``. ``compaction`` frees the
-            space of truncated and deleted streams, and keeps all other events. That function also
-            describes the errors.
+        settings: those of :func:`quorumlog.open`, except ``key_index`` and ``codec``.
+            ``compaction`` frees the space of truncated and deleted streams, and keeps all other
+            events. That function also describes the errors.
     """
     log = open_log(path, **_of_log(settings))
     try:
@@ -108,6 +108,8 @@ class OpeningStore:
 
 
 def _of_log(settings: Settings) -> Settings:
+    if "codec" in settings:
+        raise TypeError("an event store has no argument 'codec': pass `types`")
     settings = {**settings, "key_index": True}
     compaction = settings.get("compaction")
     if compaction is not None:

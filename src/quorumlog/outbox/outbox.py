@@ -16,7 +16,7 @@ from quorumlog.log.records import encode_record
 from quorumlog.outbox import by_id
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS, check_topic_name
 from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES
-from quorumlog.scalars import argument
+from quorumlog.scalars import argument, as_bytes
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordData
 
@@ -106,8 +106,8 @@ class Outbox:
         topic: str,
         value: bytes | None,
         *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
     ) -> None: ...
 
     @overload
@@ -117,8 +117,8 @@ class Outbox:
         topic: str,
         value: T | None,
         *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
         codec: Codec[T],
     ) -> None: ...
 
@@ -128,8 +128,8 @@ class Outbox:
         topic: str,
         value: Any,
         *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
         codec: Codec[Any] | None = None,
     ) -> None:
         """Add a record in the present transaction of a session or connection. It reaches ``topic``
@@ -157,8 +157,8 @@ class Outbox:
         topic: str,
         value: bytes | None,
         *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
     ) -> None: ...
 
     @overload
@@ -168,8 +168,8 @@ class Outbox:
         topic: str,
         value: T | None,
         *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
         codec: Codec[T],
     ) -> None: ...
 
@@ -179,8 +179,8 @@ class Outbox:
         topic: str,
         value: Any,
         *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
         codec: Codec[Any] | None = None,
     ) -> None:
         """As :meth:`add`, for an ``AsyncSession`` or an ``AsyncConnection``."""
@@ -245,8 +245,8 @@ def decoded_headers(data: bytes | None) -> Any:
 def _row(
     topic: str,
     value: Any,
-    key: bytes | None,
-    headers: Mapping[str, bytes] | None,
+    key: bytes | str | None,
+    headers: Mapping[str, bytes | str] | None,
     codec: Codec[Any] | None,
 ) -> dict[str, object]:
     check_topic_name(arguments.text("topic", topic))
@@ -258,11 +258,13 @@ def _row(
     size_bytes = len(encode_record(RecordData(value, key, headers), MAX_ROW_BYTES))
     if size_bytes > MAX_ROW_BYTES:
         raise RecordTooLarge(size_bytes, MAX_ROW_BYTES)
+    # As bytes, because the relay may be of an earlier release.
+    stored = {name: as_bytes("a header value", each) for name, each in (headers or {}).items()}
     return {
         "topic": topic,
-        "record_key": None if key is None else bytes(key),
+        "record_key": None if key is None else as_bytes("a key", key),
         "record_value": value,
-        "record_headers": msgpack.packb(dict(headers)) if headers else None,
+        "record_headers": msgpack.packb(stored) if headers else None,
     }
 
 

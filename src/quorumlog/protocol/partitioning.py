@@ -3,20 +3,17 @@
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import InvalidArgument
-from quorumlog.scalars import argument
+from quorumlog.scalars import argument, as_bytes
 
 
-def partition_of_key(key: bytes, partition_count: int) -> int:
+def partition_of_key(key: bytes | str, partition_count: int) -> int:
     """Return the partition for ``key``: its CRC-32C, modulo the number of partitions.
 
     This rule does not change, so clients in other languages can implement it, and programs can use
-    it to distribute work in the same way as records.
+    it to distribute work in the same way as records. A str is encoded as UTF-8.
     """
     if type(partition_count) is not int:
         partition_count = argument(partition_count)
     if partition_count < 1:
         raise InvalidArgument(f"a topic cannot have {partition_count} partitions")
-    try:
-        return crc32c(key) % partition_count
-    except TypeError as error:
-        raise InvalidArgument(f"a key must be bytes, not {type(key).__name__}") from error
+    return crc32c(key if type(key) is bytes else as_bytes("a key", key)) % partition_count

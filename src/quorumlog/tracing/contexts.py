@@ -36,19 +36,19 @@ def has_context(headers: Headers) -> bool:
 
 def contexts_in(headers_of_records: Iterable[Headers]) -> list[trace.SpanContext]:
     """Return the first ``MAX_LINKS`` different contexts, without those that are invalid."""
-    found: dict[bytes, Mapping[str, bytes]] = {}
+    found: dict[bytes | str, Mapping[str, bytes | str]] = {}
     for headers in headers_of_records:
-        if headers and isinstance(parent := headers.get(TRACE_PARENT), bytes):
+        if headers and isinstance(parent := headers.get(TRACE_PARENT), bytes | str):
             found[parent] = headers
             if len(found) == MAX_LINKS:
                 break
     return [context for context in map(_context_in, found.values()) if context.is_valid]
 
 
-def _context_in(headers: Mapping[str, bytes]) -> trace.SpanContext:
+def _context_in(headers: Mapping[str, bytes | str]) -> trace.SpanContext:
     texts = {
-        name: value.decode(errors="replace")
+        name: value if isinstance(value, str) else value.decode(errors="replace")
         for name in TRACE_HEADERS
-        if isinstance(value := headers.get(name), bytes) and len(value) <= MAX_HEADER_BYTES
+        if isinstance(value := headers.get(name), bytes | str) and len(value) <= MAX_HEADER_BYTES
     }
     return trace.get_current_span(_W3C.extract(texts, Context())).get_span_context()

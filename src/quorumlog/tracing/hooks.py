@@ -10,7 +10,7 @@ from typing import Final, Protocol, Self, TypeAlias, TypeVar
 
 from quorumlog.types import RecordData, RecordLike
 
-Headers: TypeAlias = Mapping[str, bytes] | None
+Headers: TypeAlias = Mapping[str, bytes | str] | None
 Records = TypeVar("Records", bound=Iterable[RecordLike])
 
 

@@ -34,8 +34,8 @@ class Outputs:
         topic: str,
         value: bytes | None,
         *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
         partition: int | None = None,
     ) -> Self:
         """Append a record to a topic.

@@ -6,21 +6,19 @@ batch.
 
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from dataclasses import replace
 from itertools import accumulate
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import TypeVar, cast
 
 from quorumlog.client.routing.routes import Routes
-from quorumlog.codec import Codec, encoded
+from quorumlog.codec import Codec, encoded_item
 from quorumlog.errors import InvalidArgument, RecordTooLarge
 from quorumlog.log.batch import MAX_RECORDS_PER_BATCH
 from quorumlog.log.records import encode_parts, record_data
-from quorumlog.types import MAX_RECORD_BYTES, Buffer, RecordData, RecordLike, V
+from quorumlog.scalars import as_bytes
+from quorumlog.types import MAX_RECORD_BYTES, RecordLike, V
+from quorumlog.types import ValueItem as ValueItem
 
 T = TypeVar("T")
-
-ValueItem: TypeAlias = RecordData[V] | tuple[Buffer | None, V | None] | V
-"""Like ``RecordLike``, with a value that a codec encodes."""
 
 
 def encoded_items(
@@ -32,7 +30,7 @@ def encoded_items(
         InvalidArgument: the codec fails, or ``items`` is not a sequence.
     """
     if codec is not None:
-        return [_encoded_item(codec, item) for item in iterate(items)]
+        return [encoded_item(codec, item) for item in iterate(items)]
     if not isinstance(items, Collection):
         raise InvalidArgument(f"records must be a list of records, not {type(items).__name__}")
     return cast(Sequence[RecordLike], items)
@@ -46,27 +44,13 @@ def iterate(records: Iterable[T]) -> Iterator[T]:
         raise InvalidArgument(f"records must be iterable, not {type(records).__name__}") from None
 
 
-def _encoded_item(codec: Codec[V], item: Any) -> RecordLike:
-    if isinstance(item, RecordData):
-        return replace(item, value=encoded(codec, item.value))
-    if isinstance(item, tuple) and len(item) == 2:
-        key, value = item
-        return key, encoded(codec, value)
-    value = encoded(codec, item)
-    if value is None:
-        raise InvalidArgument("a record without a value is (key, None) or RecordData(None)")
-    return value
-
-
 def key_of(item: RecordLike) -> bytes | None:
     """Return the key of ``item``. Raises InvalidArgument if it is not a record, or has an invalid
     key."""
     key = record_data(item).key
     if key is None or isinstance(key, bytes):
         return key
-    if isinstance(key, bytearray | memoryview):
-        return bytes(key)
-    raise InvalidArgument(f"a key must be bytes or None, not {type(key).__name__}")
+    return as_bytes("a key", key)
 
 
 async def encode_within_limit(routes: Routes, topic: str, encode: Callable[[int], T]) -> T:

@@ -190,8 +190,8 @@ class Producer(Generic[V]):
         self,
         value: V | None,
         *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
         partition: int | None = None,
     ) -> RecordMetadata:
         """Append one record and wait until it is committed.
@@ -211,8 +211,8 @@ class Producer(Generic[V]):
         self,
         value: V | None,
         *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
         partition: int | None = None,
     ) -> "asyncio.Future[RecordMetadata]":
         """Queue one record. Returns a future with its acknowledgement, or with an error as
@@ -253,7 +253,7 @@ class Producer(Generic[V]):
             if key is None:
                 partition = self._sticky.current(self._partitions())
             else:
-                partition = partition_of_key(bytes(key), self._partitions())
+                partition = partition_of_key(key, self._partitions())
         return self._sender(partition).add_record(record)
 
     async def submit_many(

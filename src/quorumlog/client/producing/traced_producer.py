@@ -31,8 +31,8 @@ class TracedProducer(Producer[V]):
         self,
         value: V | None,
         *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
         partition: int | None = None,
     ) -> "asyncio.Future[RecordMetadata]":
         span = self._tracer.send(self.topic)
