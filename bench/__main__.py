@@ -11,6 +11,7 @@ from typing import Final
 from bench.client import measure_client
 from bench.consumers import measure_consumers
 from bench.coordination import measure_coordination
+from bench.directory import measure_directory
 from bench.discovery import measure_discovery
 from bench.eventsourcing import measure_eventsourcing
 from bench.eventstore import measure_eventstore
@@ -38,6 +39,7 @@ def _table_of(
 PARTS: Final[dict[str, Callable[[Path, Scale], Report]]] = {
     "storage": _table_of(measure_storage),
     "eventstore": _table_of(measure_eventstore),
+    "directory": _table_of(measure_directory),
     "subscriptions": _table_of(measure_subscriptions),
     "eventsourcing": _table_of(measure_eventsourcing),
     "replicated": _table_of(measure_replicated),

@@ -56,6 +56,7 @@ def channel(node):
 def topic(client, request):
     name = re.sub(r"\W", "-", request.node.name)
     client.create_topic(name, config={"key_index": True})
+    list(client.list_keys(name))  # unlike a stub, it waits until the index is open
     yield name
     client.delete_topic(name)
 

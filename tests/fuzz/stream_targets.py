@@ -4,7 +4,8 @@ from itertools import cycle
 from typing import Final
 
 from fuzz.target import Target, expect
-from quorumlog.errors import ProtocolError
+from quorumlog.errors import OffsetOutOfRange, ProtocolError
+from quorumlog.net import local_calls
 from quorumlog.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder, length_prefix
 from quorumlog.net.tcp_streams.handshake import TOKEN_BYTES, Offer
 from quorumlog.types import MAX_MESSAGE_BYTES
@@ -59,7 +60,22 @@ def _check_offer(data: bytes) -> None:
     expect(len(offer.greeting) == len(offer.ticket) == TOKEN_BYTES, "tokens have their length")
 
 
+def _check_frames(data: bytes) -> None:
+    frames = local_calls.FrameDecoder().feed(data)
+    encoded = b"".join(local_calls.frame(*each) for each in frames)
+    expect(data.startswith(encoded), "the frames are the beginning of the input")
+
+
+_ERRORS: Final = [*map(local_calls.encode_error, (OffsetOutOfRange(1, 2, 3), ProtocolError("x")))]
+
 STREAM_TARGETS: Final = (
+    Target(
+        "local-frames",
+        _check_frames,
+        (ProtocolError,),
+        lambda: [local_calls.frame(local_calls.UNARY, 1, b"/a/B\0request") + local_calls.frame(4)],
+    ),
+    Target("local-error", local_calls.decode_error, (ProtocolError,), lambda: _ERRORS),
     Target(
         "tcp-messages",
         _check_messages,

@@ -88,6 +88,19 @@ def test_embedded_logs_work_and_sync_only_with_f_fullfsync(syncs: Path, tmp_path
 
 
 @pytest.mark.slow
+def test_two_clients_share_a_directory_with_a_long_path(syncs: Path, tmp_path: Path) -> None:
+    program = """
+from quorumlog import connect
+
+with connect("file:" + "d" * 200) as first, connect("file:" + "d" * 200) as second:
+    first.table("t").put("key", b"value")
+    assert second.table("t").get("key").value == b"value"
+"""
+    run(tmp_path, sys.executable, "-c", program)
+    check_full_syncs(syncs)
+
+
+@pytest.mark.slow
 def test_clusters_for_tests_work(syncs: Path, tmp_path: Path) -> None:
     run(tmp_path, sys.executable, "-c", _FIXTURES)
     check_full_syncs(syncs)

@@ -117,7 +117,7 @@ def _parsed(address: PathArgument | None) -> list[str] | Connector:
     if "@" in listed or "?" in listed:  # not quoted, because it may have a secret
         raise InvalidArgument("an address must have no user or options: pass them as arguments")
     servers = [each for each in listed.split(",") if each.strip()]
-    if not servers or "://" in listed or not colon:
+    if not servers or "/" in listed or listed.strip(": ").lower() == "memory":
         raise InvalidArgument(f"a server must be {_FORMS}, not {address!r}")
     return [server_address(server) for server in servers]
 

@@ -12,7 +12,7 @@ LOCK_NAME: Final = "shared.lock"
 """The serving process locks it, and writes its :func:`signature` into it."""
 WRITERS_SOCKET: Final = "write.sock"
 READERS_SOCKET: Final = "read.sock"
-LOG_NAME: Final = "shared.log"
+LOG_NAME: Final = "messages.txt"
 SETTINGS_NAME: Final = "quorumlog.toml"
 
 

@@ -1,0 +1,162 @@
+"""The process that serves a directory: its start, its end, and the way to a cluster."""
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import quorumlog
+from quorumlog.protocol.shared_directory import LOCK_NAME, signature
+from quorumlog.runtime.system import SystemDisk
+from support.command_line import succeed
+from support.local_nodes import client_of, config_in
+from support.waiting import wait_for
+
+pytestmark = pytest.mark.cluster
+
+
+def is_served(path):
+    return SystemDisk().is_locked(f"{path}/{LOCK_NAME}")
+
+
+def test_clients_and_commands_share_a_node_that_ends_with_the_last_one(tmp_path):
+    path = tmp_path / ("long, " * 30 + "ü")
+    with quorumlog.connect(path) as second:
+        with quorumlog.connect(path) as first:
+            first.create_topic("t")
+            serving = signature(path)
+            second.append_at("t", 0, 0, [b"a"])
+        assert succeed([], "consume", "t", "--from", "0", "--server", f"file:{path}") == "a\n"
+        assert succeed([f"file:{path}"], "consume", "t", "--from", "0") == "a\n"
+        assert signature(path) == serving
+        assert "cygrpc" not in Path(f"/proc/{serving.process}/maps").read_text()
+    assert not SystemDisk().is_locked(f"{path}/node.lock")
+    wait_for("the end of the process", lambda: not is_served(path))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP, signal.SIGTERM])
+def test_a_client_goes_on_after_a_signal_to_the_serving_processes(tmp_path, number):
+    with quorumlog.connect(tmp_path) as client, client.lock("l", ttl_s=100):
+        table = client.table("t")
+        revision = table.put("k", b"1")
+        os.killpg(signature(tmp_path).process_group, number)
+        table.put("k", b"2", if_revision=revision)
+        assert client.lock("l").try_acquire() is None
+
+
+def test_a_killed_node_is_replaced_without_a_new_interpreter(tmp_path):
+    with quorumlog.connect(tmp_path) as client:
+        client.table("t").put("k", b"1")
+        killed = signature(tmp_path)
+        os.kill(killed.process, signal.SIGKILL)
+        assert client.table("t").get("k").value == b"1"
+        assert signature(tmp_path).process != killed.process
+        assert signature(tmp_path).process_group == killed.process_group
+
+
+_POOL = """
+import multiprocessing, sys, quorumlog
+
+def count(_):
+    with quorumlog.connect("file:data") as client, client.lock("l"):
+        table = client.table("t", codec=quorumlog.JSON)
+        table.put("n", table.get("n").value + 1)
+
+if __name__ == "__main__":
+    table = quorumlog.connect("file:data").table("t", codec=quorumlog.JSON)
+    table.put("n", 0)
+    with multiprocessing.get_context(sys.argv[1]).Pool(3) as pool:
+        pool.map(count, range(12))
+    print(table.get("n").value)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_a_pool_beside_a_parent_that_never_closes_its_client(tmp_path, method):
+    (tmp_path / "program.py").write_text(_POOL)
+    assert subprocess.check_output([sys.executable, "program.py", method], cwd=tmp_path) == b"12\n"
+    wait_for("the end of the process", lambda: not is_served(tmp_path / "data"))
+
+
+@pytest.mark.slow
+def test_a_node_does_not_write_to_the_successor_of_its_directory(tmp_path):
+    with quorumlog.connect(tmp_path / "data") as client:
+        client.create_topic("old")
+        (tmp_path / "data").rename(tmp_path / "moved")
+        wait_for("the end of the process", lambda: not is_served(tmp_path / "moved"))
+        assert not client.list_topics()
+
+
+@pytest.mark.parametrize("kind", ["log", "tables", "file"])
+def test_other_data_is_refused_and_left_alone(tmp_path, kind):
+    quorumlog.open(tmp_path / "log").close()
+    with quorumlog.open_tables(tmp_path / "tables") as tables:
+        tables.table("t").put("k", b"")
+    (tmp_path / "file").touch()
+    before = sorted(tmp_path.rglob("*"))
+    text = "must be a directory" if kind == "file" else "quorumlog import"
+    with (
+        quorumlog.connect(tmp_path / kind) as client,
+        pytest.raises(quorumlog.UnusableDirectory, match=text),
+    ):
+        client.table("t").put("k", b"")
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+@pytest.mark.slow
+def test_settings_are_read_from_the_directory(tmp_path):
+    settings = tmp_path / "quorumlog.toml"
+    settings.write_text("max_record_byte = 1024")
+    with quorumlog.connect(tmp_path) as client:
+        with pytest.raises(quorumlog.ConfigError, match="most similar"):
+            client.create_topic("t")
+        settings.write_text("max_record_bytes = 1024")
+        client.create_topic("t")
+        with pytest.raises(quorumlog.RecordTooLarge):
+            client.append_at("t", 0, 0, [bytes(2000)])
+
+
+@pytest.mark.slow
+async def test_a_directory_becomes_a_node_and_stays_one_once_another_has_joined(tmp_path):
+    async def next_record(client):
+        async with client.group_consumer("t", "g", auto_commit_s=None) as member:
+            record = await anext(member)
+            await member.commit()
+            return record.value
+
+    path = tmp_path / "first"
+    async with quorumlog.connect_async(path) as local:
+        await local.create_topic("t")
+        await local.append_at("t", 0, 0, [b"a", b"b", b"c"])
+        assert await next_record(local) == b"a"
+        with pytest.raises(quorumlog.LogLocked, match="file:"):
+            await quorumlog.Node(config_in(path)).start()
+    async with quorumlog.connect_async(path) as local:
+        async with client_of(path) as client:
+            assert await next_record(client) == b"b"
+            with pytest.raises(quorumlog.LogLocked, match="quorumlog://"):
+                await local.create_topic("other")
+        assert await next_record(local) == b"c"
+    async with quorumlog.Node(config_in(path)) as first:
+        second = quorumlog.Node(config_in(tmp_path / "second", join=(first.gossip_address,)))
+        async with second:
+            await second.wait_ready(30)
+    for name in ("first", "second"):
+        async with quorumlog.connect_async(tmp_path / name) as local:
+            with pytest.raises(quorumlog.OwnedByNode, match="several nodes"):
+                await local.list_topics()
+
+
+@pytest.mark.slow
+def test_a_directory_in_use_is_backed_up_and_restored(tmp_path):
+    with quorumlog.connect(tmp_path / "data") as client:
+        client.table("t").put("k", b"v")
+        quorumlog.back_up_node(tmp_path / "data", tmp_path / "backup")
+    quorumlog.restore_node([tmp_path / "backup"], tmp_path / "restored")
+    with quorumlog.connect(tmp_path / "restored") as client:
+        assert client.table("t").get("k").value == b"v"

@@ -1,0 +1,129 @@
+"""A directory of another user: root writes as that user, and others only read."""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+import quorumlog
+from quorumlog.eventstore import NewEvent
+from quorumlog.protocol.shared_directory import signature
+from quorumlog.runtime.memory_disk import MemoryDisk
+
+OWNER = 54321
+
+_READER = """
+import sys, quorumlog
+
+with quorumlog.connect("file:" + sys.argv[1]) as client:
+    store, table = client.event_store("events"), client.table("t")
+    for line in sys.stdin:
+        try:
+            print(eval(line), flush=True)
+        except quorumlog.QuorumlogError as error:
+            print(type(error).__name__, flush=True)
+"""
+
+
+@pytest.fixture
+def path():
+    if os.geteuid() != 0 or not shutil.which("setpriv"):
+        pytest.skip("needs root and setpriv")
+    # Not tmp_path, which only root can enter.
+    with TemporaryDirectory(dir="/tmp") as directory:
+        os.chown(directory, OWNER, OWNER)
+        os.chmod(directory, 0o755)
+        umask = os.umask(0o022)
+        yield Path(directory)
+        os.umask(umask)
+
+
+@contextmanager
+def reader_of(path):
+    """Without its capabilities, root is like any other user, but can still read its Python."""
+    command = ["setpriv", "--bounding-set=-all", "--inh-caps=-all", sys.executable, "-c", _READER]
+    pipe = subprocess.PIPE
+    with subprocess.Popen([*command, path], stdin=pipe, stdout=pipe, text=True) as process:
+
+        def evaluate(expression):
+            print(expression, file=process.stdin, flush=True)
+            return process.stdout.readline().strip()
+
+        yield evaluate
+
+
+def write(client, number):
+    client.event_store("events").append("s", NewEvent(number, "counted"))
+    client.table("t").put("k", b"%d" % number)
+
+
+@pytest.mark.slow
+def test_a_reader_sees_each_write_while_writers_come_and_go(path):
+    def check(number):
+        assert reader("[each.data for each in store.load('s')]") == str([*range(number + 1)])
+        assert reader("table.get('k').value") == f"b'{number}'"
+        assert reader("table.put('k', b'')") == "PermissionDenied"
+        assert reader("client.delete_topic('events')") == "PermissionDenied"
+
+    with reader_of(path) as reader:
+        assert reader("client.list_topics()") == "UnusableDirectory"
+        with quorumlog.connect(path) as client:
+            write(client, 0)
+            assert client.cluster_status().nodes
+            os.killpg(signature(path).process_group, signal.SIGKILL)
+        check(0)
+        with quorumlog.connect(path) as client:
+            write(client, 1)
+        check(1)
+        with quorumlog.connect(path) as client:
+            write(client, 2)
+            check(2)
+            assert (path / "write.sock").stat().st_mode & 0o777 == 0o200
+        check(2)
+    assert {each.stat().st_uid for each in path.rglob("*")} == {OWNER}
+
+
+@pytest.mark.slow
+def test_a_reader_alone_gives_out_no_offsets(path):
+    with quorumlog.connect(path) as client:
+        client.table("t").put("k", b"", ttl_s=0.5)
+    with reader_of(path) as reader:
+        end = int(reader("client.offsets('t')[0][1]"))
+        assert reader(f"len(client.fetch('t', 0, {end}, max_wait_s=1.5))") == "0"
+
+
+@pytest.mark.slow
+def test_a_user_that_cannot_read_the_files_cannot_ask_the_node(path):
+    os.umask(0o077)
+    with quorumlog.connect(path) as client, reader_of(path) as reader:
+        write(client, 0)
+        assert (path / "read.sock").stat().st_mode & 0o777 == 0o200
+        assert reader("table.get('k')") == "UnusableDirectory"
+
+
+_POSITIONS = st.integers(0, 100_000) | st.sampled_from([32_767, 32_768, 65_536])
+
+
+@given(st.lists(st.tuples(_POSITIONS, st.none() | _POSITIONS), max_size=8), _POSITIONS)
+def test_a_copy_in_memory_behaves_like_its_bytes(changes, start):
+    original = bytes(range(1, 252)) * 300
+    disk, model = MemoryDisk(), bytearray(original)
+    disk.add_copy("f", len(original), lambda at, size: original[at : at + size])
+    file = disk.open("f")
+    for at, size in changes:
+        model = model.ljust(at, b"\0")
+        if size is None:
+            file.truncate(at)
+            del model[at:]
+        else:
+            file.write_at(at, [data := original[7 : 7 + size]])
+            model[at : at + len(data)] = data
+    assert (file.size_bytes(), file.read_at(start, 1 << 20)) == (len(model), model[start:])
