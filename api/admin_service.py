@@ -23,6 +23,7 @@ from quorumlog.api.metadata_commands import apply_command
 from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS
@@ -31,11 +32,11 @@ from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.model import NodeInfo
 from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.port import BrokerPort, ClusterView
-from quorumlog.broker.reconcilers.gossip_view import RUNNING, claims_of
-from quorumlog.broker.reconcilers.replacement_plan import Replacement
-from quorumlog.broker.reconcilers.safety import check_reassignments, names_of
+from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.status.gossip_view import RUNNING, claims_of
+from quorumlog.broker.status.safety import check_reassignments, names_of
 from quorumlog.broker.status.stopping import check_stop
+from quorumlog.broker.values import ClusterView
 from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable
 from quorumlog.ports import Member
 from quorumlog.protocol._pb import quorumlog_pb2
@@ -62,7 +63,7 @@ class AdminService(ClusterChanges):
 
     def __init__(
         self,
-        broker: BrokerPort,
+        broker: Broker,
         limits: Limits | None = None,
         guard: TopicGuard | None = None,
         problems: AskProblems | None = None,
@@ -386,9 +387,7 @@ def _gossip_endpoint(member: Member) -> str:
     return f"{host}:{member.port}"
 
 
-def create_topic(
-    broker: BrokerPort, request: quorumlog_pb2.CreateTopicRequest
-) -> metadata_pb2.Command:
+def create_topic(broker: Broker, request: quorumlog_pb2.CreateTopicRequest) -> metadata_pb2.Command:
     """Return the command that creates a topic, with defaults for missing values, and with the nodes
     that can receive replicas now.
 

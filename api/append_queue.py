@@ -4,7 +4,7 @@ import asyncio
 from typing import Final
 
 from quorumlog.api.leader_relay import LeaderRelay
-from quorumlog.broker.port import ProduceAck
+from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.batch import Draft
 from quorumlog.protocol.topic_id import TopicId

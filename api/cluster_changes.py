@@ -7,6 +7,7 @@ from quorumlog.api.convert import settings_message, topic_message
 from quorumlog.api.metadata_commands import apply_command
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, raise_command
 from quorumlog.broker.metadata.model import (
     MAX_NAMED_VOTERS,
@@ -21,8 +22,7 @@ from quorumlog.broker.metadata.placement import (
 )
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.port import BrokerPort
-from quorumlog.broker.reconcilers.safety import (
+from quorumlog.broker.status.safety import (
     check_metadata_voters,
     check_reassignments,
     names_of,
@@ -44,7 +44,7 @@ class ClusterChanges:
     idempotent.
     """
 
-    _broker: BrokerPort
+    _broker: Broker
 
     async def AssignReplicas(
         self, request: quorumlog_pb2.AssignReplicasRequest, caller: Caller

@@ -4,11 +4,11 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.growth import count_active, replicas_due
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.port import BrokerPort
-from quorumlog.broker.status.replica_states import (
+from quorumlog.broker.reports.replica_states import (
     GroupView,
     ReplicaState,
     ReplicaStates,
@@ -34,7 +34,7 @@ class ReplicationSummary:
     partitions with the same replicas in the same state are counted together."""
 
     def __init__(
-        self, broker: BrokerPort, metadata: MetadataState, states: ReplicaStates | None
+        self, broker: Broker, metadata: MetadataState, states: ReplicaStates | None
     ) -> None:
         """``states`` is None if this node does not know the partitions."""
         self.partitions = self.moving = 0
@@ -74,7 +74,7 @@ class ReplicationSummary:
         if len(replicas) < due or not view.in_sync.issuperset(replicas):
             self.under_replicated += count
 
-    def _count_unreported(self, broker: BrokerPort, partition: PartitionInfo, due: int) -> None:
+    def _count_unreported(self, broker: Broker, partition: PartitionInfo, due: int) -> None:
         self.holds.update(partition.replicas)
         states = self._states
         leader = broker.partition_status(partition.group).leader

@@ -6,18 +6,18 @@ from dataclasses import asdict
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.model import ClusterSettings, NodeInfo, Topic
-from quorumlog.broker.port import (
+from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.values import (
     At,
-    BrokerPort,
     Earliest,
     Latest,
     ProduceAck,
     Since,
     Start,
 )
-from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.errors import (
     CodecUnavailable,
     ConditionFailed,
@@ -189,7 +189,7 @@ def settings_message(settings: ClusterSettings) -> quorumlog_pb2.ClusterSettings
     )
 
 
-def topic_message(broker: BrokerPort, topic: Topic) -> quorumlog_pb2.Topic:
+def topic_message(broker: Broker, topic: Topic) -> quorumlog_pb2.Topic:
     """Encode a topic, with the leader of each partition as far as this node knows it."""
     partitions = []
     for each in topic.partitions:

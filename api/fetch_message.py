@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog.broker.port import Fetch
+from quorumlog.broker.values import Fetch
 from quorumlog.log.batch import HEADER_SIZE, MAX_GAP, gap_batch
 from quorumlog.types import Buffer, Index, Offset, Term
 

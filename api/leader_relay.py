@@ -11,7 +11,8 @@ from functools import partial
 from itertools import cycle
 from typing import Any, Final, Protocol, TypeVar
 
-from quorumlog.broker.port import At, BrokerPort, Earliest, Fetch, Latest, ProduceAck, Start
+from quorumlog.broker.broker import Broker
+from quorumlog.broker.values import At, Earliest, Fetch, Latest, ProduceAck, Start
 from quorumlog.errors import (
     LogFenced,
     NotLeader,
@@ -65,7 +66,7 @@ class _Producer:
 class LeaderRelay:
     """Forwards requests to leaders, and retries for :data:`RETRY_BUDGET_S`."""
 
-    def __init__(self, broker: BrokerPort, calls: LogCalls) -> None:
+    def __init__(self, broker: Broker, calls: LogCalls) -> None:
         self._broker = broker
         self._calls = calls
         self._free: list[_Producer] = []
@@ -77,7 +78,7 @@ class LeaderRelay:
         """Append a batch exactly once, with retries.
 
         A draft without a producer id gets one of this node, so that retries do not duplicate it.
-        ``fencing_token`` is that of :meth:`BrokerPort.produce`.
+        ``fencing_token`` is that of :meth:`Broker.produce`.
 
         Raises:
             OutcomeUnknown: it may have been appended.
@@ -105,7 +106,7 @@ class LeaderRelay:
         max_wait_s: float,
         topic_id: TopicId,
     ) -> Fetch:
-        """Like :meth:`BrokerPort.fetch`, from the leader."""
+        """Like :meth:`Broker.fetch`, from the leader."""
         request = pb.FetchRequest(
             topic=topic,
             partition=partition,
@@ -133,7 +134,7 @@ class LeaderRelay:
         )
 
     async def find_offset(self, topic: str, partition: int, start: Start, topic_id: TopicId) -> int:
-        """Like :meth:`BrokerPort.find_offset`, from the leader."""
+        """Like :meth:`Broker.find_offset`, from the leader."""
         request = pb.ListOffsetsRequest(
             topic=topic, partition=partition, start=_start_message(start), topic_id=topic_id
         )

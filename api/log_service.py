@@ -29,9 +29,10 @@ from quorumlog.broker.access.call_rules import rule_of
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.access.checked_call import CheckedCall
 from quorumlog.broker.access.gate import Gate
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.port import At, BrokerPort
-from quorumlog.broker.port import Fetch as Fetched
+from quorumlog.broker.values import At
+from quorumlog.broker.values import Fetch as Fetched
 from quorumlog.errors import (
     ConditionFailed,
     InvalidArgument,
@@ -72,7 +73,7 @@ class LogService:
 
     def __init__(
         self,
-        broker: BrokerPort,
+        broker: Broker,
         limits: Limits | None = None,
         metrics: RequestMetrics | None = None,
         gate: Gate | None = None,

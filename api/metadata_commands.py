@@ -5,6 +5,7 @@ from typing import Final
 from google.protobuf.message import Message
 
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.capacity import within_capacity
 from quorumlog.broker.metadata.commands import check_command, raise_for
 from quorumlog.broker.metadata.level_raise import check_releases, nodes_before
@@ -12,7 +13,6 @@ from quorumlog.broker.metadata.levels import LEVELS, NEWEST, check_level, level_
 from quorumlog.broker.metadata.model import ClusterSettings
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.port import BrokerPort
 from quorumlog.errors import InvalidArgument, OutcomeUnknown
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_config import TopicConfig
@@ -21,7 +21,7 @@ CATCH_UP_TIMEOUT_S: Final = 5.0
 """Time limit for this node to apply a committed command."""
 
 
-async def apply_command(broker: BrokerPort, command: metadata_pb2.Command) -> int:
+async def apply_command(broker: Broker, command: metadata_pb2.Command) -> int:
     """Commit ``command``, and return its index when this node has applied it as well.
 
     Raises:

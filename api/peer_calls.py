@@ -18,10 +18,10 @@ from quorumlog.api.peer_messages import (
 )
 from quorumlog.api.table_service import TABLES
 from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.reconcilers.replacement_plan import Replacement
+from quorumlog.broker.reports.led_groups import LedGroup
+from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.reports.replica_states import NodeReport
 from quorumlog.broker.status.backlogs import Backlog, Position
-from quorumlog.broker.status.led_groups import LedGroup
-from quorumlog.broker.status.replica_states import NodeReport
 from quorumlog.errors import (
     NotLeader,
     OutcomeUnknown,

@@ -5,9 +5,9 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from quorumlog.broker.peer_calls import Introduction, Unreachable
-from quorumlog.broker.reconcilers.replacement_plan import Replacement, Stage
-from quorumlog.broker.status.led_groups import LedGroup
-from quorumlog.broker.status.replica_states import (
+from quorumlog.broker.reports.led_groups import LedGroup
+from quorumlog.broker.reports.replacements import Replacement, Stage
+from quorumlog.broker.reports.replica_states import (
     GroupView,
     Led,
     NodeReport,

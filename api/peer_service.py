@@ -11,10 +11,10 @@ from quorumlog.api.peer_messages import (
 )
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.reconcilers.replacement_plan import Replacement
+from quorumlog.broker.reports.led_groups import LedGroup
+from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.reports.replica_states import NodeReport
 from quorumlog.broker.status.backlogs import MAX_POSITIONS, Backlog, Position
-from quorumlog.broker.status.led_groups import LedGroup
-from quorumlog.broker.status.replica_states import NodeReport
 from quorumlog.errors import InvalidArgument, OutcomeUnknown
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.runtime.time_slices import TimeSlices

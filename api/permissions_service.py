@@ -13,11 +13,11 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.access.needs import decide
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.model import NodeInfo
 from quorumlog.broker.metadata.permissions import check_rule_count
 from quorumlog.broker.metadata.proposer import wait_for_metadata
-from quorumlog.broker.port import BrokerPort
-from quorumlog.broker.reconcilers.gossip_view import RUNNING, claims_of
+from quorumlog.broker.status.gossip_view import RUNNING, claims_of
 from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable, UnsafeChange
 from quorumlog.permissions.answers import Identity
 from quorumlog.permissions.rules import ANONYMOUS, NODE, check_principal, check_question
@@ -38,9 +38,7 @@ _ORDER: Final = attrgetter("principal", "operation", "resource", "effect")
 
 
 class PermissionsService:
-    def __init__(
-        self, broker: BrokerPort, gate: Gate, await_change: AwaitChange, release: str
-    ) -> None:
+    def __init__(self, broker: Broker, gate: Gate, await_change: AwaitChange, release: str) -> None:
         self._release = release
         self._broker = broker
         self._gate = gate

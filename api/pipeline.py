@@ -13,7 +13,7 @@ from time import perf_counter
 from typing import Generic, TypeVar
 
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.port import ProduceAck
+from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import OutcomeUnknown, QuorumlogError
 from quorumlog.log.fast_dataclass import fast_dataclass
 from quorumlog.runtime.metrics import Histogram

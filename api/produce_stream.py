@@ -14,8 +14,9 @@ from typing import Final
 from quorumlog.api.convert import draft_of, fill_response
 from quorumlog.api.pipeline import Answer, ProducePipeline, Submission
 from quorumlog.api.produce_request import bad_pack
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.port import BrokerPort, ProduceAck
+from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
@@ -35,7 +36,7 @@ class ProduceStream:
 
     def __init__(
         self,
-        broker: BrokerPort,
+        broker: Broker,
         limits: Limits,
         metrics: RequestMetrics,
         check: Callable[[pb.ProduceRequest], object],

@@ -20,9 +20,10 @@ from quorumlog.api.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
 from quorumlog.api.pipeline import ProducePipeline, Submission
 from quorumlog.api.topic_reader import records_of
 from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.proposer import wait_for_metadata
-from quorumlog.broker.port import BrokerPort, Fetch, ProduceAck
+from quorumlog.broker.values import Fetch, ProduceAck
 from quorumlog.errors import (
     NotLeader,
     OffsetOutOfRange,
@@ -45,7 +46,7 @@ _POLL_S: Final = 0.02
 class ProglogService:
     def __init__(
         self,
-        broker: BrokerPort,
+        broker: Broker,
         relay: LeaderRelay,
         limits: Limits | None = None,
         metrics: RequestMetrics | None = None,

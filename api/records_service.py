@@ -10,9 +10,10 @@ from typing import Final
 from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.topic_reader import TopicReader
 from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.proposer import wait_for_metadata
-from quorumlog.broker.port import BrokerPort, ProduceAck
+from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import InvalidArgument, OutcomeUnknown, QuorumlogError
 from quorumlog.log.batch import MAX_RECORDS_PER_BATCH, Draft
 from quorumlog.log.records import encode_record
@@ -29,9 +30,7 @@ _RECORDS_PER_TURN: Final = 1000
 
 
 class RecordsService:
-    def __init__(
-        self, broker: BrokerPort, relay: LeaderRelay, limits: Limits | None = None
-    ) -> None:
+    def __init__(self, broker: Broker, relay: LeaderRelay, limits: Limits | None = None) -> None:
         self._broker = broker
         self._relay = relay
         self._limits = limits or Limits()

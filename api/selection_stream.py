@@ -9,9 +9,9 @@ from collections.abc import AsyncGenerator, AsyncIterable
 from contextlib import aclosing, suppress
 from typing import Final
 
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.partition.selections import Selections
-from quorumlog.broker.port import BrokerPort
 from quorumlog.errors import InvalidArgument, NotLeader
 from quorumlog.log.batch import BatchHeader, iterate_batches, join_batches
 from quorumlog.log.compression import first_batches
@@ -28,7 +28,7 @@ MAX_SELECTOR_BYTES: Final = 32 * 1024 * 1024
 class SelectionStream:
     """Serves one call. Implements ``SelectingReader``."""
 
-    def __init__(self, broker: BrokerPort, limits: Limits) -> None:
+    def __init__(self, broker: Broker, limits: Limits) -> None:
         self._broker = broker
         self._limits = limits
         self._selectors: SelectorIndex[None] = SelectorIndex()
@@ -50,7 +50,7 @@ class SelectionStream:
         Raises:
             InvalidArgument: there are too many selectors, or two requests have an offset.
 
-        Also raises what ``BrokerPort.fetch`` and reading ``requests`` raise.
+        Also raises what ``Broker.fetch`` and reading ``requests`` raise.
         """
         reader = asyncio.create_task(self._read(requests))
         reader.add_done_callback(lambda _: self._wakeup.notify())

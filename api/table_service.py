@@ -12,9 +12,9 @@ from typing import Any, Final, Protocol, TypeVar
 from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.write_attempts import in_its_epoch
 from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import LEVEL_0_3
-from quorumlog.broker.port import BrokerPort
 from quorumlog.broker.table_deletion import pending_parts, refusal
 from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import InvalidArgument, QuorumlogError, RecordTooLarge, UnknownTopic
@@ -54,7 +54,7 @@ class TableService:
 
     def __init__(
         self,
-        broker: BrokerPort,
+        broker: Broker,
         tables: NodeTables,
         relay: LeaderRelay,
         call: CallTables,

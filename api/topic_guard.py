@@ -14,9 +14,10 @@ from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.metadata_commands import apply_command
 from quorumlog.api.table_service import TableService
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.levels import LEVEL_0_3, too_low
 from quorumlog.broker.metadata.model import Topic
-from quorumlog.broker.port import BrokerPort, Earliest, Latest
+from quorumlog.broker.values import Earliest, Latest
 from quorumlog.errors import (
     InvalidArgument,
     NotFound,
@@ -49,7 +50,7 @@ _PARTIAL_STREAMS: Final = (
 class TopicGuard:
     """Its methods raise UnsafeChange, and Unavailable if the change cannot be checked now."""
 
-    def __init__(self, broker: BrokerPort, relay: LeaderRelay, tables: TableService) -> None:
+    def __init__(self, broker: Broker, relay: LeaderRelay, tables: TableService) -> None:
         self._broker = broker
         self._relay = relay
         self._tables = tables

@@ -6,8 +6,9 @@ from itertools import chain
 from typing import Final
 
 from quorumlog.api.leader_relay import LeaderRelay
+from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.port import At, BrokerPort, Earliest, Fetch, Latest, Since, Start
+from quorumlog.broker.values import At, Earliest, Fetch, Latest, Since, Start
 from quorumlog.errors import InvalidArgument, PartitionOutOfRange
 from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.records import decode_records
@@ -37,7 +38,7 @@ class TopicReader:
     """Serves one call. It reads each partition from its leader, even if the leader changes."""
 
     def __init__(
-        self, broker: BrokerPort, relay: LeaderRelay, limits: Limits, request: pb.ReadRequest
+        self, broker: Broker, relay: LeaderRelay, limits: Limits, request: pb.ReadRequest
     ) -> None:
         """Raises UnknownTopic, TopicRecreated, PartitionOutOfRange, InvalidArgument."""
         self._metadata = broker.metadata

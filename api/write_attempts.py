@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from quorumlog.broker.port import BrokerPort
+from quorumlog.broker.broker import Broker
 from quorumlog.errors import NotLeader
 from quorumlog.protocol.leader_epochs import RELEASE, Admission
 from quorumlog.protocol.topic_id import TopicId
@@ -12,7 +12,7 @@ R = TypeVar("R")
 
 
 async def in_its_epoch(
-    broker: BrokerPort,
+    broker: Broker,
     topic: str,
     partition: int,
     request: Any,

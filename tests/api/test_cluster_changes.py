@@ -7,8 +7,8 @@ from quorumlog.api.peer_messages import replacements_of, replacements_reply
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.levels import LEVEL_0_2
 from quorumlog.broker.peer_calls import Unreachable
-from quorumlog.broker.reconcilers.replacement_plan import Replacement, Stage
-from quorumlog.broker.status.led_groups import LedGroup
+from quorumlog.broker.reports.led_groups import LedGroup
+from quorumlog.broker.reports.replacements import Replacement, Stage
 from quorumlog.errors import InvalidArgument, NotFound, ProtocolError, UnsafeChange
 from quorumlog.ports import MemberState
 from quorumlog.protocol._pb import quorumlog_pb2 as pb

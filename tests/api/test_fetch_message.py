@@ -2,7 +2,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorumlog.api.fetch_message import FetchMessage
-from quorumlog.broker.port import Fetch
+from quorumlog.broker.values import Fetch
 from quorumlog.log.batch import MAX_GAP, Draft, Kind, iterate_batches, join_batches
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 

@@ -11,7 +11,7 @@ from quorumlog.api.grpc_handlers import abort
 from quorumlog.api.peer_calls import GrpcPeerCalls
 from quorumlog.api.peer_service import PeerPort, PeerService
 from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.status.led_groups import LedGroup
+from quorumlog.broker.reports.led_groups import LedGroup
 from quorumlog.errors import (
     NotLeader,
     OutcomeUnknown,

@@ -11,9 +11,9 @@ import pytest
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.reconcilers.replacement_plan import Replacement
-from quorumlog.broker.status.led_groups import LedGroup
-from quorumlog.broker.status.replica_states import NodeReport
+from quorumlog.broker.reports.led_groups import LedGroup
+from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.reports.replica_states import NodeReport
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.config import LogConfig
 from quorumlog.replication.core.members import Members

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorumlog.broker.reconcilers.gossip_view import GossipView
+from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.ports import Member, MemberState
 from quorumlog.types import NodeId
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import cast
 
 from quorumlog.broker.peer_calls import PeerCalls
-from quorumlog.broker.status.led_groups import LedGroup
+from quorumlog.broker.reports.led_groups import LedGroup
 from quorumlog.broker.status.survey import ELECTION_WAIT_S, MAX_GROUPS, GroupSurvey
 from quorumlog.errors import Unavailable
 from quorumlog.replication.core.members import Members

@@ -11,10 +11,10 @@ from quorumlog.broker.metadata.capacity import CAPACITY_TAG
 from quorumlog.broker.metadata.growth import count_active, replicas_due
 from quorumlog.broker.metadata.levels import LEVEL_0_3, check_level, raise_command
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.gossip_view import INELIGIBLE_TAG
 from quorumlog.broker.reconcilers.growth import MAX_MOVING, WAITING_S, GrowthReconciler
 from quorumlog.broker.reconcilers.replacement import STALLED_S
-from quorumlog.broker.status.led_groups import LedGroups
+from quorumlog.broker.reports.led_groups import LedGroups
+from quorumlog.broker.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.protocol.names import LOCKS_TABLE, dead_letter_topic
 from quorumlog.types import GroupId, NodeId
 from support.metadata_leader import MetadataLeader, wait

@@ -11,8 +11,8 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.claim_check import MAX_CHECKS, RETRY_DELAYS_S, ClaimCheck
-from quorumlog.broker.reconcilers.gossip_view import GossipView
 from quorumlog.broker.reconcilers.registration import RegistrationReconciler
+from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.errors import Unavailable
 from quorumlog.ports import Member, MemberState
 from quorumlog.replication.core.members import Members

@@ -9,9 +9,9 @@ import pytest
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.metadata.capacity import CAPACITY_TAG
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.gossip_view import INELIGIBLE_TAG
 from quorumlog.broker.reconcilers.replacement import MAX_MOVING, STALLED_S, ReplacementReconciler
-from quorumlog.broker.reconcilers.replacement_plan import Replacement, Stage
+from quorumlog.broker.reports.replacements import Replacement, Stage
+from quorumlog.broker.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.ports import MemberState
 from quorumlog.replication.core.members import Members
 from quorumlog.types import NodeId

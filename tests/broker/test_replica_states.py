@@ -7,7 +7,7 @@ import pytest
 
 from quorumlog.api.peer_messages import node_report_of, replica_states_reply
 from quorumlog.broker.peer_calls import PeerCalls
-from quorumlog.broker.status.replica_states import (
+from quorumlog.broker.reports.replica_states import (
     IN_SYNC_S,
     GroupView,
     Led,

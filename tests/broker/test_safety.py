@@ -10,13 +10,13 @@ from hypothesis import strategies as st
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.metadata.placement import Reassignment
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.safety import (
+from quorumlog.broker.reports.led_groups import LedGroup, LedGroups
+from quorumlog.broker.status.safety import (
     MAX_NAMED,
     check_metadata_voters,
     check_reassignments,
     voters_without,
 )
-from quorumlog.broker.status.led_groups import LedGroup, LedGroups
 from quorumlog.errors import UnsafeChange
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 

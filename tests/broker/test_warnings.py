@@ -6,7 +6,7 @@ from typing import Any
 from structlog.testing import capture_logs
 
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.gossip_view import GossipView
+from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.broker.status.warnings import (
     CLOSED_S,
     LEADERLESS_S,

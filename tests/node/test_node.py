@@ -13,7 +13,7 @@ import pytest
 
 import quorumlog
 from examples.local_cluster import free_address
-from quorumlog.broker.reconcilers.gossip_view import INELIGIBLE_TAG
+from quorumlog.broker.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.errors import (
     AddressInUse,
     Closed,

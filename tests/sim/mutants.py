@@ -11,7 +11,7 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.leader import LedPartition
 from quorumlog.broker.partition.producers import Duplicate, PendingProducers, ProducerTable
-from quorumlog.broker.port import ProduceAck
+from quorumlog.broker.values import ProduceAck
 from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.client.producing.producer import Producer
 from quorumlog.client.routing.routes import Routes

@@ -23,10 +23,10 @@ from quorumlog.broker.metadata.levels import NEWEST
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
-from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.reconcilers.retention import RetentionConfig
-from quorumlog.broker.status.led_groups import LedGroup
-from quorumlog.broker.status.replica_states import NodeReport
+from quorumlog.broker.reports.led_groups import LedGroup
+from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.reports.replica_states import NodeReport
 from quorumlog.errors import NotLeader, QuorumlogError, StorageError
 from quorumlog.log.config import LogConfig
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2

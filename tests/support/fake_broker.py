@@ -20,7 +20,17 @@ from quorumlog.broker.partition.producers import (
 )
 from quorumlog.broker.partition.selections import SelectingReader, Selections
 from quorumlog.broker.peer_calls import Unreachable
-from quorumlog.broker.port import (
+from quorumlog.broker.reports.led_groups import LedGroup, LedGroups
+from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.reports.replica_states import (
+    GroupView,
+    Led,
+    NodeReport,
+    ReplicaState,
+    ReplicaStates,
+    ReplicaView,
+)
+from quorumlog.broker.values import (
     At,
     CheckpointAck,
     ClusterView,
@@ -34,16 +44,6 @@ from quorumlog.broker.port import (
     ProduceAck,
     RecordPage,
     Start,
-)
-from quorumlog.broker.reconcilers.replacement_plan import Replacement
-from quorumlog.broker.status.led_groups import LedGroup, LedGroups
-from quorumlog.broker.status.replica_states import (
-    GroupView,
-    Led,
-    NodeReport,
-    ReplicaState,
-    ReplicaStates,
-    ReplicaView,
 )
 from quorumlog.errors import (
     NotLeader,

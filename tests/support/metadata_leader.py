@@ -8,8 +8,8 @@ from typing import Any, Protocol
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.metadata.commands import raise_for
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.gossip_view import GossipView
 from quorumlog.broker.reconcilers.liveness import FailureDetector
+from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.ports import Member, MemberState
 from quorumlog.types import NodeId
 

@@ -1,6 +1,6 @@
 """What a node does for its clients: append, fetch, find offsets and leaders.
 
-The gRPC services, the simulator and nodes embedded in a program use this class.
+The services, the simulator and nodes embedded in a program use this class.
 """
 
 import asyncio
@@ -15,7 +15,14 @@ from quorumlog.broker.partition.keyed_records import KeyedRecordHandler
 from quorumlog.broker.partition.leader import ClientStateHandler, LedPartition
 from quorumlog.broker.partition.producers import Duplicate, InFlight
 from quorumlog.broker.partition.selections import SelectingReader, Selections
-from quorumlog.broker.port import (
+from quorumlog.broker.reconcilers.retention import log_deletion
+from quorumlog.broker.reports.led_groups import LedGroups
+from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.reports.replica_states import ReplicaStates
+from quorumlog.broker.status.gossip_view import RUNNING, without_removed
+from quorumlog.broker.status.safety import names_of
+from quorumlog.broker.tables import NodeTables
+from quorumlog.broker.values import (
     At,
     CheckpointAck,
     ClusterView,
@@ -30,13 +37,6 @@ from quorumlog.broker.port import (
     RecordPage,
     Start,
 )
-from quorumlog.broker.reconcilers.gossip_view import RUNNING, without_removed
-from quorumlog.broker.reconcilers.replacement_plan import Replacement
-from quorumlog.broker.reconcilers.retention import log_deletion
-from quorumlog.broker.reconcilers.safety import names_of
-from quorumlog.broker.status.led_groups import LedGroups
-from quorumlog.broker.status.replica_states import ReplicaStates
-from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import (
     Corrupt,
     InvalidArgument,
@@ -62,7 +62,11 @@ _COMMIT_TIMEOUT_S = 10.0
 
 
 class Broker:
-    """Implements :class:`~quorumlog.broker.port.BrokerPort` over a node's replicas."""
+    """The broker of one node. Its methods must be called in the event loop of the node.
+
+    A call with a ``topic_id`` raises TopicRecreated and changes nothing if another topic has the
+    name now.
+    """
 
     def __init__(
         self, *, node_id: NodeId, host: GroupHost, controller: Controller, membership: Membership
@@ -133,7 +137,7 @@ class Broker:
         Batches enter the log in the order of the calls. If the producer has sent the batch before,
         it is not appended again, and the result is its first acknowledgement. With a
         ``fencing_token``, the batch is appended only if the partition has no newer token, and later
-        appends need at least this token.
+        appends need at least this token. Duplicates may share the future, so do not cancel it.
 
         Raises (nothing was appended):
             UnknownTopic, TopicRecreated, PartitionOutOfRange, NotLeader, Overloaded, DiskFull,
@@ -155,7 +159,15 @@ class Broker:
         fencing_token: int = 0,
         topic_id: TopicId = ANY_TOPIC,
     ) -> ProduceAck:
-        """Append only if the partition ends at ``expected_end``; see :class:`BrokerPort`."""
+        """Append a batch only if the partition ends at ``expected_end``.
+
+        The call waits for uncommitted batches, because they may move the end. A batch that the
+        producer has sent before is acknowledged again, wherever the partition ends now.
+
+        Raises:
+            WrongExpectedOffset: the committed records end at another offset.
+            All errors of :meth:`produce` and of its future.
+        """
         # The topic may be deleted and recreated while this call waits.
         topic_id = topic_id or self.metadata.topic_id(topic)
         while True:
@@ -266,7 +278,19 @@ class Broker:
         checkpoint: CheckpointMove | None = None,
         admission: Admission | None = None,
     ) -> KeyedAck:
-        """Append to a topic with a key index if all conditions are met; see :class:`BrokerPort`."""
+        """Append a batch to a topic with a key index if all conditions are met.
+
+        If the partition has a record with the id of a new one, nothing is appended, and the result
+        is that of the first request, whatever the conditions are. ``checkpoint`` moves together
+        with the records.
+
+        Raises:
+            ConditionFailed: keys or the checkpoint are not as expected.
+            RecordIdReused: the partition has another record with one of the ids.
+            MayBeForgotten: records of an earlier attempt may have been removed.
+            InvalidArgument: the topic has no key index.
+            All errors of :meth:`append_at`.
+        """
         return await self._keyed_records.append(
             topic,
             partition,
@@ -291,7 +315,13 @@ class Broker:
         min_offset: int = 0,
         topic_id: TopicId = ANY_TOPIC,
     ) -> RecordPage:
-        """The records of ``key``; see :class:`BrokerPort`."""
+        """The records of ``key`` from ``version`` on, or back from it with ``reverse``. Without
+        those before ``min_offset``.
+
+        Raises:
+            InvalidArgument: the topic has no key index.
+            UnknownTopic, PartitionOutOfRange, NotLeader, Unavailable.
+        """
         return await self._keyed_records.read(
             topic, partition, key, version, reverse, max_records, min_offset, topic_id
         )
@@ -306,7 +336,8 @@ class Broker:
         max_keys: int = 0,
         topic_id: TopicId = ANY_TOPIC,
     ) -> KeyPage:
-        """The keys that begin with ``prefix``; see :class:`BrokerPort`."""
+        """The keys that begin with ``prefix``, after the key ``after``. Raises as
+        :meth:`read_key`."""
         return await self._keyed_records.keys(topic, partition, prefix, after, max_keys, topic_id)
 
     async def truncate_key(
@@ -318,7 +349,14 @@ class Broker:
         topic_id: TopicId = ANY_TOPIC,
         fencing_token: int = 0,
     ) -> None:
-        """Delete the older records of ``key``; see :class:`BrokerPort`."""
+        """Delete the records of ``key`` before ``before_version``, except its newest record.
+
+        ``fencing_token`` is checked and stored as in :meth:`produce`, even if no record is deleted.
+
+        Raises as :meth:`read_key`, and:
+            StaleFencingToken: the partition has a newer token.
+            OutcomeUnknown: the records may still be deleted. The call can be repeated.
+        """
         await self._keyed_records.truncate(
             topic, partition, key, before_version, topic_id, fencing_token
         )
@@ -333,10 +371,14 @@ class Broker:
         allow_follower: bool = False,
         topic_id: TopicId = ANY_TOPIC,
     ) -> Fetch:
-        """Committed batches from ``offset`` on; see :class:`BrokerPort`.
+        """Committed batches from ``offset`` on: about ``max_bytes``, at least one batch.
+
+        At the high watermark, the call waits up to ``max_wait_s`` for new records, then returns no
+        data. With ``allow_follower``, every replica returns what it knows to be committed.
+        Otherwise only the leader answers. With ``max_bytes`` 0, the call never returns data.
 
         Raises:
-            UnknownTopic, TopicRecreated, PartitionOutOfRange, NotLeader, OffsetOutOfRange.
+            UnknownTopic, PartitionOutOfRange, NotLeader, OffsetOutOfRange.
             Corrupt: the records are damaged, and no other node has a copy.
         """
         info = self.metadata.partition(topic, partition, topic_id)
@@ -372,7 +414,11 @@ class Broker:
     def select(
         self, reader: SelectingReader, topic: str, partition: int, topic_id: TopicId
     ) -> Selections:
-        """Tell ``reader`` of the new batches that it selects; see :class:`BrokerPort`."""
+        """Add ``reader`` to the selections of this node's replica, which it has to leave again.
+
+        Raises:
+            UnknownTopic, TopicRecreated, PartitionOutOfRange, NotLeader.
+        """
         hosted = self._replicated(topic, partition, topic_id)
         hosted.machine.selections.join(reader, hosted.readable[1])
         return hosted.machine.selections
@@ -403,7 +449,17 @@ class Broker:
     async def delete_before(
         self, topic: str, partition: int, offset: int, topic_id: TopicId = ANY_TOPIC
     ) -> int:
-        """Delete the partition's records before ``offset``; see :class:`BrokerPort`."""
+        """Delete all records before ``offset`` on all replicas, and return the new start of the
+        log.
+
+        If the log already starts at or after ``offset``, nothing happens. When the call returns,
+        readers do not see the records any more. The files are removed in the background.
+
+        Raises:
+            UnknownTopic, PartitionOutOfRange, NotLeader.
+            OffsetOutOfRange: ``offset`` is beyond the high watermark.
+            OutcomeUnknown: the records may still be deleted. The call can be repeated.
+        """
         led = self._led(topic, partition, topic_id)
         self._check_not_a_table(led, "trimmed")
         if offset > led.readable[1]:
@@ -431,7 +487,13 @@ class Broker:
     async def fence(
         self, topic: str, partition: int, token: int, topic_id: TopicId = ANY_TOPIC
     ) -> int:
-        """Refuse appends that name an older fencing token; see :class:`BrokerPort`."""
+        """Refuse appends with an older token from now on; return the newest token.
+
+        Raises:
+            UnknownTopic, PartitionOutOfRange, NotLeader, InvalidArgument.
+            StaleFencingToken: the partition has a newer token.
+            OutcomeUnknown: the token may still be stored. The call can be repeated.
+        """
         return await self._client_state.fence(topic, partition, token, topic_id)
 
     async def set_checkpoint(
@@ -445,7 +507,19 @@ class Broker:
         fencing_token: int = 0,
         consumer_id: int = 0,
     ) -> CheckpointAck:
-        """Store how far ``name`` has read; see :class:`BrokerPort`."""
+        """Store ``offset`` as the next record that ``name`` reads.
+
+        The checkpoint moves back only with ``rewind``, so a delayed request cannot undo a later
+        one. ``fencing_token`` is checked and stored as in :meth:`produce`. The leader remembers
+        ``consumer_id``, unless it is 0, and returns it to the next consumer that commits.
+
+        Raises:
+            UnknownTopic, PartitionOutOfRange, NotLeader.
+            InvalidArgument: the name is invalid, or the partition has too many checkpoints.
+            OffsetOutOfRange: ``offset`` is beyond the high watermark.
+            StaleFencingToken: the partition has a newer token.
+            OutcomeUnknown: the checkpoint may still be stored. The call can be repeated.
+        """
         return await self._client_state.set_checkpoint(
             topic, partition, name, offset, rewind, topic_id, fencing_token, consumer_id
         )
@@ -471,7 +545,11 @@ class Broker:
         return result.producer_id, 0
 
     async def propose_metadata(self, command: metadata_pb2.Command) -> metadata_pb2.Result:
-        """Raises what :meth:`MetadataProposer.propose` raises."""
+        """Apply ``command`` to the metadata, through the leader of the metadata group.
+
+        Returns when the leader has applied the command; the ``metadata`` of this node may be
+        behind. Raises NotLeader, Unavailable or OutcomeUnknown if there is no result.
+        """
         return await self._controller.propose(command)
 
     def alive_nodes(self) -> list[NodeId]:
@@ -484,7 +562,10 @@ class Broker:
         ]
 
     def ineligible_nodes(self) -> set[NodeId]:
-        """The nodes that cannot get a replica of an existing partition."""
+        """The nodes that cannot get a replica of an existing partition, only of new partitions.
+
+        They lost the list of the replicas that they had
+        (:mod:`quorumlog.replication.group_list`)."""
         return self._controller.gossip.ineligible()
 
     def descriptor_limits(self) -> dict[NodeId, int]:
@@ -492,13 +573,19 @@ class Broker:
         return self._controller.gossip.descriptor_limits()
 
     async def led_groups(self, groups: Sequence[GroupId]) -> LedGroups:
-        """The ``groups`` as their leaders see them."""
+        """The ``groups`` as their leaders see them. 0 is the metadata group.
+
+        All nodes that are up are asked. If a group has no leader, the call waits some seconds for
+        an election."""
         return await self._controller.survey.led_groups(groups, self.alive_nodes())
 
     async def replica_states(
         self, groups: Sequence[GroupId] = (), *, may_be_recent: bool = False
     ) -> ReplicaStates:
-        """The states of the replicas of ``groups``, as their leaders and nodes report them."""
+        """The state of the replicas of ``groups``; without ``groups``, of all groups.
+
+        All nodes that are up are asked, for two seconds at most. With ``may_be_recent``, the result
+        may be up to one second old."""
         survey, seen = self._controller.survey, self._controller.gossip.states()
         nodes = [
             node.id
@@ -545,7 +632,8 @@ class Broker:
         )
 
     async def replacements(self) -> Sequence[Replacement]:
-        """The failed nodes and the state of their replacement, from the metadata's leader."""
+        """The failed nodes and the state of their replacement, from the metadata's leader. Empty if
+        the cluster does not replace failed nodes, or the leader does not answer."""
         return await self._controller.replacements()
 
     async def transfer_leadership(

@@ -23,7 +23,6 @@ from quorumlog.broker.reconcilers.claim_check import ClaimCheck, is_address
 from quorumlog.broker.reconcilers.compaction import CompactionReconciler
 from quorumlog.broker.reconcilers.drain import DrainReconciler
 from quorumlog.broker.reconcilers.freshness import MetadataFreshness
-from quorumlog.broker.reconcilers.gossip_view import GossipView
 from quorumlog.broker.reconcilers.growth import GrowthReconciler
 from quorumlog.broker.reconcilers.key_indexes import KeyIndexReconciler, KeyStores
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig, LeaderBalanceReconciler
@@ -36,8 +35,9 @@ from quorumlog.broker.reconcilers.reachability import Peer, Reachability
 from quorumlog.broker.reconcilers.reassignment import ReassignmentReconciler
 from quorumlog.broker.reconcilers.registration import RegistrationReconciler
 from quorumlog.broker.reconcilers.replacement import ReplacementReconciler
-from quorumlog.broker.reconcilers.replacement_plan import Replacement
 from quorumlog.broker.reconcilers.retention import RetentionConfig, RetentionReconciler
+from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.broker.status.survey import GroupSurvey
 from quorumlog.broker.status.warnings import ClusterWatch
 from quorumlog.errors import InvariantViolation, ProtocolError, QuorumlogError, Unavailable

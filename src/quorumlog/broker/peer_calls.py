@@ -4,9 +4,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from quorumlog.broker.reconcilers.replacement_plan import Replacement
-from quorumlog.broker.status.led_groups import LedGroup
-from quorumlog.broker.status.replica_states import NodeReport
+from quorumlog.broker.reports.led_groups import LedGroup
+from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.reports.replica_states import NodeReport
 from quorumlog.protocol.releases import Level
 from quorumlog.types import GroupId, NodeId
 

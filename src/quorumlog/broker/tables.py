@@ -14,8 +14,8 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import delivery_checkpoint
 from quorumlog.broker.partition.leader import Lead, LedPartition
 from quorumlog.broker.partition.table_log import PartitionTableLog
-from quorumlog.broker.port import Fetch, Latest, ProduceAck, Since, Start
 from quorumlog.broker.reconcilers.loop import ReconcileLoop
+from quorumlog.broker.values import Fetch, Latest, ProduceAck, Since, Start
 from quorumlog.errors import InvalidArgument, NotLeader, Unavailable
 from quorumlog.log.batch import Draft
 from quorumlog.ports import Clock, ClockReading
@@ -255,7 +255,7 @@ class NodeTables:
     async def receive(self, request: pb.DeliverRequest) -> None:
         """Commit the parts that their target does not have yet. The first one names the target.
 
-        Raises what :meth:`table` and :meth:`BrokerPort.produce` raise.
+        Raises what :meth:`table` and :meth:`Broker.produce` raise.
         """
         first = request.parts[0]
         led = self._lead(first.topic, first.partition, TopicId(first.topic_id))

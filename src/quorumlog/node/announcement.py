@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from quorumlog.broker.peer_calls import Introduction
-from quorumlog.broker.reconcilers.gossip_view import INELIGIBLE_TAG
+from quorumlog.broker.status.gossip_view import INELIGIBLE_TAG
 from quorumlog.errors import DuplicateNode, NodeRemoved, QuorumlogError, Unavailable, WrongCluster
 from quorumlog.node.bootstrap import Calls
 from quorumlog.node.identity import Seat

@@ -25,8 +25,8 @@ from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
 from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, parse_level
-from quorumlog.broker.reconcilers.gossip_view import RUNNING, claims_of
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
+from quorumlog.broker.status.gossip_view import RUNNING, claims_of
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.errors import (
     ConfigError,

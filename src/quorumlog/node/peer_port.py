@@ -10,10 +10,10 @@ from quorumlog.broker.metadata.levels import parse_level
 from quorumlog.broker.metadata.model import NodeInfo
 from quorumlog.broker.peer_calls import Introduction, PeerCalls
 from quorumlog.broker.reconcilers.claim_check import objection_to
-from quorumlog.broker.reconcilers.gossip_view import RUNNING
 from quorumlog.broker.reconcilers.registration import register
-from quorumlog.broker.reconcilers.replacement_plan import Replacement
+from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.status.backlogs import backlogs_here
+from quorumlog.broker.status.gossip_view import RUNNING
 from quorumlog.errors import Unavailable, UnsafeChange, WrongCluster
 from quorumlog.node.bootstrap import Bootstrap
 from quorumlog.ports import Membership

@@ -11,10 +11,10 @@ from quorumlog.api.peer_service import PEER, PeerPort, PeerService
 from quorumlog.api.peers import GrpcPeers
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.reachability import Reachability
-from quorumlog.broker.reconcilers.replacement_plan import Replacement
+from quorumlog.broker.reports.led_groups import LedGroup
+from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.reports.replica_states import NodeReport
 from quorumlog.broker.status.backlogs import Backlog, Position
-from quorumlog.broker.status.led_groups import LedGroup
-from quorumlog.broker.status.replica_states import NodeReport
 from quorumlog.errors import IdentityError, Unavailable, WrongCluster
 from quorumlog.net.channels import Endpoint
 from quorumlog.node.bootstrap import Bootstrap

@@ -16,7 +16,7 @@ import grpc
 from quorumlog.api.methods import MethodTable
 from quorumlog.api.peer_service import PEER, PeerService
 from quorumlog.api.peers import GrpcPeers
-from quorumlog.broker.reconcilers.replacement_plan import Replacement
+from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.errors import IdentityError, LogLocked, QuorumlogError, Unavailable, WrongCluster
 from quorumlog.node.announcement import announce
 from quorumlog.node.bootstrap import Bootstrap

@@ -8,7 +8,7 @@ from typing import Final
 
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
 from quorumlog.broker.partition.leader import ClientStateHandler, Lead, LedPartition
-from quorumlog.broker.port import KeyedAck, KeyPage, ProduceAck, RecordPage
+from quorumlog.broker.values import KeyedAck, KeyPage, ProduceAck, RecordPage
 from quorumlog.errors import (
     ConditionFailed,
     InvalidArgument,
@@ -42,7 +42,7 @@ class KeyedRecordHandler:
     Attributes:
         lead: finds a partition that this node leads.
         indexes: the key indexes of the partitions on this node.
-        append_records: appends a batch with versions. Raises what :meth:`BrokerPort.produce`
+        append_records: appends a batch with versions. Raises what :meth:`Broker.produce`
             raises.
         client_state: checks and raises fencing tokens.
         has_index: whether a topic has a key index, according to its settings.
@@ -68,7 +68,7 @@ class KeyedRecordHandler:
         checkpoint: CheckpointMove | None,
         admission: Admission | None,
     ) -> KeyedAck:
-        """Implement :meth:`BrokerPort.append_keyed`."""
+        """Implement :meth:`Broker.append_keyed`."""
         while True:
             led = self.lead(topic, partition, topic_id)
             index = self._index_of(led, topic)
@@ -109,7 +109,7 @@ class KeyedRecordHandler:
         min_offset: int,
         topic_id: TopicId,
     ) -> RecordPage:
-        """Implement :meth:`BrokerPort.read_key`."""
+        """Implement :meth:`Broker.read_key`."""
         limit = min(max_records or _MAX_RECORDS, _MAX_RECORDS)
         while True:
             index = await self._current_index(topic, partition, topic_id)
@@ -130,7 +130,7 @@ class KeyedRecordHandler:
         max_keys: int,
         topic_id: TopicId,
     ) -> KeyPage:
-        """Implement :meth:`BrokerPort.list_keys`."""
+        """Implement :meth:`Broker.list_keys`."""
         index = await self._current_index(topic, partition, topic_id)
         return KeyPage(*index.keys(prefix, after, min(max_keys or _MAX_KEYS, _MAX_KEYS)))
 
@@ -143,7 +143,7 @@ class KeyedRecordHandler:
         topic_id: TopicId,
         fencing_token: int,
     ) -> None:
-        """Implement :meth:`BrokerPort.truncate_key`."""
+        """Implement :meth:`Broker.truncate_key`."""
         index = await self._current_index(topic, partition, topic_id)
         command = index.truncation(key, before_version)
         if command is None:

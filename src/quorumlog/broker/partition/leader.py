@@ -19,7 +19,7 @@ from quorumlog.broker.partition.client_state_commands import (
     client_state_draft,
 )
 from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.port import CheckpointAck
+from quorumlog.broker.values import CheckpointAck
 from quorumlog.errors import (
     FailedOffset,
     InvalidArgument,
@@ -161,7 +161,7 @@ class ClientStateHandler:
         fencing_token: int = 0,
         consumer_id: int = 0,
     ) -> CheckpointAck:
-        """Implement :meth:`BrokerPort.set_checkpoint`."""
+        """Implement :meth:`Broker.set_checkpoint`."""
         check_checkpoint_name(name)
         led = self._lead(topic, partition, topic_id)
         if offset > led.readable[1]:

@@ -18,7 +18,7 @@ from quorumlog.broker.partition.selections import Selections
 from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.partition.traffic import Traffic
-from quorumlog.broker.port import ProduceAck
+from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import InvariantViolation, ProtocolError
 from quorumlog.log.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.log.key_index.truncation import truncation_of

@@ -18,11 +18,11 @@ from quorumlog.broker.metadata.growth import (
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.placement import Reassignment
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.gossip_view import GossipView
 from quorumlog.broker.reconcilers.new_replicas import NewReplicas
 from quorumlog.broker.reconcilers.replacement import STALLED_S
-from quorumlog.broker.reconcilers.safety import check_reassignments, names_of
-from quorumlog.broker.status.led_groups import LedGroups
+from quorumlog.broker.reports.led_groups import LedGroups
+from quorumlog.broker.status.gossip_view import GossipView
+from quorumlog.broker.status.safety import check_reassignments, names_of
 from quorumlog.broker.status.warnings import Condition
 from quorumlog.errors import UnsafeChange
 from quorumlog.ports import Clock, MemberState

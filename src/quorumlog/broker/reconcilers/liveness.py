@@ -15,7 +15,7 @@ from typing import Final
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.model import Liveness, NodeInfo
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.gossip_view import RUNNING, GossipView
+from quorumlog.broker.status.gossip_view import RUNNING, GossipView
 from quorumlog.ports import Clock, MemberState
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger

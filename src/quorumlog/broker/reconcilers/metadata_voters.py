@@ -15,9 +15,9 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.levels import LEVEL_0_2
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.gossip_view import GossipView
 from quorumlog.broker.reconcilers.liveness import MAX_GAP_S
-from quorumlog.broker.reconcilers.safety import check_metadata_voters
+from quorumlog.broker.status.gossip_view import GossipView
+from quorumlog.broker.status.safety import check_metadata_voters
 from quorumlog.errors import IdentityError, InvalidArgument, NotFound, UnsafeChange
 from quorumlog.ports import Clock, MemberState
 from quorumlog.replication.replica import Replica

@@ -13,8 +13,8 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.claim_check import ClaimCheck
-from quorumlog.broker.reconcilers.gossip_view import GossipView
 from quorumlog.broker.reconcilers.reassignment import has_caught_up, next_members
+from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.ports import MemberState
 from quorumlog.replication.replica import Replica
 from quorumlog.types import NodeId

@@ -18,7 +18,6 @@ from quorumlog.broker.metadata.capacity import DESCRIPTORS_PER_PARTITION, free_d
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo, PartitionInfo
 from quorumlog.broker.metadata.placement import replicas_needed, within_reach
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.gossip_view import GossipView
 from quorumlog.broker.reconcilers.liveness import (
     FailureDetector,
     counted_silence_s,
@@ -26,13 +25,13 @@ from quorumlog.broker.reconcilers.liveness import (
 )
 from quorumlog.broker.reconcilers.new_replicas import NewReplicas
 from quorumlog.broker.reconcilers.replacement_plan import (
-    Replacement,
     ReplacementSteps,
-    Stage,
     find_obstacle,
     find_steps,
     has_replica_or_vote,
 )
+from quorumlog.broker.reports.replacements import Replacement, Stage
+from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.errors import IdentityError, InvalidArgument, NotFound, UnsafeChange
 from quorumlog.ports import Clock, MemberState
 from quorumlog.replication.replica import Replica

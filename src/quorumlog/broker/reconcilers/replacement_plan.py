@@ -7,20 +7,19 @@ with one replica fewer recovers when the node returns, or when an operator repla
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from enum import StrEnum
 from typing import Final
 
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo, PartitionInfo, Topic
 from quorumlog.broker.metadata.placement import Reassignment, evacuation
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.new_replicas import NewReplicas
-from quorumlog.broker.reconcilers.safety import (
+from quorumlog.broker.reports.led_groups import LedGroups
+from quorumlog.broker.status.safety import (
     check_metadata_voters,
     check_reassignments,
     names_of,
     voters_without,
 )
-from quorumlog.broker.status.led_groups import LedGroups
 from quorumlog.errors import UnsafeChange
 from quorumlog.ports import MemberState
 from quorumlog.types import NodeId
@@ -29,38 +28,6 @@ _UNKNOWN: Final[LedGroups] = {}
 """The plan does not ask the leaders of all partitions every second. So it may reassign a partition
 whose replicas do not answer although their nodes are up. Such a partition moves when they answer.
 """
-
-
-class Stage(StrEnum):
-    """The state of the replacement of a silent node."""
-
-    COUNTING = "counting"
-    """The node has not been silent for long enough."""
-    MOVING = "moving"
-    """Replicas or the vote of the node are being moved."""
-    REFUSED = "refused"
-    """No further step is safe now. The leader checks that repeatedly."""
-    REPLACED = "replaced"
-    """The node has no replica and no vote any more."""
-
-
-@dataclass(frozen=True, slots=True)
-class Replacement:
-    """A silent node and the state of its replacement.
-
-    Attributes:
-        silent_s: the silence that counts: observed by the leader, and in part recorded before.
-        remaining_s: the time until the replacement begins.
-        partitions: the number of partitions that still have a replica on the node.
-        reason: why the replacement does not continue.
-    """
-
-    node: NodeId
-    stage: Stage
-    silent_s: float
-    remaining_s: float = 0.0
-    partitions: int = 0
-    reason: str = ""
 
 
 @dataclass(frozen=True, slots=True)

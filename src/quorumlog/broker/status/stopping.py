@@ -1,7 +1,7 @@
 """Decides whether a node can be stopped without interrupting any group; pure.
 
 A group continues if a majority of its voters is in sync without the node
-(:mod:`quorumlog.broker.status.replica_states`). An unknown state counts as an obstacle. So does a
+(:mod:`quorumlog.broker.reports.replica_states`). An unknown state counts as an obstacle. So does a
 group with one or two replicas, which always needs all of them, unless the caller accepts that.
 """
 
@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.safety import names_of
-from quorumlog.broker.status.replica_states import (
+from quorumlog.broker.reports.replica_states import (
     GroupView,
     ReplicaState,
     ReplicaStates,
     ReplicaView,
 )
+from quorumlog.broker.status.safety import names_of
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 MAX_LISTED: Final = 100

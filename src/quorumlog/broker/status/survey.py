@@ -6,8 +6,8 @@ from itertools import islice
 from typing import Final
 
 from quorumlog.broker.peer_calls import PeerCalls
-from quorumlog.broker.status.led_groups import LedGroup, LedGroups
-from quorumlog.broker.status.replica_states import (
+from quorumlog.broker.reports.led_groups import LedGroup, LedGroups
+from quorumlog.broker.reports.replica_states import (
     GroupView,
     Led,
     NodeReport,

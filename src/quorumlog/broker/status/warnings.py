@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reconcilers.gossip_view import GossipView
+from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.ports import Clock, MemberState
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 import quorumlog
-from quorumlog.broker.reconcilers.gossip_view import without_removed
 from quorumlog.broker.status.backlogs import Backlog, Position
+from quorumlog.broker.status.gossip_view import without_removed
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Machine, NodeCore
 from quorumlog.node.metrics import families as f

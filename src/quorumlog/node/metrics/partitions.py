@@ -10,7 +10,7 @@ from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.traffic import Traffic
-from quorumlog.broker.status.replica_states import ReplicaState, seen_by_leader
+from quorumlog.broker.reports.replica_states import ReplicaState, seen_by_leader
 from quorumlog.broker.tables import NodeTables
 from quorumlog.node.metrics import families as f
 from quorumlog.protocol.names import LOCKS_TABLE, is_internal_table

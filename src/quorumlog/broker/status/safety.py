@@ -2,7 +2,7 @@
 
 The check runs before a command is proposed. The metadata's state machine refuses invalid changes;
 this module refuses changes that would leave a group without a quorum or lose the only copy. It
-counts the voters that answer the group's leader (:mod:`quorumlog.broker.status.led_groups`): on a
+counts the voters that answer the group's leader (:mod:`quorumlog.broker.reports.led_groups`): on a
 node that is up, a replica may be fenced or closed, and during a reassignment the voters differ from
 those in the metadata. If the leader's view is unknown, gossip's view of the live nodes is used.
 
@@ -17,7 +17,7 @@ from typing import Final
 from quorumlog.broker.metadata.model import MembershipStatus
 from quorumlog.broker.metadata.placement import Reassignment
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.status.led_groups import LedGroup, LedGroups
+from quorumlog.broker.reports.led_groups import LedGroup, LedGroups
 from quorumlog.errors import UnsafeChange
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 

@@ -1,0 +1,1 @@
+"""What nodes report to each other about their groups."""

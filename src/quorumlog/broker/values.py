@@ -1,0 +1,137 @@
+"""The arguments and results of the calls of ``Broker``."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from quorumlog.broker.peer_calls import Unreachable
+from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.ports import Member
+from quorumlog.types import (
+    Buffer,
+    NodeId,
+    VersionedRecord,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Earliest:
+    """The first record that was not deleted."""
+
+
+@dataclass(frozen=True, slots=True)
+class Latest:
+    """The high watermark: the offset after the last committed record."""
+
+
+@dataclass(frozen=True, slots=True)
+class At:
+    offset: int
+
+
+@dataclass(frozen=True, slots=True)
+class Since:
+    """The first record appended at or after this time (milliseconds since the Unix epoch)."""
+
+    timestamp_ms: int
+
+
+Start = Earliest | Latest | At | Since
+
+
+@fast_dataclass(frozen=True, slots=True)
+class ProduceAck:
+    """The offset of the first record of a committed batch, and when the leader appended it."""
+
+    base_offset: int
+    timestamp_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class CheckpointAck:
+    """The stored offset of a checkpoint, and the consumer that committed it before. 0: the leader
+    knows of none."""
+
+    offset: int
+    previous_consumer_id: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class KeyedAck:
+    """As :class:`ProduceAck`, with the version of each record that has a key. ``is_duplicate``: the
+    records were appended by an earlier request."""
+
+    base_offset: int
+    timestamp_ms: int
+    versions: tuple[int, ...]
+    is_duplicate: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RecordPage:
+    """Some records of a key. ``has_more``: there may be more after them."""
+
+    records: Sequence[VersionedRecord]
+    has_more: bool
+
+
+@dataclass(frozen=True, slots=True)
+class KeyPage:
+    """Some keys, sorted. The next page begins after the key ``next_after``; None: there is none."""
+
+    keys: Sequence[bytes]
+    next_after: bytes | None
+
+
+@dataclass(frozen=True, slots=True)
+class Fetch:
+    """``data`` contains complete RECORDS batches as they are on disk; empty at the end of the log.
+
+    The first batch may begin before the requested offset. The next request must begin at
+    ``next_offset``, which also skips batches without records.
+    """
+
+    data: Buffer
+    next_offset: int
+    log_start_offset: int
+    high_watermark: int
+
+
+@dataclass(frozen=True, slots=True)
+class OffsetInfo:
+    offset: int
+    log_start_offset: int
+    high_watermark: int
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionStatus:
+    """A partition as one node knows it. ``exact`` is true if this node is its leader.
+
+    A node without a replica returns the preferred leader as a hint, and zeros.
+    """
+
+    leader: NodeId | None
+    term: int
+    log_start_offset: int
+    high_watermark: int
+    exact: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterView:
+    """The metadata group and the members of gossip, as this node knows them.
+
+    ``roles`` maps node ids to ``voter`` or ``learner``. ``leader`` is None if there is none or this
+    node does not know it.
+    """
+
+    cluster_id: str
+    leader: NodeId | None
+    term: int
+    commit_index: int
+    roles: dict[NodeId, str]
+    members: list[Member]
+    clock_offsets_s: Mapping[NodeId, float] = field(default_factory=dict)
+    """The seconds by which the wall clocks of other nodes are ahead of this node's, if known."""
+    unreachable: Mapping[NodeId, Unreachable] = field(default_factory=dict)
+    """The running nodes that others cannot reach at the address that they advertise."""
