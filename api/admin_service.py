@@ -3,9 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
-from typing import Final
 
-from quorumlog.api.cluster_changes import ClusterChanges, known_node
 from quorumlog.api.cluster_status import (
     EXPOSED_TAG,
     PUBLIC_TAG,
@@ -16,116 +14,79 @@ from quorumlog.api.convert import (
     node_message,
     replacement_message,
     settings_message,
-    topic_config,
+    settings_of,
     topic_message,
 )
-from quorumlog.api.metadata_commands import apply_command
-from quorumlog.api.topic_guard import TopicGuard
-from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.admin.cluster import ClusterAdmin
+from quorumlog.broker.admin.topics import TopicAdmin
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS
 from quorumlog.broker.metadata.level_raise import available_level
-from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.model import NodeInfo
-from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.status.gossip_view import RUNNING, claims_of
-from quorumlog.broker.status.safety import check_reassignments, names_of
-from quorumlog.broker.status.stopping import check_stop
 from quorumlog.broker.values import ClusterView
-from quorumlog.errors import InvalidArgument, QuorumlogError, Unavailable
+from quorumlog.errors import Unavailable
 from quorumlog.ports import Member
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.releases import level_text
 from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip
-from quorumlog.runtime.logger import get_logger
-from quorumlog.types import PAGE_BYTES, GroupId, NodeId
-
-_PREFER_TIMEOUT_S: Final = 2.0
+from quorumlog.types import PAGE_BYTES, NodeId
 
 AskProblems = Callable[
     [Sequence[NodeId]], Awaitable[Mapping[NodeId, Sequence[quorumlog_pb2.Problem]]]
 ]
 """Returns the problems of this node, and of those of these nodes that report them."""
 
-_log = get_logger(__name__)
 
-
-class AdminService(ClusterChanges):
+class AdminService:
     """Any node serves these calls. Changes are forwarded to the leader of the metadata. Reads use
     this node's copy."""
 
     def __init__(
         self,
         broker: Broker,
-        limits: Limits | None = None,
-        guard: TopicGuard | None = None,
+        limits: Limits,
+        topics: TopicAdmin,
         problems: AskProblems | None = None,
     ) -> None:
-        """Without ``guard``, all changes of topics are made as with ``force``."""
-        self._guard = guard
+        self._topics = topics
+        self._cluster = ClusterAdmin(broker)
         self._ask_problems = problems
         self._broker = broker
-        self._limits = limits or Limits()
+        self._limits = limits
 
     # ------------------------------------------------------------------------------------ topics
 
     async def CreateTopic(
         self, request: quorumlog_pb2.CreateTopicRequest, caller: Caller
     ) -> quorumlog_pb2.Topic:
-        await self._apply_command(create_topic(self._broker, request))
-        return self._describe(request.name)
+        topic = await self._topics.create(
+            request.name, request.partitions, request.replicas, settings_of(request.config)
+        )
+        return topic_message(self._broker, topic)
 
     async def AlterTopic(
         self, request: quorumlog_pb2.AlterTopicRequest, caller: Caller
     ) -> quorumlog_pb2.Topic:
-        topic_id = TopicId(request.topic_id)
-        if self._guard is not None and not request.force:
-            topic_id = await self._guard.identify(request.name, topic_id)
-            await self._guard.check_alteration(request, topic_id)
-        if self._guard is not None and request.config.table:
-            topic_id = await self._guard.check_becomes_table(request.name, topic_id)
-        alive = candidates = self._broker.alive_nodes()
-        if request.replicas:
-            metadata = self._broker.metadata
-            candidates = self._eligible_nodes(alive, request.replicas)
-            topic, eligible = metadata.topic(request.name), metadata.eligible_nodes(candidates)
-            moves = resized(metadata.topics(), topic, request.replicas, eligible)
-            led = await self._broker.led_groups([partition.group for _, partition, _ in moves])
-            check_reassignments(metadata, moves, alive, led)
-        elif request.partitions:
-            replicas = self._broker.metadata.topic(request.name).replicas
-            candidates = within_reach(alive, self._broker.cluster_status().unreachable, replicas)
-        command = metadata_pb2.AlterTopic(
-            name=request.name,
-            partitions=request.partitions,
-            config=topic_config(request.config),
-            candidates=candidates,
-            replicas=request.replicas,
-            first_group=self._broker.metadata.first_group(request.name, topic_id),
+        topic = await self._topics.alter(
+            request.name,
+            request.partitions,
+            request.replicas,
+            settings_of(request.config),
+            TopicId(request.topic_id),
+            force=request.force,
         )
-        await self._apply_command(metadata_pb2.Command(alter_topic=command))
-        return self._describe(request.name)
+        return topic_message(self._broker, topic)
 
     async def DeleteTopic(
         self, request: quorumlog_pb2.DeleteTopicRequest, caller: Caller
     ) -> quorumlog_pb2.DeleteTopicResponse:
-        topic_id = TopicId(request.topic_id)
-        if self._guard is not None and not request.force:
-            topic_id = await self._guard.identify(request.name, topic_id)
-            if (topic := self._broker.metadata.topic(request.name)).config.table:
-                await self._guard.delete_table(topic, topic_id)
-                return quorumlog_pb2.DeleteTopicResponse()
-        command = metadata_pb2.DeleteTopic(
-            name=request.name, first_group=self._broker.metadata.first_group(request.name, topic_id)
-        )
-        await self._apply_command(metadata_pb2.Command(delete_topic=command))
+        await self._topics.delete(request.name, TopicId(request.topic_id), force=request.force)
         return quorumlog_pb2.DeleteTopicResponse()
 
     async def DescribeTopic(
@@ -160,15 +121,14 @@ class AdminService(ClusterChanges):
     async def DeleteBefore(
         self, request: quorumlog_pb2.DeleteBeforeRequest, caller: Caller
     ) -> quorumlog_pb2.DeleteBeforeResponse:
-        if self._guard is not None and not request.force:
-            await self._guard.check_trim(request)
-        start = await self._broker.delete_before(
-            request.topic, request.partition, request.offset, TopicId(request.topic_id)
+        start = await self._topics.delete_before(
+            request.topic,
+            request.partition,
+            request.offset,
+            TopicId(request.topic_id),
+            force=request.force,
         )
         return quorumlog_pb2.DeleteBeforeResponse(log_start_offset=start)
-
-    async def _apply_command(self, command: metadata_pb2.Command) -> None:
-        await apply_command(self._broker, command)
 
     def _describe(self, name: str) -> quorumlog_pb2.Topic:
         return topic_message(self._broker, self._broker.metadata.topic(name))
@@ -229,10 +189,9 @@ class AdminService(ClusterChanges):
     async def CanStop(
         self, request: quorumlog_pb2.CanStopRequest, caller: Caller
     ) -> quorumlog_pb2.CanStopResponse:
-        metadata = self._broker.metadata
-        node = known_node(metadata, request.node)
-        states = await self._broker.replica_states()
-        check = check_stop(metadata, states, node.id, allow_unavailable=request.allow_unavailable)
+        check = await self._cluster.can_stop(
+            request.node, allow_unavailable=request.allow_unavailable
+        )
         return quorumlog_pb2.CanStopResponse(
             can_stop=check.can_stop,
             obstacles=[
@@ -263,39 +222,49 @@ class AdminService(ClusterChanges):
     async def TransferLeadership(
         self, request: quorumlog_pb2.TransferLeadershipRequest, caller: Caller
     ) -> quorumlog_pb2.TransferLeadershipResponse:
-        metadata = self._broker.metadata
-        topic_id = TopicId(request.topic_id)
-        partition = metadata.partition(request.topic, request.partition, topic_id)
-        target = NodeId(request.target) if request.target else None
-        if target is not None and target not in partition.holders:
-            raise InvalidArgument(
-                f"{names_of(metadata, [target])} has no replica of "
-                f"{request.topic}/{request.partition}: its replicas are on "
-                f"{names_of(metadata, partition.replicas)}"
-            )
-        leader = await self._broker.transfer_leadership(
-            request.topic, request.partition, target, topic_id
+        leader = await self._cluster.transfer_leadership(
+            request.topic,
+            request.partition,
+            NodeId(request.target) or None,
+            TopicId(request.topic_id),
         )
-        await self._prefer(partition.group, leader)
         return quorumlog_pb2.TransferLeadershipResponse(leader=leader)
 
-    async def _prefer(self, group: GroupId, leader: NodeId) -> None:
-        """Make ``leader`` the first replica, which is the preferred leader.
+    async def AssignReplicas(
+        self, request: quorumlog_pb2.AssignReplicasRequest, caller: Caller
+    ) -> quorumlog_pb2.Topic:
+        await self._cluster.assign_replicas(request.topic, request.partition, request.replicas)
+        return self._describe(request.topic)
 
-        If the metadata cannot be changed now, the leadership soon returns to the previous one.
-        """
-        try:
-            async with asyncio.timeout(_PREFER_TIMEOUT_S):
-                # The command names all replicas. With old metadata, it would move them back.
-                await self._apply_command(BARRIER)
-                partition = self._broker.metadata.group(group)
-                target = partition.target if partition is not None else ()
-                if leader in target[1:]:
-                    wanted = (leader, *(node for node in target if node != leader))
-                    command = metadata_pb2.AssignReplicas(group=group, wanted=wanted)
-                    await self._apply_command(metadata_pb2.Command(assign_replicas=command))
-        except (QuorumlogError, TimeoutError) as error:
-            _log.warning("leader_not_preferred", group=group, error=str(error))
+    async def AddVoter(
+        self, request: quorumlog_pb2.AddVoterRequest, caller: Caller
+    ) -> quorumlog_pb2.AddVoterResponse:
+        return quorumlog_pb2.AddVoterResponse(voters=await self._cluster.add_voter(request.node))
+
+    async def RemoveNode(
+        self, request: quorumlog_pb2.RemoveNodeRequest, caller: Caller
+    ) -> quorumlog_pb2.RemoveNodeResponse:
+        moving = await self._cluster.remove_node(request.node, request.replacement)
+        return quorumlog_pb2.RemoveNodeResponse(moving=moving)
+
+    async def DrainNode(
+        self, request: quorumlog_pb2.DrainNodeRequest, caller: Caller
+    ) -> quorumlog_pb2.DrainNodeResponse:
+        moving = await self._cluster.drain_node(
+            request.node, undo=request.undo, replicas=request.replicas
+        )
+        return quorumlog_pb2.DrainNodeResponse(moving=moving)
+
+    async def AlterCluster(
+        self, request: quorumlog_pb2.AlterClusterRequest, caller: Caller
+    ) -> quorumlog_pb2.ClusterSettings:
+        return settings_message(await self._cluster.alter(**settings_of(request)))
+
+    async def RaiseFeatureLevel(
+        self, request: quorumlog_pb2.RaiseFeatureLevelRequest, caller: Caller
+    ) -> quorumlog_pb2.RaiseFeatureLevelResponse:
+        level = await self._cluster.raise_feature_level()
+        return quorumlog_pb2.RaiseFeatureLevelResponse(feature_level=level_text(level))
 
     async def _problems(
         self, view: ClusterView
@@ -385,33 +354,6 @@ def others_of(view: ClusterView) -> list[quorumlog_pb2.GossipMember]:
 def _gossip_endpoint(member: Member) -> str:
     host = f"[{member.address}]" if ":" in member.address else member.address
     return f"{host}:{member.port}"
-
-
-def create_topic(broker: Broker, request: quorumlog_pb2.CreateTopicRequest) -> metadata_pb2.Command:
-    """Return the command that creates a topic, with defaults for missing values, and with the nodes
-    that can receive replicas now.
-
-    Raises:
-        Unavailable: the cluster has enough nodes, but not all of them are up.
-    """
-    candidates = broker.alive_nodes()
-    known = {*broker.cluster_status().roles, *(node.id for node in broker.metadata.nodes())}
-    replicas = request.replicas or max(1, min(DEFAULT_REPLICAS, len(known)))
-    if len(candidates) < replicas <= len(known):
-        raise Unavailable(
-            f"{replicas} replicas need {replicas} live nodes, but only {len(candidates)} of "
-            f"{len(known)} are up: try again when the others are up, or ask for fewer replicas"
-        )
-    command = metadata_pb2.CreateTopic(
-        name=request.name,
-        partitions=request.partitions or 1,
-        replicas=replicas,
-        config=topic_config(request.config),
-        candidates=within_reach(candidates, broker.cluster_status().unreachable, replicas),
-    )
-    if broker.metadata.has_level(LEVEL_0_3):
-        command.target_replicas = request.replicas or DEFAULT_REPLICAS
-    return metadata_pb2.Command(create_topic=command)
 
 
 def _restore_message(restored: RestoreInfo | None) -> quorumlog_pb2.Restore | None:

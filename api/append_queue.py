@@ -3,7 +3,7 @@
 import asyncio
 from typing import Final
 
-from quorumlog.api.leader_relay import LeaderRelay
+from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.batch import Draft

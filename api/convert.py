@@ -2,10 +2,10 @@
 
 from collections.abc import Iterable
 from dataclasses import asdict
+from typing import Any
 
-from fastcrc.crc32 import iscsi as crc32c
+from google.protobuf.message import Message
 
-from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.model import ClusterSettings, NodeInfo, Topic
@@ -19,15 +19,11 @@ from quorumlog.broker.values import (
     Start,
 )
 from quorumlog.errors import (
-    CodecUnavailable,
     ConditionFailed,
-    InvalidArgument,
-    InvalidBatch,
     QuorumlogError,
 )
 from quorumlog.log._pb.record_pb2 import Header, Record
-from quorumlog.log.batch import MAX_RECORDS_PER_BATCH, Draft
-from quorumlog.log.records import check_records
+from quorumlog.log.batch import Draft
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.topic_id import topic_id_of
 from quorumlog.protocol.wire_errors import clip, metadata_of, on_wire
@@ -39,8 +35,6 @@ from quorumlog.types import (
     KeyState,
     VersionedRecord,
 )
-
-_MAX_UINT64 = (1 << 64) - 1
 
 
 def start_of(message: quorumlog_pb2.Start) -> Start:
@@ -57,38 +51,9 @@ def start_of(message: quorumlog_pb2.Start) -> Start:
 
 
 def draft_of(batch: quorumlog_pb2.Batch, limits: Limits) -> Draft:
-    """Check a batch and return it for appending.
-
-    This computes the checksum of the body and parses it, which takes 2 ms for 1 MiB of 100 B
-    records, and 0.6 ms more to decompress as much. The limits apply to the decompressed body.
-
-    Raises:
-        InvalidBatch: too large, no records, an unknown codec, a wrong checksum, count or encoding.
-        CodecUnavailable: this node lacks the library to decompress it.
-        RecordTooLarge: a record is larger than the limit.
-        InvalidArgument: a sequence number is out of range.
-    """
-    body = batch.body
-    if len(body) > limits.max_batch_bytes:
-        raise InvalidBatch(
-            f"the batch has {len(body)} bytes and the limit is {limits.max_batch_bytes}: "
-            "send its records in several batches"
-        )
-    if not 1 <= batch.record_count <= MAX_RECORDS_PER_BATCH:
-        raise InvalidBatch(
-            f"a batch must have 1 to {MAX_RECORDS_PER_BATCH} records, not {batch.record_count}"
-        )
-    if batch.sequence + batch.record_count > _MAX_UINT64:
-        raise InvalidArgument(f"sequence {batch.sequence} is out of range")
-    computed = crc32c(body)
-    if computed != batch.body_crc:
-        raise InvalidBatch(
-            f"the checksum of the body is {computed:#010x}, but must be {batch.body_crc:#010x}: "
-            "the batch was damaged in transit, or its producer does not use CRC-32C"
-        )
-    _check_body(batch, limits)
-    return Draft(
-        body,
+    """Return a batch for appending. Raises as :meth:`Limits.checked`."""
+    draft = Draft(
+        batch.body,
         batch.body_crc,
         batch.record_count,
         codec=batch.codec,
@@ -96,19 +61,7 @@ def draft_of(batch: quorumlog_pb2.Batch, limits: Limits) -> Draft:
         producer_epoch=batch.producer_epoch,
         sequence=batch.sequence,
     )
-
-
-def _check_body(batch: quorumlog_pb2.Batch, limits: Limits) -> None:
-    try:
-        check_records(
-            batch.body,
-            batch.record_count,
-            limits.max_record_bytes,
-            batch.codec,
-            limits.max_batch_bytes,
-        )
-    except CodecUnavailable as error:
-        raise CodecUnavailable(f"the leader cannot check this batch: {error}") from error
+    return limits.checked(draft)
 
 
 def produce_response(
@@ -216,10 +169,9 @@ def topic_message(broker: Broker, topic: Topic) -> quorumlog_pb2.Topic:
     )
 
 
-def topic_config(message: quorumlog_pb2.TopicConfig) -> metadata_pb2.TopicConfig:
-    """Return the settings in ``message`` for a metadata command, without checking their values."""
-    named = {field.name: value for field, value in message.ListFields()}
-    return metadata_pb2.TopicConfig(**named)
+def settings_of(message: Message) -> dict[str, Any]:
+    """Return the fields that are set in ``message``, without checking their values."""
+    return {field.name: value for field, value in message.ListFields()}
 
 
 def node_message(node: NodeInfo) -> quorumlog_pb2.Node:

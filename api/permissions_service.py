@@ -8,11 +8,11 @@ from itertools import accumulate
 from operator import attrgetter
 from typing import Any, Final
 
-from quorumlog.api.metadata_commands import apply_command
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.access.needs import decide
+from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.model import NodeInfo
 from quorumlog.broker.metadata.permissions import check_rule_count

@@ -13,14 +13,14 @@ from functools import partial
 from time import perf_counter
 from typing import Final
 
-from quorumlog.api.admin_service import create_topic
 from quorumlog.api.append_queue import AppendQueue
-from quorumlog.api.leader_relay import LeaderRelay
-from quorumlog.api.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
 from quorumlog.api.pipeline import ProducePipeline, Submission
 from quorumlog.api.topic_reader import records_of
 from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.admin.metadata_commands import CATCH_UP_TIMEOUT_S, apply_command
+from quorumlog.broker.admin.topics import creation
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.values import Fetch, ProduceAck
@@ -33,7 +33,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_record
-from quorumlog.protocol._pb import proglog_pb2, quorumlog_pb2
+from quorumlog.protocol._pb import proglog_pb2
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.types import DEFAULT_TOPIC, RecordData
@@ -172,9 +172,8 @@ class ProglogService:
 
     async def _create_topic(self) -> None:
         metadata = self._broker.metadata
-        request = quorumlog_pb2.CreateTopicRequest(name=DEFAULT_TOPIC)
         try:
-            await apply_command(self._broker, create_topic(self._broker, request))
+            await apply_command(self._broker, creation(self._broker, DEFAULT_TOPIC, 0, 0, {}))
         except TopicExists:
             if not await wait_for_metadata(
                 metadata, lambda: metadata.has_topic(DEFAULT_TOPIC), CATCH_UP_TIMEOUT_S

@@ -7,10 +7,10 @@ from dataclasses import replace
 from itertools import count
 from typing import Final
 
-from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.topic_reader import TopicReader
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.values import ProduceAck

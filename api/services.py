@@ -6,7 +6,6 @@ Importing this module loads neither gRPC, TLS nor gossip.
 from typing import Any, Protocol
 
 from quorumlog.api.admin_service import AdminService, AskProblems
-from quorumlog.api.leader_relay import LeaderRelay, LogCalls
 from quorumlog.api.log_service import LogService
 from quorumlog.api.methods import MethodTable
 from quorumlog.api.permissions_service import PermissionsService
@@ -14,9 +13,11 @@ from quorumlog.api.produce_request import parse_request
 from quorumlog.api.proglog_service import ProglogService
 from quorumlog.api.records_service import RecordsService, parse_append
 from quorumlog.api.table_service import TABLES, TableService
-from quorumlog.api.topic_guard import TopicGuard
 from quorumlog.broker.access.gate import Gate
+from quorumlog.broker.admin.topic_guard import TopicGuard
+from quorumlog.broker.admin.topics import TopicAdmin
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.leader_relay import LeaderRelay, LogCalls
 from quorumlog.broker.limits import Limits
 from quorumlog.protocol._pb import permissions_pb2, plain_pb2, proglog_pb2, quorumlog_pb2
 from quorumlog.runtime.metrics import RequestMetrics
@@ -56,6 +57,7 @@ class Services(MethodTable):
         self.tables = TableService(
             broker, broker.tables, relay, calls.call_tables, limits, requests
         )
+        topics = TopicAdmin(broker, TopicGuard(broker, relay, self.tables.prepare_deletion))
         self.add(TABLES, self.tables)
         self.add(
             quorumlog_pb2.DESCRIPTOR.services_by_name["Log"],
@@ -64,7 +66,7 @@ class Services(MethodTable):
         )
         self.add(
             quorumlog_pb2.DESCRIPTOR.services_by_name["Admin"],
-            AdminService(broker, limits, TopicGuard(broker, relay, self.tables), problems),
+            AdminService(broker, limits, topics, problems),
         )
         self.add(
             plain_pb2.DESCRIPTOR.services_by_name["Records"],

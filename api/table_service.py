@@ -9,10 +9,10 @@ from itertools import islice, pairwise
 from time import perf_counter
 from typing import Any, Final, Protocol, TypeVar
 
-from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.write_attempts import in_its_epoch
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.table_deletion import pending_parts, refusal
@@ -160,9 +160,7 @@ class TableService:
             return
         for record in part.records:
             headers = sum(len(name.encode()) + len(each) for name, each in record.headers.items())
-            size_bytes = len(record.key) + len(record.value) + headers
-            if size_bytes > self._limits.max_record_bytes:
-                raise RecordTooLarge(size_bytes, self._limits.max_record_bytes)
+            self._limits.check_record_size(len(record.key) + len(record.value) + headers)
 
     async def Receive(self, request: pb.ReceiveRequest, caller: Caller) -> pb.ReceiveResponse:
         return await self._serve(

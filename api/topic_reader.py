@@ -5,8 +5,8 @@ from collections.abc import AsyncGenerator, Iterator
 from itertools import chain
 from typing import Final
 
-from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.values import At, Earliest, Fetch, Latest, Since, Start
 from quorumlog.errors import InvalidArgument, PartitionOutOfRange

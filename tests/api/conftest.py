@@ -1,17 +1,28 @@
+import asyncio
+
 import pytest
 
-from support.fake_broker import FakeBroker
-from support.fake_context import FakeContext
+from quorumlog.broker.access.callers import LOCAL_CALLER
+from sim.loop import SimLoop
+from support.brokers import Brokers
+
+
+def pytest_asyncio_loop_factories(item):
+    """Tests of brokers run in virtual time, unless they have a gRPC server."""
+    used = set(item.fixturenames)
+    if used & {"cluster", "caller"} and not used & {"channel", "served"}:
+        return {"virtual": SimLoop}
+    return {"asyncio": asyncio.new_event_loop}
 
 
 @pytest.fixture
-def broker() -> FakeBroker:
-    """Node ``a`` of three, with topic ``t`` of two partitions."""
-    broker = FakeBroker()
-    broker.create("t", partitions=2, replicas=3)
-    return broker
+async def cluster():
+    """Three nodes. ``a`` leads both partitions of the topic ``t``."""
+    async with Brokers() as cluster:
+        await cluster.create("t", partitions=2, replicas=3, leader="a")
+        yield cluster
 
 
 @pytest.fixture
-def context() -> FakeContext:
-    return FakeContext()
+def caller():
+    return LOCAL_CALLER

@@ -2,10 +2,16 @@ import asyncio
 
 import pytest
 
-from quorumlog.api import metadata_commands
 from quorumlog.api.admin_service import AdminService
+from quorumlog.api.log_service import LogService
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.access.callers import LOCAL_CALLER, Caller
+from quorumlog.broker.admin import metadata_commands
+from quorumlog.broker.controller import Controller
+from quorumlog.broker.metadata.capacity import CAPACITY_TAG
 from quorumlog.broker.peer_calls import Unreachable
+from quorumlog.broker.reports.replica_states import ReplicaState, ReplicaView
+from quorumlog.broker.status import survey
 from quorumlog.errors import (
     InvalidArgument,
     NotFound,
@@ -20,31 +26,55 @@ from quorumlog.errors import (
 from quorumlog.ports import Member, MemberState
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import GroupId, NodeId
-from support.fake_broker import FakeBroker
-from support.fake_context import FakeContext
+from support.brokers import Brokers
 from support.handler_calls import failure, settle
+from support.requests import produce
 
 
 @pytest.fixture
-def service(broker: FakeBroker) -> AdminService:
-    return AdminService(broker)
+def service(cluster: Brokers) -> AdminService:
+    return cluster.admin()
+
+
+@pytest.fixture
+def behind(monkeypatch):
+    """The (node, group) of the replicas that lack 7 records in the reports of their leaders."""
+    behind, seen_by_leader = set(), survey.seen_by_leader
+
+    def seen(leader, replica):
+        return [
+            ReplicaView(each.node, ReplicaState.BEHIND, 7, 700)
+            if (each.node, replica.group) in behind
+            else each
+            for each in seen_by_leader(leader, replica)
+        ]
+
+    monkeypatch.setattr(survey, "seen_by_leader", seen)
+    return behind
+
+
+async def new_status(service):
+    await asyncio.sleep(survey.RECENT_S + 0.01)
+    return await service.Status(pb.ClusterStatusRequest(), LOCAL_CALLER)
 
 
 async def test_a_topic_is_created_with_the_requested_settings(
-    service: AdminService, context: FakeContext
+    service: AdminService, caller: Caller
 ) -> None:
     request = pb.CreateTopicRequest(
         name="orders", partitions=3, replicas=2, config=pb.TopicConfig(fsync="interval")
     )
-    topic = await service.CreateTopic(request, context)
+    topic = await service.CreateTopic(request, caller)
     assert (topic.name, topic.replicas, topic.config.fsync) == ("orders", 2, "interval")
     assert [each.partition for each in topic.partitions] == [0, 1, 2]
+    await asyncio.sleep(1)  # for the first elections
+    topic = (await service.ListTopics(pb.ListTopicsRequest(), caller)).topics[0]
     assert {each.leader for each in topic.partitions} == {"a", "b", "c"}
     assert all(len(each.replicas) == 2 for each in topic.partitions)
     assert [each.leader == "a" for each in topic.partitions] == [
         each.exact for each in topic.partitions
     ]
-    described = await service.DescribeTopic(pb.DescribeTopicRequest(name="orders"), context)
+    described = await service.DescribeTopic(pb.DescribeTopicRequest(name="orders"), caller)
     for each in described.partitions:
         assert [replica.state for replica in each.replica_states] == ["in_sync"] * 2
         del each.replica_states[:]
@@ -53,53 +83,56 @@ async def test_a_topic_is_created_with_the_requested_settings(
 
 @pytest.mark.parametrize(("nodes", "replicas"), [("a", 1), ("ab", 2), ("abc", 3), ("abcde", 3)])
 async def test_defaults_are_one_partition_and_up_to_three_replicas(
-    context: FakeContext, nodes: str, replicas: int
+    caller: Caller, nodes: str, replicas: int
 ) -> None:
-    service = AdminService(FakeBroker(*nodes))
-    topic = await service.CreateTopic(pb.CreateTopicRequest(name="t"), context)
+    async with Brokers(nodes) as cluster:
+        topic = await cluster.admin().CreateTopic(pb.CreateTopicRequest(name="t"), caller)
     assert (len(topic.partitions), topic.replicas) == (1, replicas)
     assert topic.config.fsync == "always"
 
 
 async def test_replicas_go_to_live_nodes_only(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    broker.states["b"] = MemberState.FAILED
+    cluster.states["b"] = MemberState.FAILED
     request = pb.CreateTopicRequest(name="u", partitions=4, replicas=2)
-    topic = await service.CreateTopic(request, context)
+    topic = await service.CreateTopic(request, caller)
     assert {node for each in topic.partitions for node in each.replicas} == {"a", "c"}
 
 
 async def test_new_partitions_go_to_nodes_that_clients_can_reach(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    broker.unreachable = {NodeId("b"): Unreachable("b:1", "Connection refused")}
+    cluster.nodes["a"].controller.unreachable_nodes = lambda: {
+        NodeId("b"): Unreachable("b:1", "Connection refused")
+    }
     create = pb.CreateTopicRequest(name="u", partitions=4, replicas=2)
-    topic = await service.CreateTopic(create, context)
-    topic = await service.AlterTopic(pb.AlterTopicRequest(name="u", partitions=8), context)
+    topic = await service.CreateTopic(create, caller)
+    topic = await service.AlterTopic(pb.AlterTopicRequest(name="u", partitions=8), caller)
     assert {node for each in topic.partitions for node in each.replicas} == {"a", "c"}
     # Without another node, it is used like any other.
-    topic = await service.CreateTopic(pb.CreateTopicRequest(name="v", replicas=3), context)
+    topic = await service.CreateTopic(pb.CreateTopicRequest(name="v", replicas=3), caller)
     assert len(topic.partitions[0].replicas) == 3
 
 
 async def test_partitions_go_to_nodes_with_capacity(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    broker.limits = {NodeId("b"): 2}
+    cluster.tags["b"][CAPACITY_TAG] = "1"
     request = pb.CreateTopicRequest(name="u", partitions=4, replicas=2)
-    topic = await service.CreateTopic(request, context)
+    topic = await service.CreateTopic(request, caller)
     assert {node for each in topic.partitions for node in each.replicas} == {"a", "c"}
 
 
 async def test_partitions_that_exceed_the_capacity_are_refused(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    broker.create("u", partitions=1, replicas=3)
-    broker.limits = dict.fromkeys(map(NodeId, "abc"), 8)
+    await cluster.create("u", partitions=1, replicas=3)
+    for node in "abc":
+        cluster.tags[node][CAPACITY_TAG] = "4"
     create = pb.CreateTopicRequest(name="v", partitions=5, replicas=3)
     grow = pb.AlterTopicRequest(name="u", partitions=6)
-    for call in (service.CreateTopic(create, context), service.AlterTopic(grow, context)):
+    for call in (service.CreateTopic(create, caller), service.AlterTopic(grow, caller)):
         error = await failure(call)
         assert type(error) is InvalidArgument
         assert "LimitNOFILE" in str(error)
@@ -107,45 +140,45 @@ async def test_partitions_that_exceed_the_capacity_are_refused(
 
 @pytest.mark.parametrize("replicas", [0, 3])
 async def test_a_topic_is_not_created_with_fewer_replicas_while_nodes_are_down(
-    broker: FakeBroker, service: AdminService, context: FakeContext, replicas: int
+    cluster: Brokers, service: AdminService, caller: Caller, replicas: int
 ) -> None:
-    broker.states["b"] = MemberState.FAILED
+    cluster.states["b"] = MemberState.FAILED
     request = pb.CreateTopicRequest(name="v", replicas=replicas)
-    error = await failure(service.CreateTopic(request, context))
+    error = await failure(service.CreateTopic(request, caller))
     assert type(error) is Unavailable
     assert "2 of 3 are up" in str(error)
 
 
 async def test_more_replicas_than_the_cluster_has_nodes_are_refused(
-    service: AdminService, context: FakeContext
+    service: AdminService, caller: Caller
 ) -> None:
-    error = await failure(service.CreateTopic(pb.CreateTopicRequest(name="v", replicas=4), context))
+    error = await failure(service.CreateTopic(pb.CreateTopicRequest(name="v", replicas=4), caller))
     assert type(error) is InvalidArgument
     assert "only 3 nodes are available" in str(error)
 
 
 async def test_invalid_topics_are_refused_before_a_command_is_proposed(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    before = broker.leader_metadata.applied_index
+    before = cluster.leader.metadata.applied_index
     for request in (
         pb.CreateTopicRequest(name="a/b"),
         pb.CreateTopicRequest(name="t2", partitions=20_000),
         pb.CreateTopicRequest(name="t2", config=pb.TopicConfig(fsync="never")),
     ):
-        assert type(await failure(service.CreateTopic(request, context))) is InvalidArgument
-    assert broker.leader_metadata.applied_index == before
+        assert type(await failure(service.CreateTopic(request, caller))) is InvalidArgument
+    assert cluster.leader.metadata.applied_index == before
 
 
 async def test_retention_limits_are_stored_and_returned(
-    service: AdminService, context: FakeContext
+    service: AdminService, caller: Caller
 ) -> None:
     config = pb.TopicConfig(retention_ms=1, retention_bytes=1 << 16, cleanup="delete")
-    made = await service.CreateTopic(pb.CreateTopicRequest(name="v", config=config), context)
+    made = await service.CreateTopic(pb.CreateTopicRequest(name="v", config=config), caller)
     assert (made.config.retention_ms, made.config.retention_bytes) == (1, 1 << 16)
     assert (made.config.retention_records, made.config.cleanup) == (-1, "delete")
     config = pb.TopicConfig(retention_ms=-1, retention_records=3)
-    altered = await service.AlterTopic(pb.AlterTopicRequest(name="v", config=config), context)
+    altered = await service.AlterTopic(pb.AlterTopicRequest(name="v", config=config), caller)
     assert (altered.config.retention_ms, altered.config.retention_bytes) == (-1, 1 << 16)
     assert altered.config.retention_records == 3
 
@@ -160,140 +193,130 @@ async def test_retention_limits_are_stored_and_returned(
     ],
 )
 async def test_invalid_settings_are_refused_before_a_command_is_proposed(
-    broker: FakeBroker,
-    service: AdminService,
-    context: FakeContext,
-    config: pb.TopicConfig,
-    says: str,
+    cluster: Brokers, service: AdminService, caller: Caller, config: pb.TopicConfig, says: str
 ) -> None:
-    before = broker.leader_metadata.applied_index
+    before = cluster.leader.metadata.applied_index
     for call in (
-        service.CreateTopic(pb.CreateTopicRequest(name="v", config=config), context),
-        service.AlterTopic(pb.AlterTopicRequest(name="t", config=config), context),
+        service.CreateTopic(pb.CreateTopicRequest(name="v", config=config), caller),
+        service.AlterTopic(pb.AlterTopicRequest(name="t", config=config, force=True), caller),
     ):
         error = await failure(call)
         assert type(error) is InvalidArgument
         assert says in str(error)
-    assert broker.leader_metadata.applied_index == before
+    assert cluster.leader.metadata.applied_index == before
 
 
 async def test_records_are_deleted_up_to_the_high_watermark_and_no_further(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    log = broker.log("t", 1)
-    log.high_watermark = 7
+    await LogService(cluster.broker).Produce(produce(*[b"v"] * 7, partition=1), caller)
     for offset, start in ((5, 5), (3, 5), (7, 7)):
         request = pb.DeleteBeforeRequest(topic="t", partition=1, offset=offset)
-        assert (await service.DeleteBefore(request, context)).log_start_offset == start
+        assert (await service.DeleteBefore(request, caller)).log_start_offset == start
     request = pb.DeleteBeforeRequest(topic="t", partition=1, offset=8)
-    error = await failure(service.DeleteBefore(request, context))
+    error = await failure(service.DeleteBefore(request, caller))
     assert isinstance(error, OffsetOutOfRange)
     assert (error.offset, error.start, error.end) == (8, 7, 7)
-    log.leader = NodeId("b")
-    assert type(await failure(service.DeleteBefore(request, context))) is NotLeader
+    await cluster.lead("t", "b", 1)
+    assert type(await failure(service.DeleteBefore(request, caller))) is NotLeader
 
 
 async def test_existing_and_missing_topics_are_typed_errors(
-    service: AdminService, context: FakeContext
+    service: AdminService, caller: Caller
 ) -> None:
-    exists = await failure(service.CreateTopic(pb.CreateTopicRequest(name="t"), context))
+    exists = await failure(service.CreateTopic(pb.CreateTopicRequest(name="t"), caller))
     assert isinstance(exists, TopicExists)
     assert exists.topic == "t"
     for call in (
-        service.AlterTopic(pb.AlterTopicRequest(name="u", partitions=3), context),
-        service.DeleteTopic(pb.DeleteTopicRequest(name="u"), context),
-        service.DescribeTopic(pb.DescribeTopicRequest(name="u"), context),
-        service.TransferLeadership(pb.TransferLeadershipRequest(topic="u"), context),
+        service.AlterTopic(pb.AlterTopicRequest(name="u", partitions=3), caller),
+        service.DeleteTopic(pb.DeleteTopicRequest(name="u"), caller),
+        service.DescribeTopic(pb.DescribeTopicRequest(name="u"), caller),
+        service.TransferLeadership(pb.TransferLeadershipRequest(topic="u"), caller),
     ):
         assert type(await failure(call)) is UnknownTopic
 
 
-async def test_topics_are_altered_and_deleted(service: AdminService, context: FakeContext) -> None:
+async def test_topics_are_altered_and_deleted(service: AdminService, caller: Caller) -> None:
     request = pb.AlterTopicRequest(name="t", partitions=4, config=pb.TopicConfig(fsync="interval"))
-    topic = await service.AlterTopic(request, context)
+    topic = await service.AlterTopic(request, caller)
     assert (len(topic.partitions), topic.config.fsync) == (4, "interval")
-    fewer = await failure(service.AlterTopic(pb.AlterTopicRequest(name="t", partitions=2), context))
+    fewer = await failure(service.AlterTopic(pb.AlterTopicRequest(name="t", partitions=2), caller))
     assert type(fewer) is InvalidArgument
-    await service.DeleteTopic(pb.DeleteTopicRequest(name="t"), context)
-    assert (await service.ListTopics(pb.ListTopicsRequest(), context)).topics == []
+    await service.DeleteTopic(pb.DeleteTopicRequest(name="t"), caller)
+    assert (await service.ListTopics(pb.ListTopicsRequest(), caller)).topics == []
 
 
 async def test_topics_are_listed_by_name(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    broker.create("b")
-    broker.create("a")
-    listed = await service.ListTopics(pb.ListTopicsRequest(), context)
+    await cluster.create("b")
+    await cluster.create("a")
+    listed = await service.ListTopics(pb.ListTopicsRequest(), caller)
     assert [topic.name for topic in listed.topics] == ["a", "b", "t"]
 
 
 async def test_a_change_returns_when_this_node_has_applied_it(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    broker.metadata_delayed = True
+    cluster.hold("a")
     creating = asyncio.create_task(
-        service.CreateTopic(pb.CreateTopicRequest(name="late", partitions=2), context)
+        service.CreateTopic(pb.CreateTopicRequest(name="late", partitions=2), caller)
     )
     await settle()
     assert not creating.done()
-    broker.catch_up()
+    cluster.release()
     assert len((await creating).partitions) == 2
 
 
 async def test_a_change_that_this_node_does_not_apply_in_time_is_outcome_unknown(
-    broker: FakeBroker,
-    service: AdminService,
-    context: FakeContext,
-    monkeypatch: pytest.MonkeyPatch,
+    cluster: Brokers, service: AdminService, caller: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(metadata_commands, "CATCH_UP_TIMEOUT_S", 0.001)
-    broker.metadata_delayed = True
-    error = await failure(service.CreateTopic(pb.CreateTopicRequest(name="late"), context))
+    cluster.hold("a")
+    error = await failure(service.CreateTopic(pb.CreateTopicRequest(name="late"), caller))
     assert type(error) is OutcomeUnknown
     assert "the change was made" in str(error)
 
 
 async def test_a_description_is_exact_on_the_leader(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    broker.log("t", 0)
-    broker.log("t", 1).leader = broker.metadata.nodes()[1].id
-    topic = await service.DescribeTopic(pb.DescribeTopicRequest(name="t"), context)
+    await cluster.lead("t", "b", 1)
+    topic = await service.DescribeTopic(pb.DescribeTopicRequest(name="t"), caller)
     assert [(each.leader, each.exact, each.term) for each in topic.partitions] == [
-        ("a", True, 3),
+        ("a", True, 1),
         ("b", False, 3),
     ]
     assert [each.group for each in topic.partitions] == [1, 2]
 
 
 async def test_status_counts_the_partitions_and_replicas_of_each_node(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    broker.create("u", partitions=2, replicas=1)
-    for topic, partition, leader in (("t", 0, "a"), ("t", 1, "a"), ("u", 0, "b")):
-        broker.log(topic, partition).leader = next(
-            node.id for node in broker.metadata.nodes() if node.id == leader
-        )
-    broker.log("u", 1).leader = None
-    broker.states["c"] = MemberState.SUSPECT
-    status = await service.Status(pb.ClusterStatusRequest(), context)
+    await cluster.create("u", partitions=2, replicas=3, leader="b")
+    for node in "bc":
+        cluster.hold(node, cluster.group("u", 1))
+    await asyncio.sleep(3)
+    core = cluster.nodes["b"].controller.replica.core
+    cluster.states["c"] = MemberState.SUSPECT
+    status = await service.Status(pb.ClusterStatusRequest(), caller)
     assert (status.cluster_id, status.node_id, status.version) == ("cluster-1", "a", "1.0")
-    assert (status.leader, status.term, status.commit_index) == ("b", 3, 17)
+    assert (status.leader, status.term, status.commit_index) == ("b", core.term, core.commit_index)
     assert (status.topics, status.partitions, status.partitions_without_leader) == (2, 4, 1)
     assert [(node.id, node.state, node.role, node.leads) for node in status.nodes] == [
         ("a", "alive", "voter", 2),
         ("b", "alive", "voter", 1),
         ("c", "suspect", "voter", 0),
     ]
-    assert sum(node.replicas for node in status.nodes) == 2 * 3 + 2
+    assert sum(node.replicas for node in status.nodes) == 4 * 3
 
 
 async def test_status_of_a_starting_node_has_its_last_known_state(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller, monkeypatch
 ) -> None:
-    broker.starting = True
-    broker.states["b"] = MemberState.FAILED
-    status = await service.Status(pb.ClusterStatusRequest(), context)
+    monkeypatch.setattr(Controller, "caught_up", False)
+    cluster.states["b"] = MemberState.FAILED
+    status = await service.Status(pb.ClusterStatusRequest(), caller)
     assert (status.leader, status.topics) == ("b", 1)
     assert [(node.id, node.address, node.role, node.state) for node in status.nodes] == [
         ("a", "a:7400", "voter", "alive"),
@@ -303,61 +326,66 @@ async def test_status_of_a_starting_node_has_its_last_known_state(
 
 
 async def test_status_does_not_list_a_node_without_its_state_in_gossip(
-    broker: FakeBroker, context: FakeContext
+    cluster: Brokers, caller: Caller
 ) -> None:
     async def join_meanwhile(nodes: object) -> dict[NodeId, list[pb.Problem]]:
         node = metadata_pb2.Node(id="d", name="d", address="d:7400", version="1.0")
-        await broker.propose_metadata(
-            metadata_pb2.Command(register_node=metadata_pb2.RegisterNode(node=node))
-        )
+        await cluster.propose(register_node=metadata_pb2.RegisterNode(node=node))
         return {}
 
-    service = AdminService(broker, problems=join_meanwhile)
-    status = await service.Status(pb.ClusterStatusRequest(), context)
-    assert broker.metadata.node(NodeId("d")) is not None
+    service = cluster.admin()
+    service._ask_problems = join_meanwhile
+    status = await service.Status(pb.ClusterStatusRequest(), caller)
+    assert cluster.metadata.node(NodeId("d")) is not None
     assert {node.state for node in status.nodes} == {"alive"}
 
 
 async def test_status_reports_whether_there_is_a_majority(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    assert (await service.Status(pb.ClusterStatusRequest(), context)).has_majority
-    broker.has_leader = False
-    status = await service.Status(pb.ClusterStatusRequest(), context)
+    assert (await service.Status(pb.ClusterStatusRequest(), caller)).has_majority
+    cluster.hold("a")
+    cluster.down = {"b", "c"}
+    await asyncio.sleep(3)
+    status = await service.Status(pb.ClusterStatusRequest(), caller)
     assert status.HasField("has_majority")
     assert not status.has_majority
 
 
 async def test_status_counts_replicas_that_are_behind_closed_or_unknown(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, behind, caller: Caller
 ) -> None:
-    groups = [each.group for each in broker.metadata.topic("t").partitions]
-    status = await service.Status(pb.ClusterStatusRequest(), context)
+    await cluster.lead("t", "b", 1)
+    service = cluster.admin("c")
+    groups = [each.group for each in cluster.metadata.topic("t").partitions]
+    status = await new_status(service)
     assert (status.partitions_under_replicated, status.partitions_unknown) == (0, 0)
-    broker.behind = {(NodeId("c"), groups[0])}
-    broker.closed = {NodeId("b"): {groups[1]: "it is fenced"}}
-    status = await service.Status(pb.ClusterStatusRequest(), context)
+    behind.add((NodeId("c"), groups[0]))
+    cluster.nodes["b"].host.inactive = lambda: {groups[1]: "it is fenced"}
+    status = await new_status(service)
     assert status.partitions_under_replicated == 1
     node = status.nodes[2]
     assert (node.replicas, node.replicas_in_sync, node.lag_records) == (2, 1, 7)
     (closed,) = status.closed
     assert (closed.node, closed.topic, closed.partition) == ("b", "t", 1)
-    broker.mute = {NodeId("a")}
-    status = await service.Status(pb.ClusterStatusRequest(), context)
+    cluster.down = {NodeId("a")}
+    status = await new_status(service)
     assert status.partitions_unknown == 1
-    broker.mute = {NodeId("a"), NodeId("b")}
-    status = await service.Status(pb.ClusterStatusRequest(), context)
+    cluster.down = {NodeId("a"), NodeId("b")}
+    status = await new_status(service)
     assert status.partitions_unknown == 2
     assert not status.nodes[0].HasField("replicas_in_sync")
 
 
 async def test_describe_topic_returns_the_state_of_each_replica(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, behind, caller: Caller
 ) -> None:
-    groups = [each.group for each in broker.metadata.topic("t").partitions]
-    broker.behind = {(NodeId("c"), groups[0])}
-    broker.closed = {NodeId("b"): {groups[0]: "it is fenced"}}
-    topic = await service.DescribeTopic(pb.DescribeTopicRequest(name="t"), context)
+    await cluster.lead("t", "b", 1)
+    service = cluster.admin("c")
+    groups = [each.group for each in cluster.metadata.topic("t").partitions]
+    behind.add((NodeId("c"), groups[0]))
+    cluster.nodes["b"].host.inactive = lambda: {groups[0]: "it is fenced"}
+    topic = await service.DescribeTopic(pb.DescribeTopicRequest(name="t"), caller)
     found = {each.node: each for each in topic.partitions[0].replica_states}
     assert {node: each.state for node, each in found.items()} == {
         "a": "in_sync",
@@ -365,126 +393,123 @@ async def test_describe_topic_returns_the_state_of_each_replica(
         "c": "behind",
     }
     assert (found["b"].reason, found["c"].lag_records) == ("it is fenced", 7)
-    broker.mute = {NodeId("a")}
-    topic = await service.DescribeTopic(pb.DescribeTopicRequest(name="t"), context)
+    cluster.down = {NodeId("a")}
+    topic = await service.DescribeTopic(pb.DescribeTopicRequest(name="t"), caller)
     assert {each.state for each in topic.partitions[0].replica_states} == {"unknown", "closed"}
 
 
 async def test_a_node_can_be_stopped_only_while_the_others_are_in_sync(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller, behind
 ) -> None:
-    groups = [each.group for each in broker.metadata.topic("t").partitions]
+    groups = [each.group for each in cluster.metadata.topic("t").partitions]
     request = pb.CanStopRequest(node="node-a")
-    assert (await service.CanStop(request, context)).can_stop
-    broker.behind = {(NodeId("c"), groups[1])}
-    answer = await service.CanStop(request, context)
+    assert (await service.CanStop(request, caller)).can_stop
+    behind.add((NodeId("c"), groups[1]))
+    answer = await service.CanStop(request, caller)
     assert not answer.can_stop
     assert [(each.name, each.reason) for each in answer.obstacles] == [
         ("t/1", "node-c is 7 records behind")
     ]
     # The replica that is behind is not needed.
-    assert (await service.CanStop(pb.CanStopRequest(node="c"), context)).can_stop
-    broker.behind = {(NodeId("c"), GroupId(0))}
-    answer = await service.CanStop(request, context)
+    assert (await service.CanStop(pb.CanStopRequest(node="c"), caller)).can_stop
+    behind.clear()
+    behind.add((NodeId("c"), GroupId(0)))
+    answer = await service.CanStop(request, caller)
     assert [each.name for each in answer.obstacles] == ["metadata"]
 
 
 async def test_a_node_cannot_be_stopped_if_the_leaders_do_not_respond(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    broker.mute = {NodeId("a")}
-    answer = await service.CanStop(pb.CanStopRequest(node="b"), context)
+    await cluster.lead("t", "b")
+    cluster.down = {"b"}
+    answer = await service.CanStop(pb.CanStopRequest(node="c"), caller)
     assert [each.name for each in answer.obstacles] == ["metadata", "t/0"]
-    assert answer.obstacles[0].reason == "node-a did not report the state of the replicas"
+    assert answer.obstacles[0].reason == "node-b did not report the state of the replicas"
 
 
 async def test_partitions_with_few_replicas_prevent_a_stop_unless_accepted(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    broker.create("one", replicas=1)
-    broker.create("two", replicas=2)
+    await cluster.create("one", replicas=1)
+    await cluster.create("two", replicas=2)
     for node in ("a", "b", "c"):
         expected = [
             f"{topic.name}/0"
-            for topic in broker.metadata.topics()
+            for topic in cluster.metadata.topics()
             if topic.replicas < 3 and node in topic.partitions[0].replicas
         ]
-        answer = await service.CanStop(pb.CanStopRequest(node=node), context)
+        answer = await service.CanStop(pb.CanStopRequest(node=node), caller)
         assert [each.name for each in answer.obstacles] == expected
         request = pb.CanStopRequest(node=node, allow_unavailable=True)
-        answer = await service.CanStop(request, context)
+        answer = await service.CanStop(request, caller)
         assert (answer.can_stop, list(answer.unavailable)) == (True, expected)
 
 
 async def test_a_transferred_leadership_stays(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    before = broker.metadata.partition("t", 0)
-    broker.log("t", 0).leader = NodeId("a")
+    before = cluster.metadata.partition("t", 0)
     request = pb.TransferLeadershipRequest(topic="t", partition=0, target="c")
-    assert (await service.TransferLeadership(request, context)).leader == "c"
-    after = broker.metadata.partition("t", 0)
+    assert (await service.TransferLeadership(request, caller)).leader == "c"
+    after = cluster.metadata.partition("t", 0)
     assert after.replicas[0] == "c"
     assert (set(after.replicas), after.pending_replicas) == (set(before.replicas), ())
 
 
 async def test_a_transfer_succeeds_if_the_preferred_leader_cannot_be_changed(
-    broker: FakeBroker,
-    service: AdminService,
-    context: FakeContext,
-    monkeypatch: pytest.MonkeyPatch,
+    cluster: Brokers, service: AdminService, caller: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(command: metadata_pb2.Command) -> metadata_pb2.Result:
         raise NotLeader()
 
-    monkeypatch.setattr(broker, "propose_metadata", fail)
-    broker.log("t", 0).leader = NodeId("a")
+    monkeypatch.setattr(cluster.broker, "propose_metadata", fail)
     request = pb.TransferLeadershipRequest(topic="t", partition=0, target="c")
-    assert (await service.TransferLeadership(request, context)).leader == "c"
-    assert broker.metadata.partition("t", 0).replicas[0] != "c"
+    assert (await service.TransferLeadership(request, caller)).leader == "c"
+    assert cluster.metadata.partition("t", 0).replicas[0] != "c"
 
 
 async def test_can_stop_of_an_unknown_node_is_an_error(
-    service: AdminService, context: FakeContext
+    service: AdminService, caller: Caller
 ) -> None:
-    error = await failure(service.CanStop(pb.CanStopRequest(node="nobody"), context))
+    error = await failure(service.CanStop(pb.CanStopRequest(node="nobody"), caller))
     assert type(error) is NotFound
 
 
 async def test_a_starting_node_does_not_report_unknown_topics(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller, monkeypatch
 ) -> None:
-    broker.starting = True
+    monkeypatch.setattr(Controller, "caught_up", False)
     for call in (
-        service.DescribeTopic(pb.DescribeTopicRequest(name="nope"), context),
-        service.GetMetadata(pb.MetadataRequest(topics=["nope"]), context),
-        service.ListTopics(pb.ListTopicsRequest(), context),
+        service.DescribeTopic(pb.DescribeTopicRequest(name="nope"), caller),
+        service.GetMetadata(pb.MetadataRequest(topics=["nope"]), caller),
+        service.ListTopics(pb.ListTopicsRequest(), caller),
     ):
         assert type(await failure(call)) is Unavailable
 
 
 async def test_metadata_has_all_nodes_and_the_requested_topics(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    broker.create("u")
-    response = await service.GetMetadata(pb.MetadataRequest(), context)
+    await cluster.create("u")
+    response = await service.GetMetadata(pb.MetadataRequest(), caller)
     assert [topic.name for topic in response.topics] == ["t", "u"]
     assert [(node.id, node.address) for node in response.nodes] == [
         ("a", "a:7400"),
         ("b", "b:7400"),
         ("c", "c:7400"),
     ]
-    some = await service.GetMetadata(pb.MetadataRequest(topics=["x", "u", "u"]), context)
+    some = await service.GetMetadata(pb.MetadataRequest(topics=["x", "u", "u"]), caller)
     assert [topic.name for topic in some.topics] == ["u"]
     assert list(some.unknown_topics) == ["x"]
     assert (some.cluster_id, some.leader) == ("cluster-1", "b")
 
 
 async def test_status_has_an_address_in_gossip_that_differs_from_the_registered_one(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    broker.moved["b"] = "elsewhere:1"
-    metadata = await service.GetMetadata(pb.MetadataRequest(), context)
+    cluster.tags["b"]["rpc"] = "elsewhere:1"
+    metadata = await service.GetMetadata(pb.MetadataRequest(), caller)
     assert [(node.address, node.gossip_address) for node in metadata.nodes] == [
         ("a:7400", ""),
         ("b:7400", "elsewhere:1"),
@@ -493,16 +518,16 @@ async def test_status_has_an_address_in_gossip_that_differs_from_the_registered_
 
 
 async def test_status_has_the_liveness_record_and_other_claims_of_a_node(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
     noted = metadata_pb2.NotePresence(node="c", presence="left", absent_since_ms=5)
-    await broker.propose_metadata(metadata_pb2.Command(note_presence=noted))
-    broker.strangers = [
+    await cluster.propose(note_presence=noted)
+    cluster.strangers = [
         Member("twin", "t", 7946, MemberState.SUSPECT, {"id": "b", "cluster": "cluster-1"}),
         Member("foreign", "f", 7946, MemberState.ALIVE, {"id": "a", "cluster": "another"}),
         Member("gone", "g", 7946, MemberState.FAILED, {"id": "a", "cluster": "cluster-1"}),
     ]
-    status = await service.Status(pb.ClusterStatusRequest(), context)
+    status = await service.Status(pb.ClusterStatusRequest(), caller)
     assert [(node.presence, node.absent_since_ms, node.claimed_by) for node in status.nodes] == [
         ("present", 0, []),
         ("present", 0, ["node-b", "twin"]),
@@ -511,10 +536,11 @@ async def test_status_has_the_liveness_record_and_other_claims_of_a_node(
 
 
 async def test_status_has_every_gossip_member_once(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
     ours = {"cluster": "cluster-1"}
-    broker.strangers = [
+    cluster.strangers = [
+        Member("stranger", "x", 7946, MemberState.ALIVE, {"id": "x", "cluster": ""}),
         Member("agent", "10.0.0.9", 7946, MemberState.ALIVE, {"role": "web"}),
         Member("unformed", "fd00::8", 7946, MemberState.SUSPECT, {"id": "u", "cluster": ""}),
         Member("foreign", "f", 1, MemberState.FAILED, {"id": "a", "cluster": "x", "rpc": "f:7400"}),
@@ -522,7 +548,7 @@ async def test_status_has_every_gossip_member_once(
         Member("twin", "t", 3, MemberState.ALIVE, {"id": "b", **ours}),
         Member("joins", "j", 4, MemberState.ALIVE, {"id": "j", "rpc": "j:7400", **ours}),
     ]
-    status = await service.Status(pb.ClusterStatusRequest(), context)
+    status = await service.Status(pb.ClusterStatusRequest(), caller)
     assert list(status.others) == [
         pb.GossipMember(name="stranger", gossip="x:7946", state="alive", node_id="x"),
         pb.GossipMember(name="agent", gossip="10.0.0.9:7946", state="alive"),
@@ -551,12 +577,12 @@ async def test_status_has_every_gossip_member_once(
 
 
 async def test_status_has_a_name_in_gossip_that_differs_from_the_registered_one(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
-    broker.states["b"] = MemberState.FAILED
+    cluster.states["b"] = MemberState.FAILED
     renamed = {"id": "b", "cluster": "cluster-1"}
-    broker.strangers = [Member("renamed", "b", 7946, MemberState.ALIVE, renamed)]
-    status = await service.Status(pb.ClusterStatusRequest(), context)
+    cluster.strangers = [Member("renamed", "b", 7946, MemberState.ALIVE, renamed)]
+    status = await service.Status(pb.ClusterStatusRequest(), caller)
     assert [(node.name, node.gossip_name) for node in status.nodes] == [
         ("node-a", ""),
         ("node-b", "renamed"),
@@ -567,23 +593,23 @@ async def test_status_has_a_name_in_gossip_that_differs_from_the_registered_one(
 
 
 async def test_a_leadership_is_transferred_to_the_requested_node(
-    service: AdminService, context: FakeContext
+    service: AdminService, caller: Caller
 ) -> None:
     request = pb.TransferLeadershipRequest(topic="t", partition=1, target="c")
-    assert (await service.TransferLeadership(request, context)).leader == "c"
-    error = await failure(service.TransferLeadership(request, context))
+    assert (await service.TransferLeadership(request, caller)).leader == "c"
+    error = await failure(service.TransferLeadership(request, caller))
     assert isinstance(error, NotLeader)
     any_target = pb.TransferLeadershipRequest(topic="t", partition=0)
-    assert (await service.TransferLeadership(any_target, context)).leader in ("b", "c")
+    assert (await service.TransferLeadership(any_target, caller)).leader in ("b", "c")
 
 
 async def test_a_leadership_is_not_transferred_to_a_node_without_a_replica(
-    broker: FakeBroker, service: AdminService, context: FakeContext
+    cluster: Brokers, service: AdminService, caller: Caller
 ) -> None:
     request = pb.TransferLeadershipRequest(topic="t", target="z")
-    error = await failure(service.TransferLeadership(request, context))
+    error = await failure(service.TransferLeadership(request, caller))
     assert type(error) is InvalidArgument
     assert "its replicas are on" in str(error)
     request = pb.TransferLeadershipRequest(topic="t", partition=9)
-    error = await failure(service.TransferLeadership(request, context))
+    error = await failure(service.TransferLeadership(request, caller))
     assert type(error) is PartitionOutOfRange

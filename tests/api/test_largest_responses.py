@@ -100,11 +100,12 @@ def test_a_page_of_large_records_says_that_there_are_more(client, channel, topic
     with client.producer(topic, compression="zstd") as producer:
         for _ in range(COUNT):
             producer.send(record.value, key=record.key, headers=record.headers)
+    found = [(each.value, dict(each.headers)) for each in client.read_key(topic, b"k")]
+    assert found == [(record.value, record.headers or {})] * COUNT
+    # After the client, which waits until the key index is open.
     for reverse in (False, True):
         page = LogStub(channel).ReadKey(pb.ReadKeyRequest(topic=topic, key=b"k", reverse=reverse))
         assert (len(page.records), page.has_more) == (2, True)
-    found = [(each.value, dict(each.headers)) for each in client.read_key(topic, b"k")]
-    assert found == [(record.value, record.headers or {})] * COUNT
     stream = RecordsStub(channel).Read(plain_pb2.ReadRequest(topic=topic))
     assert [len(response.records) for response in stream] == [1] * COUNT
     with client.consumer(topic, follow=False, max_bytes=MAX_MESSAGE_BYTES) as consumer:

@@ -6,6 +6,7 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.api.convert import draft_of
 from quorumlog.api.log_service import LogService
+from quorumlog.broker.access.callers import LOCAL_CALLER, Caller
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     CodecUnavailable,
@@ -21,21 +22,20 @@ from quorumlog.errors import (
     UnknownTopic,
     WrongExpectedOffset,
 )
-from quorumlog.log.batch import CODEC_ZSTD, iterate_batches
+from quorumlog.log.batch import CODEC_ZSTD, Draft, iterate_batches
 from quorumlog.log.compression import compress
 from quorumlog.log.records import encode_body, encode_record, encode_sparse_body, parse_body
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
-from support.fake_broker import FakeBroker
-from support.fake_context import FakeContext
+from support.brokers import Brokers
 from support.handler_calls import failure, settle
 from support.libraries import without_zstd
 from support.requests import batch, produce, values_of
 
 
 @pytest.fixture
-def service(broker: FakeBroker) -> LogService:
-    return LogService(broker)
+def service(cluster: Brokers) -> LogService:
+    return LogService(cluster.broker)
 
 
 def damaged(batch: pb.Batch, **fields: object) -> pb.Batch:
@@ -55,10 +55,11 @@ def compressed(body: bytes, record_count: int) -> pb.Batch:
 
 
 async def test_produce_returns_offset_and_timestamp(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
-    first = await service.Produce(produce(b"a", b"b", request_id=9), context)
-    second = await service.Produce(produce(b"c"), context)
+    first = await service.Produce(produce(b"a", b"b", request_id=9), caller)
+    cluster.now_ms += 1
+    second = await service.Produce(produce(b"c"), caller)
     assert (first.base_offset, first.timestamp_ms, first.request_id) == (0, 1001, 9)
     assert (second.base_offset, second.timestamp_ms) == (2, 1002)
     assert not first.HasField("error")
@@ -116,27 +117,27 @@ BAD_BATCHES = [
 
 @pytest.mark.parametrize(("bad", "kind", "message"), BAD_BATCHES)
 async def test_an_invalid_batch_is_a_typed_error_and_is_not_submitted(
-    broker: FakeBroker,
+    cluster: Brokers,
     service: LogService,
-    context: FakeContext,
+    caller: Caller,
     bad: pb.Batch,
     kind: type[QuorumlogError],
     message: str,
 ) -> None:
     with pytest.raises(kind, match=message):
         draft_of(bad, Limits())
-    error = await failure(service.Produce(pb.ProduceRequest(topic="t", batch=bad), context))
+    error = await failure(service.Produce(pb.ProduceRequest(topic="t", batch=bad), caller))
     assert type(error) is kind
-    assert broker.submitted == []
+    assert cluster.submitted == []
 
 
 async def test_a_compressed_batch_is_submitted_unchanged(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
     sent = compressed(encode_body([RecordData(b"a" * 100)] * 9), 9)
-    answer = await service.Produce(pb.ProduceRequest(topic="t", batch=sent), context)
+    answer = await service.Produce(pb.ProduceRequest(topic="t", batch=sent), caller)
     assert answer.base_offset == 0
-    fetched = await service.Fetch(pb.FetchRequest(topic="t"), context)
+    fetched = await service.Fetch(pb.FetchRequest(topic="t"), caller)
     assert values_of(fetched) == [b"a" * 100] * 9
     (stored,) = iterate_batches(fetched.batches)
     assert (bytes(stored.body), stored.header.codec) == (sent.body, CODEC_ZSTD)
@@ -144,83 +145,80 @@ async def test_a_compressed_batch_is_submitted_unchanged(
 
 
 async def test_the_limit_of_a_batch_applies_to_its_decompressed_body(
-    broker: FakeBroker, context: FakeContext
+    cluster: Brokers, caller: Caller
 ) -> None:
-    service = LogService(broker, Limits(max_record_bytes=1000, max_batch_bytes=5000))
+    service = LogService(cluster.broker, Limits(max_record_bytes=1000, max_batch_bytes=5000))
     for count, refused in ((4, False), (5, True)):
         sent = compressed(encode_body([RecordData(bytes(1000))] * count), count)
-        call = service.Produce(pb.ProduceRequest(topic="t", batch=sent), context)
+        call = service.Produce(pb.ProduceRequest(topic="t", batch=sent), caller)
         if refused:
             assert "larger than 5000 bytes" in str(await failure(call))
         else:
             await call
-    assert len(broker.submitted) == 1
+    assert len(cluster.submitted) == 1
 
 
 async def test_a_node_without_the_codec_refuses_a_compressed_batch(
-    broker: FakeBroker,
-    service: LogService,
-    context: FakeContext,
-    monkeypatch: pytest.MonkeyPatch,
+    cluster: Brokers, service: LogService, caller: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent = compressed(encode_body([RecordData(b"a" * 100)] * 9), 9)
     without_zstd(monkeypatch)
-    error = await failure(service.Produce(pb.ProduceRequest(topic="t", batch=sent), context))
+    error = await failure(service.Produce(pb.ProduceRequest(topic="t", batch=sent), caller))
     assert type(error) is CodecUnavailable
     assert "leader" in str(error)
     assert "pip install 'quorumlog[zstd]'" in str(error)
     assert not error.retryable
-    assert broker.submitted == []
+    assert cluster.submitted == []
 
 
 async def test_a_body_that_is_no_record_batch_is_refused(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
     garbage = b"\x0a\xff\xff\xff"
     bad = pb.Batch(body=garbage, record_count=1, body_crc=crc32c(garbage))
-    error = await failure(service.Produce(pb.ProduceRequest(topic="t", batch=bad), context))
+    error = await failure(service.Produce(pb.ProduceRequest(topic="t", batch=bad), caller))
     assert type(error) is InvalidBatch
-    assert broker.submitted == []
+    assert cluster.submitted == []
 
 
 async def test_a_record_over_the_limit_is_an_error_with_its_size(
-    broker: FakeBroker, context: FakeContext
+    cluster: Brokers, caller: Caller
 ) -> None:
-    service = LogService(broker, Limits(max_record_bytes=1000))
-    await service.Produce(produce(b"x" * 900, b"y" * 900), context)
-    error = await failure(service.Produce(produce(b"x", b"y" * 1100), context))
+    service = LogService(cluster.broker, Limits(max_record_bytes=1000))
+    await service.Produce(produce(b"x" * 900, b"y" * 900), caller)
+    error = await failure(service.Produce(produce(b"x", b"y" * 1100), caller))
     assert isinstance(error, RecordTooLarge)
     assert error.limit_bytes == 1000
     assert "1000" in str(error)
 
 
 async def test_produce_to_an_unknown_partition_or_a_follower_is_an_error(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
-    unknown = await failure(service.Produce(produce(b"a", topic="nope"), context))
+    unknown = await failure(service.Produce(produce(b"a", topic="nope"), caller))
     assert type(unknown) is UnknownTopic
-    missing = await failure(service.Produce(produce(b"a", partition=2), context))
+    missing = await failure(service.Produce(produce(b"a", partition=2), caller))
     assert type(missing) is PartitionOutOfRange
-    broker.lead_elsewhere("t", "b")
-    moved = await failure(service.Produce(produce(b"a"), context))
+    await cluster.lead("t", "b")
+    moved = await failure(service.Produce(produce(b"a"), caller))
     assert isinstance(moved, NotLeader)
     assert moved.leader == "b:7400"
 
 
 async def test_a_cancelled_call_does_not_cancel_its_batch(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
-    broker.held = True
+    cluster.hold("a", cluster.group("t"))
     request = produce(b"a", producer_id=5)
-    first = asyncio.create_task(service.Produce(request, context))
+    first = asyncio.create_task(service.Produce(request, caller))
     await settle()
     first.cancel()
     await asyncio.wait([first])
-    second = asyncio.create_task(service.Produce(request, context))
+    second = asyncio.create_task(service.Produce(request, caller))
     await settle()
-    broker.commit("t")
+    cluster.release()
     assert (await second).base_offset == 0
-    assert len(broker.log("t").committed) == 1
+    assert cluster.end("t") == 1
 
 
 # -------------------------------------------------------------------------------- produce stream
@@ -241,7 +239,7 @@ class Stream:
             yield request
 
     async def _run(self, service: LogService) -> None:
-        async for answer in service.ProduceStream(self._requests(), FakeContext()):
+        async for answer in service.ProduceStream(self._requests(), LOCAL_CALLER):
             self.answers.append(answer)
 
     async def send(self, *requests: pb.ProduceRequest) -> None:
@@ -264,39 +262,39 @@ class Stream:
 
 
 async def test_requests_are_submitted_without_waiting_for_earlier_ones(
-    broker: FakeBroker, service: LogService
+    cluster: Brokers, service: LogService
 ) -> None:
-    broker.held = True
+    cluster.holds_acks = True
     stream = Stream(service)
     await stream.send(*(produce(b"%d" % at, request_id=at) for at in range(5)))
-    assert [draft.record_count for _, _, draft in broker.submitted] == [1] * 5
+    assert [draft.record_count for draft in cluster.submitted] == [1] * 5
     assert stream.answers == []
-    broker.commit("t", batches=2)
+    cluster.acknowledge(batches=2)
     await settle()
     assert stream.ids == [0, 1]
-    broker.commit("t")
+    cluster.acknowledge()
     answers = await stream.finish()
     assert [(each.request_id, each.base_offset) for each in answers] == [(n, n) for n in range(5)]
 
 
 async def test_a_slow_partition_does_not_delay_another(
-    broker: FakeBroker, service: LogService
+    cluster: Brokers, service: LogService
 ) -> None:
-    broker.held = True
+    cluster.holds_acks = True
     stream = Stream(service)
     await stream.send(produce(b"a", request_id=1), produce(b"b", request_id=2, partition=1))
-    broker.commit("t", partition=1)
+    cluster.acknowledge(partition=1)
     await settle()
     assert stream.ids == [2]
-    broker.commit("t", partition=0)
+    cluster.acknowledge(partition=0)
     await stream.finish()
     assert stream.ids == [2, 1]
 
 
 async def test_an_error_is_returned_in_order_and_the_stream_continues(
-    broker: FakeBroker, service: LogService
+    cluster: Brokers, service: LogService
 ) -> None:
-    broker.held = True
+    cluster.holds_acks = True
     stream = Stream(service)
     bad = produce(b"b", request_id=2)
     bad.batch.body_crc ^= 1
@@ -307,7 +305,7 @@ async def test_an_error_is_returned_in_order_and_the_stream_continues(
         produce(b"d", request_id=4),
     )
     assert stream.ids == [3]
-    broker.commit("t")
+    cluster.acknowledge()
     await stream.finish()
     assert stream.ids == [3, 1, 2, 4]
     by_id = {answer.request_id: answer for answer in stream.answers}
@@ -319,12 +317,12 @@ async def test_an_error_is_returned_in_order_and_the_stream_continues(
 
 
 async def test_a_failed_commit_is_an_error_in_the_response(
-    broker: FakeBroker, service: LogService
+    cluster: Brokers, service: LogService
 ) -> None:
-    broker.held = True
+    cluster.holds_acks = True
     stream = Stream(service)
     await stream.send(produce(b"a", request_id=1), produce(b"b", request_id=2))
-    pending = broker.log("t").pending
+    pending = cluster.held_acks[0]
     pending[0][1].set_exception(NotLeader("deposed", "c:7400"))
     pending[1][1].cancel()
     await settle()
@@ -334,47 +332,47 @@ async def test_a_failed_commit_is_an_error_in_the_response(
     assert stream.answers[0].error.retryable
 
 
-async def test_a_bug_in_the_broker_ends_the_stream(broker: FakeBroker, service: LogService) -> None:
-    broker.refuse.append(ZeroDivisionError("a bug"))
+async def test_a_bug_in_the_broker_ends_the_stream(cluster: Brokers, service: LogService) -> None:
+    cluster.refuse_next_batch(ZeroDivisionError("a bug"))
     stream = Stream(service)
     await stream.send(produce(b"a", request_id=1))
     with pytest.raises(ZeroDivisionError):
         await stream.finish()
 
 
-async def test_reading_stops_at_the_limit_of_unanswered_requests(broker: FakeBroker) -> None:
-    broker.held = True
-    stream = Stream(LogService(broker, Limits(max_unanswered_requests=3)))
+async def test_reading_stops_at_the_limit_of_unanswered_requests(cluster: Brokers) -> None:
+    cluster.holds_acks = True
+    stream = Stream(LogService(cluster.broker, Limits(max_unanswered_requests=3)))
     await stream.send(*(produce(b"a", request_id=at) for at in range(8)))
-    assert (len(broker.submitted), stream.read) == (3, 3)
-    broker.commit("t", batches=1)
+    assert (len(cluster.submitted), stream.read) == (3, 3)
+    cluster.acknowledge(batches=1)
     await settle()
-    assert len(broker.submitted) == 4
-    broker.held = False
-    broker.commit("t")
+    assert len(cluster.submitted) == 4
+    cluster.holds_acks = False
+    cluster.acknowledge()
     assert len(await stream.finish()) == 8
 
 
 async def test_reading_stops_when_the_largest_message_could_exceed_the_limit(
-    broker: FakeBroker,
+    cluster: Brokers,
 ) -> None:
-    broker.held = True
+    cluster.holds_acks = True
     mebibyte = 1024 * 1024
-    stream = Stream(LogService(broker, Limits(max_unanswered_bytes=18 * mebibyte)))
+    stream = Stream(LogService(cluster.broker, Limits(max_unanswered_bytes=18 * mebibyte)))
     large = b"x" * (mebibyte - 100)
     await stream.send(*(produce(large, request_id=at) for at in range(5)))
     # With 2 MiB in flight, a message of 16 MiB still fits into the limit. With 3 MiB, it does not.
-    assert len(broker.submitted) == 3
-    broker.commit("t", batches=1)
+    assert len(cluster.submitted) == 3
+    cluster.acknowledge(batches=1)
     await settle()
-    assert len(broker.submitted) == 4
-    broker.held = False
-    broker.commit("t")
+    assert len(cluster.submitted) == 4
+    cluster.holds_acks = False
+    cluster.acknowledge()
     assert len(await stream.finish()) == 5
 
 
-async def test_reading_stops_if_the_client_does_not_read_responses(broker: FakeBroker) -> None:
-    service = LogService(broker, Limits(max_unanswered_requests=4))
+async def test_reading_stops_if_the_client_does_not_read_responses(cluster: Brokers) -> None:
+    service = LogService(cluster.broker, Limits(max_unanswered_requests=4))
     sent = 0
 
     async def requests() -> AsyncIterator[pb.ProduceRequest]:
@@ -383,7 +381,7 @@ async def test_reading_stops_if_the_client_does_not_read_responses(broker: FakeB
             sent += 1
             yield produce(b"a")
 
-    responses = service.ProduceStream(requests(), FakeContext())
+    responses = service.ProduceStream(requests(), LOCAL_CALLER)
     await anext(aiter(responses))
     await settle()
     # One response was read, but not the next one, so it still counts.
@@ -391,52 +389,53 @@ async def test_reading_stops_if_the_client_does_not_read_responses(broker: FakeB
     await responses.aclose()
 
 
-async def test_a_cancelled_stream_leaves_no_task(broker: FakeBroker, service: LogService) -> None:
-    broker.held = True
+async def test_a_cancelled_stream_leaves_no_task(cluster: Brokers, service: LogService) -> None:
+    cluster.hold("a", cluster.group("t"))
     before = asyncio.all_tasks()
     stream = Stream(service)
     await stream.send(produce(b"a"))
     await stream.cancel()
     assert asyncio.all_tasks() == before
     # The submitted batch is in the log, and its late outcome has no effect.
-    broker.commit("t")
+    cluster.release()
     await settle()
-    assert len(broker.log("t").committed) == 1
+    assert cluster.end("t") == 1
 
 
 async def test_a_retry_in_a_new_stream_gets_the_same_response(
-    broker: FakeBroker, service: LogService
+    cluster: Brokers, service: LogService
 ) -> None:
-    broker.held = True
     requests = [produce(b"a", producer_id=7, sequence=at, request_id=at) for at in range(3)]
     first = Stream(service)
-    await first.send(*requests)
-    broker.commit("t", batches=1)
+    await first.send(requests[0])
+    cluster.hold("a", cluster.group("t"))
+    await first.send(*requests[1:])
     await first.cancel()
     second = Stream(service)
     await second.send(*requests)
-    broker.commit("t")
+    cluster.release()
     answers = await second.finish()
     assert [(each.request_id, each.base_offset) for each in answers] == [(0, 0), (1, 1), (2, 2)]
-    assert len(broker.log("t").committed) == 3
+    assert cluster.end("t") == 3
 
 
 # --------------------------------------------------------------------------- fetch and consume
 
 
-async def fill(service: LogService, *batches: tuple[bytes, ...]) -> None:
+async def fill(cluster: Brokers, *batches: tuple[bytes, ...]) -> None:
     for values in batches:
-        await service.Produce(produce(*values), FakeContext())
+        await LogService(cluster.broker).Produce(produce(*values), LOCAL_CALLER)
+        cluster.now_ms += 1
 
 
 async def test_fetch_returns_complete_batches_and_the_next_offset(
-    service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
-    await fill(service, (b"a", b"b"), (b"c",))
-    answer = await service.Fetch(pb.FetchRequest(topic="t", start=pb.Start(offset=1)), context)
+    await fill(cluster, (b"a", b"b"), (b"c",))
+    answer = await service.Fetch(pb.FetchRequest(topic="t", start=pb.Start(offset=1)), caller)
     assert values_of(answer) == [b"a", b"b", b"c"]
     assert (answer.next_offset, answer.log_start_offset, answer.high_watermark) == (3, 0, 3)
-    small = await service.Fetch(pb.FetchRequest(topic="t", max_bytes=1), context)
+    small = await service.Fetch(pb.FetchRequest(topic="t", max_bytes=1), caller)
     assert values_of(small) == [b"a", b"b"]
     assert small.next_offset == 2
 
@@ -454,56 +453,56 @@ async def test_fetch_returns_complete_batches_and_the_next_offset(
     ],
 )
 async def test_fetch_begins_at_the_requested_position(
-    service: LogService, context: FakeContext, start: pb.Start, values: list[bytes]
+    cluster: Brokers, service: LogService, caller: Caller, start: pb.Start, values: list[bytes]
 ) -> None:
-    await fill(service, (b"a",), (b"b",), (b"c",))
-    answer = await service.Fetch(pb.FetchRequest(topic="t", start=start), context)
+    await fill(cluster, (b"a",), (b"b",), (b"c",))
+    answer = await service.Fetch(pb.FetchRequest(topic="t", start=start), caller)
     assert values_of(answer) == values
     consumed = [
         value
-        async for each in service.Consume(pb.ConsumeRequest(topic="t", start=start), context)
+        async for each in service.Consume(pb.ConsumeRequest(topic="t", start=start), caller)
         for value in values_of(each)
     ]
     assert consumed == values
 
 
 async def test_fetch_waits_for_a_record_at_the_end(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
     request = pb.FetchRequest(topic="t", max_wait_ms=20_000)
-    waiting = asyncio.create_task(service.Fetch(request, context))
+    waiting = asyncio.create_task(service.Fetch(request, caller))
     await settle()
     assert not waiting.done()
-    await fill(service, (b"a",))
+    await fill(cluster, (b"a",))
     assert values_of(await waiting) == [b"a"]
-    at_once = await service.Fetch(pb.FetchRequest(topic="t", start=pb.Start(offset=1)), context)
+    at_once = await service.Fetch(pb.FetchRequest(topic="t", start=pb.Start(offset=1)), caller)
     assert at_once.batches == b""
 
 
 async def test_fetch_applies_the_limits(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
-    await fill(service, (b"a",))
+    await fill(cluster, (b"a",))
     for request in (
         pb.FetchRequest(topic="t"),
         pb.FetchRequest(topic="t", max_bytes=4_000_000_000, max_wait_ms=4_000_000_000),
         pb.FetchRequest(topic="t", max_bytes=77, max_wait_ms=1500),
     ):
-        await service.Fetch(request, context)
-    assert broker.fetches == [(1024 * 1024, 0.0), (8 * 1024 * 1024, 30.0), (77, 1.5)]
+        await service.Fetch(request, caller)
+    assert cluster.fetches == [(1024 * 1024, 0.0), (8 * 1024 * 1024, 30.0), (77, 1.5)]
 
 
 async def test_an_offset_out_of_range_is_an_error_with_the_range(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
-    await fill(service, (b"a",), (b"b",), (b"c",))
-    broker.trim("t", 1)
+    await fill(cluster, (b"a",), (b"b",), (b"c",))
+    await cluster.broker.delete_before("t", 0, 1)
     for offset in (0, 4):
         start = pb.Start(offset=offset)
         for call in (
-            service.Fetch(pb.FetchRequest(topic="t", start=start), context),
-            service.ListOffsets(pb.ListOffsetsRequest(topic="t", start=start), context),
-            service.Consume(pb.ConsumeRequest(topic="t", start=start, follow=True), context),
+            service.Fetch(pb.FetchRequest(topic="t", start=start), caller),
+            service.ListOffsets(pb.ListOffsetsRequest(topic="t", start=start), caller),
+            service.Consume(pb.ConsumeRequest(topic="t", start=start, follow=True), caller),
         ):
             error = await failure(call)
             assert isinstance(error, OffsetOutOfRange)
@@ -511,40 +510,40 @@ async def test_an_offset_out_of_range_is_an_error_with_the_range(
 
 
 async def test_consume_without_follow_ends_at_the_end_of_the_log(
-    service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
-    await fill(service, (b"a",), (b"b",))
+    await fill(cluster, (b"a",), (b"b",))
     request = pb.ConsumeRequest(topic="t", max_bytes=1)
-    answers = [each async for each in service.Consume(request, context)]
+    answers = [each async for each in service.Consume(request, caller)]
     assert [values_of(each) for each in answers] == [[b"a"], [b"b"]]
     assert answers[-1].next_offset == answers[-1].high_watermark == 2
 
 
 async def test_consume_of_an_empty_log_returns_an_empty_response(
-    service: LogService, context: FakeContext
+    service: LogService, caller: Caller
 ) -> None:
-    answers = [each async for each in service.Consume(pb.ConsumeRequest(topic="t"), context)]
+    answers = [each async for each in service.Consume(pb.ConsumeRequest(topic="t"), caller)]
     assert [(each.batches, each.high_watermark) for each in answers] == [(b"", 0)]
 
 
 async def test_a_following_consume_waits_without_polling(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
     request = pb.ConsumeRequest(topic="t", start=pb.Start(latest=True), follow=True)
-    responses = aiter(service.Consume(request, context))
+    responses = aiter(service.Consume(request, caller))
     for value in (b"a", b"b", b"c"):
         coming = asyncio.ensure_future(anext(responses))
         await settle()
         assert not coming.done()
-        await fill(service, (value,))
+        await fill(cluster, (value,))
         assert values_of(await coming) == [value]
-    assert len(broker.fetches) == 3
+    assert len(cluster.fetches) == 3
 
 
-async def test_an_idle_consumer_gets_heartbeats(broker: FakeBroker, context: FakeContext) -> None:
-    service = LogService(broker, Limits(heartbeat_s=0.001))
-    await fill(service, (b"a",))
-    responses = aiter(service.Consume(pb.ConsumeRequest(topic="t", follow=True), context))
+async def test_an_idle_consumer_gets_heartbeats(cluster: Brokers, caller: Caller) -> None:
+    service = LogService(cluster.broker, Limits(heartbeat_s=0.001))
+    await fill(cluster, (b"a",))
+    responses = aiter(service.Consume(pb.ConsumeRequest(topic="t", follow=True), caller))
     assert values_of(await anext(responses)) == [b"a"]
     for _ in range(3):
         heartbeat = await anext(responses)
@@ -552,13 +551,13 @@ async def test_an_idle_consumer_gets_heartbeats(broker: FakeBroker, context: Fak
 
 
 async def test_a_consume_stream_ends_with_not_leader_after_a_leader_change(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
-    await fill(service, (b"a",), (b"b",))
+    await fill(cluster, (b"a",), (b"b",))
     request = pb.ConsumeRequest(topic="t", follow=True, max_bytes=1)
-    responses = aiter(service.Consume(request, context))
+    responses = aiter(service.Consume(request, caller))
     await anext(responses)
-    broker.lead_elsewhere("t", "c")
+    await cluster.lead("t", "c")
     with pytest.raises(QuorumlogError) as caught:
         await anext(responses)
     error = caught.value
@@ -567,13 +566,13 @@ async def test_a_consume_stream_ends_with_not_leader_after_a_leader_change(
 
 
 async def test_list_offsets_and_init_producer(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
-    await fill(service, (b"a",), (b"b",))
+    await fill(cluster, (b"a",), (b"b",))
     request = pb.ListOffsetsRequest(topic="t", start=pb.Start(timestamp_ms=1002))
-    answer = await service.ListOffsets(request, context)
+    answer = await service.ListOffsets(request, caller)
     assert (answer.offset, answer.log_start_offset, answer.high_watermark) == (1, 0, 2)
-    ids = [await service.InitProducer(pb.InitProducerRequest(), context) for _ in range(2)]
+    ids = [await service.InitProducer(pb.InitProducerRequest(), caller) for _ in range(2)]
     assert [(each.producer_id, each.producer_epoch) for each in ids] == [(1, 0), (2, 0)]
 
 
@@ -600,40 +599,40 @@ def test_invalid_limits_are_refused(settings: dict[str, int]) -> None:
 
 
 async def test_client_state_is_stored_and_returned_by_partition(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
-    await service.Produce(produce(b"a", b"b"), context)
+    await service.Produce(produce(b"a", b"b"), caller)
     at = {"topic": "t", "partition": 0}
-    fenced = await service.Fence(pb.FenceRequest(token=7, **at), context)
+    fenced = await service.Fence(pb.FenceRequest(token=7, **at), caller)
     assert fenced.token == 7
     noted = pb.SetCheckpointRequest(name="billing", offset=2, **at)
-    assert (await service.SetCheckpoint(noted, context)).offset == 2
+    assert (await service.SetCheckpoint(noted, caller)).offset == 2
     back = pb.SetCheckpointRequest(name="billing", offset=1, **at)
-    assert (await service.SetCheckpoint(back, context)).offset == 2
-    notes = await service.GetNotes(pb.NotesRequest(**at), context)
+    assert (await service.SetCheckpoint(back, caller)).offset == 2
+    notes = await service.GetNotes(pb.NotesRequest(**at), caller)
     assert (notes.fencing_token, dict(notes.checkpoints)) == (7, {"billing": 2})
-    await service.ForgetCheckpoint(pb.ForgetCheckpointRequest(name="billing", **at), context)
-    assert not (await service.GetNotes(pb.NotesRequest(**at), context)).checkpoints
+    await service.ForgetCheckpoint(pb.ForgetCheckpointRequest(name="billing", **at), caller)
+    assert not (await service.GetNotes(pb.NotesRequest(**at), caller)).checkpoints
 
 
 async def test_produce_at_succeeds_only_at_the_end_of_the_partition(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
     batch = produce(b"a", b"b").batch
     request = pb.ProduceAtRequest(topic="t", partition=0, batch=batch, expected_end=0)
-    assert (await service.ProduceAt(request, context)).base_offset == 0
-    error = await failure(service.ProduceAt(request, context))
+    assert (await service.ProduceAt(request, caller)).base_offset == 0
+    error = await failure(service.ProduceAt(request, caller))
     assert isinstance(error, WrongExpectedOffset)
     assert (error.expected, error.end) == (0, 2)
 
 
 async def test_a_batch_with_a_stale_fencing_token_is_refused(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
-    await service.Fence(pb.FenceRequest(topic="t", partition=0, token=7), context)
+    await service.Fence(pb.FenceRequest(topic="t", partition=0, token=7), caller)
     stale = produce(b"late", request_id=4)
     stale.batch.fencing_token = 6
-    error = await failure(service.Produce(stale, context))
+    error = await failure(service.Produce(stale, caller))
     assert isinstance(error, StaleFencingToken)
     assert (error.token, error.newest) == (6, 7)
 
@@ -642,27 +641,31 @@ async def test_a_batch_with_a_stale_fencing_token_is_refused(
         stale.batch.fencing_token = 7
         yield stale
 
-    answers = [each async for each in service.ProduceStream(requests(), context)]
+    answers = [each async for each in service.ProduceStream(requests(), caller)]
     assert [each.error.reason for each in answers] == ["STALE_FENCING_TOKEN", ""]
 
 
 async def test_records_are_appended_and_read_by_key(
-    service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
+    await cluster.propose(alter_topic={"name": "t", "config": {"key_index": True}})
+    await asyncio.sleep(1)  # until the key index is open
     records = [RecordData(b"1", b"a"), RecordData(b"2", b"b"), RecordData(None, b"a", {"h": b"x"})]
     body = encode_body(records)
     message = pb.Batch(body=body, record_count=3, body_crc=crc32c(body))
-    appended = await service.AppendKeyed(pb.AppendKeyedRequest(topic="t", batch=message), context)
+    appended = await service.AppendKeyed(pb.AppendKeyedRequest(topic="t", batch=message), caller)
     assert (appended.base_offset, appended.versions) == (0, [0, 0, 1])
     request = pb.ReadKeyRequest(topic="t", key=b"a", reverse=True, max_records=1)
-    read = await service.ReadKey(request, context)
+    read = await service.ReadKey(request, caller)
     assert [(each.offset, each.version) for each in read.records] == [(2, 1)]
     assert (
         read.records[0].record
         == parse_body(encode_record(records[2])).records[0].SerializeToString()
     )
     assert read.has_more
-    listed = await service.ListKeys(pb.ListKeysRequest(topic="t", max_keys=1), context)
+    # A key whose newest record is a tombstone is not listed.
+    await cluster.broker.produce("t", 0, Draft.of(encode_body(records[:1]), 1))
+    listed = await service.ListKeys(pb.ListKeysRequest(topic="t", max_keys=1), caller)
     assert (listed.keys, listed.next_after) == ([b"a"], b"a")
-    listed = await service.ListKeys(pb.ListKeysRequest(topic="t", after=b"a"), context)
+    listed = await service.ListKeys(pb.ListKeysRequest(topic="t", after=b"a"), caller)
     assert (listed.keys, listed.HasField("next_after")) == ([b"b"], False)

@@ -8,6 +8,7 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.api.log_service import LogService
 from quorumlog.api.produce_stream import ProduceStream
+from quorumlog.broker.access.callers import LOCAL_CALLER, Caller
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.batch import CODEC_ZSTD
@@ -15,8 +16,7 @@ from quorumlog.log.compression import compress
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.types import MAX_MESSAGE_BYTES, MAX_PACKED_REQUESTS
-from support.fake_broker import FakeBroker
-from support.fake_context import FakeContext
+from support.brokers import Brokers
 from support.handler_calls import failure, settle
 from support.requests import produce
 
@@ -34,7 +34,7 @@ class Stream:
             yield request
 
     async def _run(self, service: LogService) -> None:
-        async for message in service.ProduceStream(self._requests(), FakeContext()):
+        async for message in service.ProduceStream(self._requests(), LOCAL_CALLER):
             self.messages.append(pb.ProduceResponse.FromString(message.SerializeToString()))
 
     async def send(self, *messages: pb.ProduceRequest) -> None:
@@ -61,20 +61,20 @@ def packed(*requests: pb.ProduceRequest, takes_packed: bool = True) -> pb.Produc
 
 
 @pytest.fixture
-def service(broker: FakeBroker) -> LogService:
-    return LogService(broker)
+def service(cluster: Brokers) -> LogService:
+    return LogService(cluster.broker)
 
 
 async def test_packed_requests_are_submitted_in_order_and_get_one_response_message(
-    broker: FakeBroker, service: LogService
+    cluster: Brokers, service: LogService
 ) -> None:
-    broker.held = True
+    cluster.holds_acks = True
     stream = Stream(service)
     await stream.send(packed(*(produce(b"%d" % at, request_id=at) for at in range(5))))
-    assert len(broker.submitted) == 5
-    broker.commit("t", batches=3)
+    assert len(cluster.submitted) == 5
+    cluster.acknowledge(batches=3)
     await settle()
-    broker.commit("t")
+    cluster.acknowledge()
     await stream.finish()
     assert stream.ids == [[0, 1, 2], [3, 4]]
     answers = [each for message in stream.messages for each in [message, *message.more]]
@@ -82,30 +82,28 @@ async def test_packed_requests_are_submitted_in_order_and_get_one_response_messa
     assert all(message.takes_packed for message in stream.messages)
 
 
-async def test_responses_of_one_turn_share_a_message(
-    broker: FakeBroker, service: LogService
-) -> None:
-    broker.held = True
+async def test_responses_of_one_turn_share_a_message(cluster: Brokers, service: LogService) -> None:
+    cluster.holds_acks = True
     stream = Stream(service)
     await stream.send(*(packed(produce(b"a", request_id=at)) for at in range(4)))
-    broker.commit("t")
+    cluster.acknowledge()
     await stream.finish()
     assert stream.ids == [[0, 1, 2, 3]]
 
 
 async def test_a_client_without_support_for_packs_gets_one_response_per_message(
-    broker: FakeBroker, service: LogService
+    cluster: Brokers, service: LogService
 ) -> None:
-    broker.held = True
+    cluster.holds_acks = True
     stream = Stream(service)
     await stream.send(*(produce(b"a", request_id=at) for at in range(4)))
-    broker.commit("t")
+    cluster.acknowledge()
     await stream.finish()
     assert stream.ids == [[0], [1], [2], [3]]
 
 
 async def test_other_tasks_run_after_a_compressed_batch_in_a_pack(
-    broker: FakeBroker, service: LogService
+    cluster: Brokers, service: LogService
 ) -> None:
     """A hundred bytes can be a megabyte after decompression, so a pack of such batches must not
     block other tasks."""
@@ -117,8 +115,8 @@ async def test_other_tasks_run_after_a_compressed_batch_in_a_pack(
     loop = asyncio.get_running_loop()
 
     def look() -> None:
-        seen.append(len(broker.submitted))
-        if len(broker.submitted) < 4:
+        seen.append(len(cluster.submitted))
+        if len(cluster.submitted) < 4:
             loop.call_soon(look)
 
     stream = Stream(service)
@@ -130,7 +128,7 @@ async def test_other_tasks_run_after_a_compressed_batch_in_a_pack(
 
 
 async def test_an_error_of_a_packed_request_does_not_affect_the_others(
-    broker: FakeBroker, service: LogService
+    cluster: Brokers, service: LogService
 ) -> None:
     bad = produce(b"b", request_id=2)
     bad.batch.body_crc ^= 1
@@ -161,13 +159,13 @@ async def test_the_largest_pack_is_accepted(service: LogService) -> None:
 
 
 async def test_more_responses_than_a_pack_allows_are_several_messages(
-    broker: FakeBroker, service: LogService
+    cluster: Brokers, service: LogService
 ) -> None:
-    broker.held = True
+    cluster.holds_acks = True
     stream = Stream(service)
     count = MAX_PACKED_REQUESTS + 2
     await stream.send(*(packed(produce(b"a", request_id=at)) for at in range(count)))
-    broker.commit("t")
+    cluster.acknowledge()
     await stream.finish()
     assert [len(ids) for ids in stream.ids] == [MAX_PACKED_REQUESTS, 2]
     assert [one for ids in stream.ids for one in ids] == list(range(count))
@@ -183,46 +181,42 @@ async def test_more_responses_than_a_pack_allows_are_several_messages(
     ],
 )
 async def test_an_invalid_pack_ends_the_stream_and_appends_nothing(
-    broker: FakeBroker, service: LogService, message: pb.ProduceRequest
+    cluster: Brokers, service: LogService, message: pb.ProduceRequest
 ) -> None:
     async def requests() -> AsyncIterator[pb.ProduceRequest]:
         yield message
 
-    error = await failure(aiter(service.ProduceStream(requests(), FakeContext())))
+    error = await failure(aiter(service.ProduceStream(requests(), LOCAL_CALLER)))
     assert isinstance(error, InvalidArgument)
-    assert broker.submitted == []
+    assert cluster.submitted == []
 
 
 async def test_a_single_call_refuses_a_pack(
-    broker: FakeBroker, service: LogService, context: FakeContext
+    cluster: Brokers, service: LogService, caller: Caller
 ) -> None:
-    call = service.Produce(packed(produce(b"a"), produce(b"b")), context)
+    call = service.Produce(packed(produce(b"a"), produce(b"b")), caller)
     assert isinstance(await failure(call), InvalidArgument)
-    assert broker.submitted == []
+    assert cluster.submitted == []
 
 
-async def test_reading_stops_at_the_limit_of_unanswered_packed_requests(
-    broker: FakeBroker,
-) -> None:
-    broker.held = True
-    stream = Stream(LogService(broker, Limits(max_unanswered_requests=3)))
+async def test_reading_stops_at_the_limit_of_unanswered_packed_requests(cluster: Brokers) -> None:
+    cluster.holds_acks = True
+    stream = Stream(LogService(cluster.broker, Limits(max_unanswered_requests=3)))
     four = packed(*(produce(b"a", request_id=at) for at in range(4)))
     await stream.send(four, four)
-    assert len(broker.submitted) == 4
-    broker.commit("t", batches=1)
+    assert len(cluster.submitted) == 4
+    cluster.acknowledge(batches=1)
     await settle()
-    assert len(broker.submitted) == 4, "three are unanswered still"
-    broker.commit("t", batches=1)
+    assert len(cluster.submitted) == 4, "three are unanswered still"
+    cluster.acknowledge(batches=1)
     await settle()
-    assert len(broker.submitted) == 8
-    broker.held = False
-    broker.commit("t")
+    assert len(cluster.submitted) == 8
+    cluster.holds_acks = False
+    cluster.acknowledge()
     await stream.finish()
 
 
-async def test_the_limit_of_unanswered_bytes_includes_topic_names(
-    broker: FakeBroker,
-) -> None:
+async def test_the_limit_of_unanswered_bytes_includes_topic_names(cluster: Brokers) -> None:
     read = []
 
     async def requests() -> AsyncIterator[pb.ProduceRequest]:
@@ -231,9 +225,9 @@ async def test_the_limit_of_unanswered_bytes_includes_topic_names(
             yield produce(b"a", topic="x" * 1000)
 
     limits = Limits(max_unanswered_bytes=MAX_MESSAGE_BYTES + 2500)
-    answers = ProduceStream(broker, limits, RequestMetrics(), lambda request: None).responses(
-        requests()
-    )
+    answers = ProduceStream(
+        cluster.broker, limits, RequestMetrics(), lambda request: None
+    ).responses(requests())
     await anext(answers)
     # The client does not read the next response.
     await settle()

@@ -6,10 +6,11 @@ from collections.abc import AsyncIterator
 import grpc
 import pytest
 
-from quorumlog.api import leader_relay
-from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.records_service import RecordsService
+from quorumlog.broker import leader_relay
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.access.callers import LOCAL_CALLER, Caller
+from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     InvalidArgument,
@@ -27,20 +28,15 @@ from quorumlog.log.records import encode_body
 from quorumlog.protocol._pb import plain_pb2 as pb
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.types import RecordData
-from support.fake_broker import FakeBroker
-from support.fake_context import FakeContext
-from support.fake_peers import FakeLogCalls
+from support.brokers import Brokers
 from support.handler_calls import aborted, failure, settle
 
 
 @pytest.fixture
-def calls(broker: FakeBroker) -> FakeLogCalls:
-    return FakeLogCalls(broker)
-
-
-@pytest.fixture
-def service(broker: FakeBroker, calls: FakeLogCalls) -> RecordsService:
-    return RecordsService(broker, LeaderRelay(broker, calls), Limits(heartbeat_s=0.01))
+def service(cluster: Brokers) -> RecordsService:
+    return RecordsService(
+        cluster.broker, LeaderRelay(cluster.broker, cluster.nodes["a"]), Limits(heartbeat_s=0.01)
+    )
 
 
 def request(*values: bytes, partition: int | None = 0, **fields: int) -> pb.AppendRequest:
@@ -49,28 +45,26 @@ def request(*values: bytes, partition: int | None = 0, **fields: int) -> pb.Appe
 
 
 async def append(service: RecordsService, *values: bytes, **fields: int) -> list[tuple[int, int]]:
-    answer = await service.Append(request(*values, **fields), FakeContext())
+    answer = await service.Append(request(*values, **fields), LOCAL_CALLER)
     return [(each.partition, each.offset) for each in answer.positions]
 
 
 def read(service: RecordsService, **fields: object) -> AsyncIterator[pb.ReadResponse]:
-    return service.Read(pb.ReadRequest(topic="t", **fields), FakeContext())
+    return service.Read(pb.ReadRequest(topic="t", **fields), LOCAL_CALLER)
 
 
 async def values(responses: AsyncIterator[pb.ReadResponse]) -> list[bytes]:
     return [record.value async for response in responses for record in response.records]
 
 
-async def test_appended_records_are_read_unchanged(
-    service: RecordsService, context: FakeContext
-) -> None:
+async def test_appended_records_are_read_unchanged(service: RecordsService, caller: Caller) -> None:
     sent = [
         pb.Record(key=b"k", value=b"v", headers={"trace": b"1", "empty": b""}),
         pb.Record(key=b"k"),
         # As read from another topic. Its position there is ignored.
         pb.Record(key=b"k", value=b"", partition=7, offset=99, timestamp_ms=5),
     ]
-    answer = await service.Append(pb.AppendRequest(topic="t", records=sent), context)
+    answer = await service.Append(pb.AppendRequest(topic="t", records=sent), caller)
     chosen = partition_of_key(b"k", 2)
     assert [(each.partition, each.offset) for each in answer.positions] == [
         (chosen, 0),
@@ -91,11 +85,11 @@ async def test_appended_records_are_read_unchanged(
 
 
 async def test_records_with_keys_use_the_public_partitioning(
-    service: RecordsService, context: FakeContext
+    service: RecordsService, caller: Caller
 ) -> None:
     keys = [b"%d" % at for at in range(20)]
     records = [pb.Record(key=key, value=b"") for key in keys]
-    answer = await service.Append(pb.AppendRequest(topic="t", records=records), context)
+    answer = await service.Append(pb.AppendRequest(topic="t", records=records), caller)
     assert [each.partition for each in answer.positions] == [partition_of_key(k, 2) for k in keys]
     for partition in (0, 1):
         offsets = [each.offset for each in answer.positions if each.partition == partition]
@@ -108,34 +102,35 @@ async def test_records_without_a_key_use_every_partition(service: RecordsService
 
 
 async def test_a_follower_forwards_requests_to_the_leader(
-    broker: FakeBroker, calls: FakeLogCalls, service: RecordsService
+    cluster: Brokers, service: RecordsService
 ) -> None:
-    broker.lead_elsewhere("t", "c")
+    await cluster.lead("t", "c")
     assert await append(service, b"a", b"b") == [(0, 0), (0, 1)]
     assert await values(read(service, partition=0, offset=1)) == [b"b"]
-    assert {address for address, _ in calls.requests} == {"c:7400"}
+    assert {address for address, _ in cluster.forwarded} == {"c:7400"}
 
 
 async def test_a_lost_response_of_the_leader_does_not_duplicate_records(
-    broker: FakeBroker, calls: FakeLogCalls, service: RecordsService
+    cluster: Brokers, service: RecordsService
 ) -> None:
-    broker.lead_elsewhere("t", "c")
-    calls.lost = [Unavailable("Connection reset by peer"), OutcomeUnknown("deposed")]
+    await cluster.lead("t", "c")
+    cluster.lose_response("c", OutcomeUnknown("deposed"))
+    cluster.lose_response("c", Unavailable("Connection reset by peer"))
     assert await append(service, b"a") == [(0, 0)]
     assert await append(service, b"b") == [(0, 1)]
     assert await values(read(service)) == [b"a", b"b"]
 
 
 async def test_a_request_skips_a_failed_node_that_is_cached_as_leader(
-    broker: FakeBroker, calls: FakeLogCalls, service: RecordsService
+    cluster: Brokers, service: RecordsService
 ) -> None:
-    broker.lead_elsewhere("t", "c")
-    calls.down = {"c:7400"}
+    await cluster.lead("t", "c")
+    cluster.down = {"c"}
 
     async def elect() -> None:
-        while len(calls.requests) < 3:
-            await asyncio.sleep(0)
-        broker.lead_elsewhere("t", "b")
+        while len(cluster.forwarded) < 3:
+            await settle()
+        await cluster.lead("t", "b")
 
     electing = asyncio.create_task(elect())
     assert await append(service, b"a") == [(0, 0)]
@@ -143,15 +138,12 @@ async def test_a_request_skips_a_failed_node_that_is_cached_as_leader(
 
 
 async def test_a_request_without_leader_is_an_error_that_names_the_partition(
-    broker: FakeBroker,
-    calls: FakeLogCalls,
-    service: RecordsService,
-    monkeypatch: pytest.MonkeyPatch,
+    cluster: Brokers, service: RecordsService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leader_relay, "RETRY_BUDGET_S", 0.0)
-    broker.lead_elsewhere("t", "d")  # not a node of the cluster, and it does not respond
-    calls.down = {"d:7400"}
-    unknown = await failure(service.Append(request(b"a"), FakeContext()))
+    await cluster.lead("t", "c")
+    cluster.down = {"c"}
+    unknown = await failure(service.Append(request(b"a"), LOCAL_CALLER))
     assert isinstance(unknown, OutcomeUnknown)
     assert "t/0" in str(unknown)
     reading = await failure(read(service, partition=0))
@@ -160,39 +152,39 @@ async def test_a_request_without_leader_is_an_error_that_names_the_partition(
 
 
 async def test_a_request_with_the_last_number_is_acknowledged_again(
-    broker: FakeBroker, service: RecordsService, context: FakeContext
+    cluster: Brokers, service: RecordsService, caller: Caller
 ) -> None:
-    producer = (await service.NewProducer(pb.NewProducerRequest(), context)).producer_id
+    producer = (await service.NewProducer(pb.NewProducerRequest(), caller)).producer_id
     first = request(b"a", b"b", partition=None, producer_id=producer, request_number=1)
-    answer = await service.Append(first, context)
+    answer = await service.Append(first, caller)
     # Another node, which has not chosen a partition before.
-    other = RecordsService(broker, LeaderRelay(broker, FakeLogCalls(broker)))
-    assert await other.Append(first, context) == answer
+    other = RecordsService(cluster.broker, LeaderRelay(cluster.broker, cluster.nodes["a"]))
+    assert await other.Append(first, caller) == answer
     # Numbers can have gaps. An old number is refused.
-    await service.Append(request(b"c", producer_id=producer, request_number=7), context)
-    await service.Append(request(b"d", producer_id=producer, request_number=8), context)
+    await service.Append(request(b"c", producer_id=producer, request_number=7), caller)
+    await service.Append(request(b"d", producer_id=producer, request_number=8), caller)
     late = request(b"c", producer_id=producer, request_number=7)
-    assert isinstance(await failure(service.Append(late, context)), ProducerFenced)
+    assert isinstance(await failure(service.Append(late, caller)), ProducerFenced)
     assert sorted(await values(read(service))) == [b"a", b"b", b"c", b"d"]
 
 
 async def test_a_producer_of_the_node_is_replaced_if_a_partition_has_forgotten_it(
-    broker: FakeBroker, service: RecordsService
+    cluster: Brokers, service: RecordsService
 ) -> None:
     await append(service, b"a")
-    broker.log("t").producers.forget_before(1, 5)
+    cluster.nodes["a"].controller.partitions[cluster.group("t")].producers.forget_before(1, 5)
     for _ in range(5):
-        await broker.allocate_producer()
+        await cluster.broker.allocate_producer()
     assert await append(service, b"b") == [(0, 1)]
 
 
 async def test_a_producer_of_the_node_is_replaced_after_its_last_number(
-    broker: FakeBroker, service: RecordsService, monkeypatch: pytest.MonkeyPatch
+    cluster: Brokers, service: RecordsService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leader_relay, "_LAST_NUMBER", 2)
     for _ in range(4):
         await append(service, b"a")
-    drafts = [draft for _, _, draft in broker.submitted]
+    drafts = cluster.submitted
     first, last = drafts[0].producer_id, drafts[-1].producer_id
     assert [(each.producer_id, each.producer_epoch) for each in drafts] == [
         (first, 1),
@@ -204,17 +196,17 @@ async def test_a_producer_of_the_node_is_replaced_after_its_last_number(
 
 
 async def test_an_append_to_only_some_partitions_is_outcome_unknown(
-    broker: FakeBroker, service: RecordsService, context: FakeContext
+    cluster: Brokers, service: RecordsService, caller: Caller
 ) -> None:
     records = [pb.Record(key=b"%d" % at) for at in range(20)]
-    broker.refuse = [InvalidArgument("no")]
-    error = await failure(service.Append(pb.AppendRequest(topic="t", records=records), context))
+    cluster.refuse_next_batch(InvalidArgument("no"))
+    error = await failure(service.Append(pb.AppendRequest(topic="t", records=records), caller))
     assert isinstance(error, OutcomeUnknown)
     assert "partitions [1] of t were appended, those for [0]" in str(error)
 
 
 async def test_a_following_stream_continues_at_the_new_leader(
-    broker: FakeBroker, service: RecordsService
+    cluster: Brokers, service: RecordsService
 ) -> None:
     await append(service, b"a")
     responses = read(service, partition=0, follow=True)
@@ -227,19 +219,19 @@ async def test_a_following_stream_continues_at_the_new_leader(
 
     assert await next_value() == b"a"
     for leader, value in (("c", b"b"), ("b", b"c"), ("a", b"d")):
-        broker.lead_elsewhere("t", leader)
+        await cluster.lead("t", leader)
         await append(service, value)
         assert await next_value() == value
     await responses.aclose()
 
 
 async def test_a_following_stream_reads_added_partitions(
-    broker: FakeBroker, service: RecordsService
+    cluster: Brokers, service: RecordsService
 ) -> None:
     responses = read(service, latest=True, follow=True)
     assert not (await anext(responses)).records
-    more = metadata_pb2.AlterTopic(name="t", partitions=3, candidates=broker.alive_nodes())
-    await broker.propose_metadata(metadata_pb2.Command(alter_topic=more))
+    more = metadata_pb2.AlterTopic(name="t", partitions=3, candidates=cluster.broker.alive_nodes())
+    await cluster.propose(alter_topic=more)
     await append(service, b"new", partition=2)
     async for response in responses:
         if response.records:
@@ -257,12 +249,12 @@ async def test_a_read_continues_from_the_next_offsets(service: RecordsService) -
 
 
 async def test_responses_respect_the_default_limit_of_grpc_clients(
-    broker: FakeBroker, service: RecordsService
+    cluster: Brokers, service: RecordsService
 ) -> None:
     record = RecordData(bytes(100_000))
     body = encode_body([record] * 41)
     assert len(body) > 4_000_000
-    broker.produce("t", 0, Draft.of(body, 41))
+    await cluster.broker.produce("t", 0, Draft.of(body, 41))
     responses = [each async for each in read(service, partition=0)]
     assert sum(len(each.records) for each in responses) == 41
     assert max(each.ByteSize() for each in responses) < 1 << 21
@@ -285,37 +277,37 @@ async def test_contradictory_read_requests_are_refused(
     service: RecordsService, wrong: pb.AppendRequest | pb.ReadRequest, error: type[QuorumlogError]
 ) -> None:
     call = service.Append if isinstance(wrong, pb.AppendRequest) else service.Read
-    assert type(await failure(call(wrong, FakeContext()))) is error
+    assert type(await failure(call(wrong, LOCAL_CALLER))) is error
 
 
 async def test_a_request_waits_for_a_topic_that_another_node_has_just_created(
-    broker: FakeBroker, service: RecordsService, context: FakeContext
+    cluster: Brokers, service: RecordsService, caller: Caller
 ) -> None:
-    broker.metadata_delayed = True
-    broker.create("new")
+    cluster.hold("a")
+    await cluster.create("new")
     wanted = pb.AppendRequest(topic="new", records=[pb.Record(value=b"a")])
-    appending = asyncio.create_task(service.Append(wanted, context))
+    appending = asyncio.create_task(service.Append(wanted, caller))
     await settle()
-    broker.catch_up()
+    cluster.release()
     assert (await appending).positions[0].offset == 0
 
 
 async def test_the_trailing_metadata_has_the_reason_as_text(
-    broker: FakeBroker, service: RecordsService, monkeypatch: pytest.MonkeyPatch
+    cluster: Brokers, service: RecordsService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("quorumlog.api.records_service._NEW_TOPIC_S", 0.0)
     missing = pb.ReadRequest(topic="missing")
-    error = await aborted(service.Read(missing, FakeContext()))
+    error = await aborted(service.Read(missing, LOCAL_CALLER))
     assert error.code() is grpc.StatusCode.NOT_FOUND
     assert ("quorumlog-reason", UnknownTopic.reason) in error.trailing_metadata()
 
 
 @pytest.mark.parametrize("is_forwarded", [False, True])
 async def test_an_append_with_a_stale_fencing_token_is_refused(
-    broker: FakeBroker, service: RecordsService, is_forwarded: bool
+    cluster: Brokers, service: RecordsService, is_forwarded: bool
 ) -> None:
     if is_forwarded:
-        broker.lead_elsewhere("t", "c")
+        await cluster.lead("t", "c")
     await append(service, b"by 2", fencing_token=2)
     for producer in ({}, {"producer_id": 77, "request_number": 1}):
         with pytest.raises(QuorumlogError) as caught:

@@ -12,11 +12,10 @@ from grpc_status import rpc_status
 import quorumlog
 from quorumlog import errors
 from quorumlog.api.convert import error_message
-from quorumlog.api.grpc_handlers import abort
 from quorumlog.errors import QuorumlogError
 from quorumlog.net.rpc_status import code_of, error_from_rpc, status_of
 from quorumlog.protocol.wire_errors import error_from
-from support.fake_context import Aborted, FakeContext
+from support.handler_calls import Aborted
 from support.sample_errors import sample, tree
 
 CLIENT_ERRORS = (
@@ -38,9 +37,7 @@ WITH_OWN_REASON = [each for each in SAMPLES if type(each) is not QuorumlogError]
 
 
 async def send(error: QuorumlogError) -> QuorumlogError:
-    with pytest.raises(Aborted) as caught:
-        await abort(FakeContext(), error)
-    return error_from_rpc(caught.value)
+    return error_from_rpc(Aborted(*status_of(error)))
 
 
 @pytest.mark.parametrize("error", SAMPLES, ids=lambda error: type(error).__name__)

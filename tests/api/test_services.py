@@ -7,7 +7,6 @@ import pytest
 
 from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.errors import InvalidArgument
-from support.fake_peers import services_of
 
 
 def test_the_services_load_neither_grpc_nor_tls_nor_gossip():
@@ -21,11 +20,11 @@ def test_the_services_load_neither_grpc_nor_tls_nor_gossip():
 
 
 @pytest.mark.parametrize("name", ["Produce", "ProduceStream"])
-async def test_produce_requests_have_their_own_decoder(broker, name):
+async def test_produce_requests_have_their_own_decoder(cluster, name):
     async def receive():
         return b"\xff"
 
-    method = services_of(broker).methods[f"/quorumlog.v1.Log/{name}"]
+    method = cluster.services.methods[f"/quorumlog.v1.Log/{name}"]
     call = (
         method.stream(receive, None, LOCAL_CALLER)
         if method.is_stream

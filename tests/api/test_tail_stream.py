@@ -8,10 +8,10 @@ import pytest
 
 from quorumlog.api import tail_stream
 from quorumlog.api.log_service import LogService
+from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import MAX_PACKED_BYTES
-from support.fake_context import FakeContext
 from support.handler_calls import failure, settle
 from support.requests import produce, values_of
 
@@ -19,10 +19,10 @@ from support.requests import produce, values_of
 class Call:
     """The client's side of the call. It reads only when it is told to."""
 
-    def __init__(self, broker):
-        self.service = LogService(broker)
+    def __init__(self, cluster):
+        self.service = LogService(cluster.broker)
         self.requests = asyncio.Queue()
-        self.responses = self.service.Tail(self._requests(), FakeContext())
+        self.responses = self.service.Tail(self._requests(), LOCAL_CALLER)
 
     async def _requests(self):
         while (request := await self.requests.get()) is not None:
@@ -36,7 +36,7 @@ class Call:
         self.requests.put_nowait(pb.TailRequest(id=number, consume=consume))
 
     async def append(self, value, partition=0):
-        await self.service.Produce(produce(value, partition=partition), FakeContext())
+        await self.service.Produce(produce(value, partition=partition), LOCAL_CALLER)
 
     async def read(self):
         """Return the ids and values in the next message. None: the subscription has ended."""
@@ -49,8 +49,8 @@ class Call:
 
 
 @pytest.fixture
-async def call(broker):
-    call = Call(broker)
+async def call(cluster):
+    call = Call(cluster)
     async with aclosing(call.responses):
         yield call
 
@@ -67,16 +67,15 @@ async def test_subscriptions_get_their_own_records_and_share_a_message(call):
 
 
 @pytest.fixture
-def reads(broker):
-    """Lets the broker share a read as the real one does. Lists the offsets that it is asked for."""
-    offsets, known, fetch = [], {}, broker.fetch
+def reads(cluster):
+    """The offsets that the broker is asked for."""
+    offsets, fetch = [], cluster.broker.fetch
 
-    async def shared(topic, partition, offset, *arguments, **options):
+    def listed(topic, partition, offset, *arguments, **options):
         offsets.append(offset)
-        found = await fetch(topic, partition, offset, *arguments, **options)
-        return known.setdefault((partition, offset, found.next_offset), found)
+        return fetch(topic, partition, offset, *arguments, **options)
 
-    broker.fetch = shared
+    cluster.broker.fetch = listed
     return offsets
 
 
@@ -107,14 +106,15 @@ async def test_a_subscription_that_does_not_follow_shares_no_later_read(call, re
     assert await call.read() == [(3 - ending, [b"b"])]
 
 
-async def test_an_error_ends_all_subscriptions_that_share_a_read(broker, call, reads):
+async def test_an_error_ends_all_subscriptions_that_share_a_read(cluster, call, reads):
     await call.append(b"a")
     for number in (1, 2):
         call.subscribe(number)
     await call.read()
     await call.append(b"b")
-    broker.lead_elsewhere("t", "b")
-    assert await call.read() == [(1, [b"b"]), (2, [b"b"]), (1, None), (2, None)]
+    await cluster.lead("t", "b")
+    assert await call.read() == [(1, [b"b"]), (2, [b"b"])]
+    assert await call.read() == [(1, None), (2, None)]
 
 
 async def test_a_cancelled_subscription_gets_nothing_and_frees_its_id(call):
@@ -144,7 +144,7 @@ async def test_a_subscription_that_does_not_follow_ends_after_its_records(call):
     assert await call.read() == [(1, [b"a"]), (1, None)]
 
 
-async def test_nothing_is_read_for_a_client_that_does_not_read(broker, call, monkeypatch):
+async def test_nothing_is_read_for_a_client_that_does_not_read(cluster, call, monkeypatch):
     monkeypatch.setattr(tail_stream, "MAX_UNSENT_BYTES", MAX_PACKED_BYTES)
     values = [bytes([number]) * MAX_PACKED_BYTES for number in range(10)]
     for value in values:
@@ -152,20 +152,20 @@ async def test_nothing_is_read_for_a_client_that_does_not_read(broker, call, mon
     call.subscribe(1, max_bytes=1)
     received = await call.read()
     await settle()
-    assert len(broker.fetches) == 1
+    assert len(cluster.fetches) == 1
     while len(received) < len(values):
         received += await call.read()
     assert received == [(1, [value]) for value in values]
 
 
-async def test_a_subscription_with_a_backlog_lets_other_tasks_run(broker, call):
+async def test_a_subscription_with_a_backlog_lets_other_tasks_run(cluster, call):
     for _ in range(50):
         await call.append(b"a")
     call.subscribe(1, max_bytes=1)
     reading = asyncio.create_task(call.read())
-    while not broker.fetches:
+    while not cluster.fetches:
         await asyncio.sleep(0)
-    fetches = len(broker.fetches)
+    fetches = len(cluster.fetches)
     received = await reading
     assert fetches == 1
     while len(received) < 50:
@@ -195,8 +195,8 @@ async def test_a_used_id_and_too_many_subscriptions_are_refused(call, monkeypatc
     assert text in str(error)
 
 
-async def test_a_bug_in_the_broker_ends_the_stream(broker, call):
-    broker.fetch = None
+async def test_a_bug_in_the_broker_ends_the_stream(cluster, call):
+    cluster.broker.fetch = None
     call.subscribe(1)
     with pytest.raises(TypeError):
         await call.read()

@@ -7,21 +7,18 @@ from typing import Any
 import pytest
 from google.protobuf.message_factory import GetMessageClass
 
-from quorumlog.api.admin_service import AdminService
-from quorumlog.api.leader_relay import LeaderRelay
 from quorumlog.api.log_service import LogService
 from quorumlog.api.proglog_service import ProglogService
+from quorumlog.broker.access.callers import LOCAL_CALLER
+from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.errors import NotLeader, QuorumlogError, TopicRecreated, UnknownTopic
 from quorumlog.protocol._pb import proglog_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id, text_of, topic_id_of
 from quorumlog.protocol.wire_errors import error_from
-from support.fake_broker import FakeBroker
-from support.fake_context import FakeContext
-from support.fake_peers import FakeLogCalls
+from support.brokers import Brokers
 from support.handler_calls import failure
 from support.requests import batch, produce
-from support.virtual_time import simulated
 
 START = pb.Start(offset=0)
 FIELDS = {
@@ -46,9 +43,9 @@ REQUESTS: dict[str, Any] = {
 """A request for each call that has a topic id."""
 
 
-async def error_of(broker: FakeBroker, name: str, request: Any) -> QuorumlogError | None:
+async def error_of(cluster: Brokers, name: str, request: Any) -> QuorumlogError | None:
     """Return the error of a call, or None if it succeeds."""
-    service: Any = LogService(broker) if hasattr(LogService, name) else AdminService(broker)
+    service: Any = LogService(cluster.broker) if hasattr(LogService, name) else cluster.admin()
     if name == "ProduceStream":
         (response,) = [each async for each in service.ProduceStream(stream_of(request), None)]
         error = response.error
@@ -56,7 +53,7 @@ async def error_of(broker: FakeBroker, name: str, request: Any) -> QuorumlogErro
     if name == "ConsumeSelected":
         request.offset = 0
         request = stream_of(request)
-    answer = getattr(service, name)(request, FakeContext())
+    answer = getattr(service, name)(request, LOCAL_CALLER)
     try:
         if name.startswith("Consume"):
             async for _ in answer:
@@ -74,90 +71,81 @@ async def stream_of(request: Any) -> AsyncIterator[Any]:
 
 @pytest.mark.parametrize("name", REQUESTS)
 async def test_a_request_for_a_topic_that_was_created_again_is_refused(
-    broker: FakeBroker, name: str
+    cluster: Brokers, name: str
 ) -> None:
     request = type(REQUESTS[name])()
     request.CopyFrom(REQUESTS[name])
-    old_id = request.topic_id = broker.metadata.topic_id("t")
-    broker.delete("t")
-    broker.create("t", partitions=2, replicas=3)
-    new_id = broker.metadata.topic_id("t")
-    error = await error_of(broker, name, request)
+    old_id = request.topic_id = cluster.metadata.topic_id("t")
+    await cluster.delete("t")
+    await cluster.create("t", partitions=2, replicas=3, leader="a", key_index=True)
+    await asyncio.sleep(1)  # until the key index is open
+    new_id = cluster.metadata.topic_id("t")
+    error = await error_of(cluster, name, request)
     assert isinstance(error, TopicRecreated)
     assert (error.topic_id, error.current_id) == (text_of(old_id), text_of(new_id))
     # A node that does not know the newest topic yet returns a retryable error.
     request.topic_id = new_id + 1
-    assert isinstance(await error_of(broker, name, request), NotLeader)
+    assert isinstance(await error_of(cluster, name, request), NotLeader)
     request.topic_id = new_id
-    assert await error_of(broker, name, request) is None
+    assert await error_of(cluster, name, request) is None
 
 
-async def test_a_stream_without_topic_id_ends_with_its_topic(
-    broker: FakeBroker,
-) -> None:
-    service = LogService(broker)
-    await service.Produce(produce(b"old"), FakeContext())
+async def test_a_stream_without_topic_id_ends_with_its_topic(cluster: Brokers) -> None:
+    service = LogService(cluster.broker)
+    await service.Produce(produce(b"old"), LOCAL_CALLER)
     request = pb.ConsumeRequest(topic="t", start=START, follow=True)
-    stream = service.Consume(request, FakeContext())
+    stream = service.Consume(request, LOCAL_CALLER)
     assert (await anext(stream)).next_offset == 1
     following = asyncio.ensure_future(anext(stream))
     await asyncio.sleep(0)
-    before = broker.log("t")
-    broker.delete("t")
-    broker.create("t", partitions=2, replicas=3)
-    await service.Produce(produce(b"new", b"and more"), FakeContext())
-    before.changed.set()
-    await following
-    assert isinstance(await failure(anext(stream)), TopicRecreated)
+    await cluster.delete("t")
+    await cluster.create("t", partitions=2, replicas=3, leader="a", key_index=True)
+    await service.Produce(produce(b"new", b"and more"), LOCAL_CALLER)
+    assert isinstance(await failure(following), TopicRecreated)
 
 
 @pytest.mark.parametrize("after_s", [1.0, 3.0])
-@simulated
 async def test_a_stream_without_topic_id_waits_for_a_recreation_before_it_ends(
-    after_s: float,
+    cluster: Brokers, after_s: float
 ) -> None:
-    broker = FakeBroker()
-    broker.create("t")
     request = pb.ConsumeRequest(topic="t", start=START, follow=True)
-    stream = LogService(broker).Consume(request, FakeContext())
+    stream = LogService(cluster.broker).Consume(request, LOCAL_CALLER)
     await anext(stream)
-    broker.delete("t")
+    await cluster.delete("t")
     ending = asyncio.ensure_future(failure(anext(stream)))
     await asyncio.sleep(after_s)
-    broker.create("t")
+    await cluster.create("t")
     assert type(await ending) is (TopicRecreated if after_s < 2 else UnknownTopic)
 
 
-async def test_a_proglog_stream_ends_with_its_topic(broker: FakeBroker) -> None:
-    service = ProglogService(broker, LeaderRelay(broker, FakeLogCalls(broker)))
+async def test_a_proglog_stream_ends_with_its_topic(cluster: Brokers) -> None:
+    service = ProglogService(cluster.broker, LeaderRelay(cluster.broker, cluster.nodes["a"]))
     record = proglog_pb2.ProduceRequest(record=proglog_pb2.Record(value=b"old"))
-    await service.Produce(record, FakeContext())
-    stream = service.ConsumeStream(proglog_pb2.ConsumeRequest(offset=0), FakeContext())
+    await service.Produce(record, LOCAL_CALLER)
+    stream = service.ConsumeStream(proglog_pb2.ConsumeRequest(offset=0), LOCAL_CALLER)
     assert (await anext(stream)).record.value == b"old"
-    broker.delete("default")
+    await cluster.delete("default")
     for _ in range(2):
-        assert (await service.Produce(record, FakeContext())).offset in (0, 1)
+        assert (await service.Produce(record, LOCAL_CALLER)).offset in (0, 1)
     assert isinstance(await failure(anext(stream)), TopicRecreated)
 
 
-async def test_responses_have_the_number_of_partitions(broker: FakeBroker) -> None:
-    service = LogService(broker)
+async def test_responses_have_the_number_of_partitions(cluster: Brokers) -> None:
+    service = LogService(cluster.broker)
 
     async def requests() -> Any:
         yield produce(b"a")
         yield produce(b"b")
 
-    answers = [answer async for answer in service.ProduceStream(requests(), FakeContext())]
+    answers = [answer async for answer in service.ProduceStream(requests(), LOCAL_CALLER)]
     assert {answer.topic_partitions for answer in answers} == {2}
-    fetched = await service.Fetch(REQUESTS["Fetch"], FakeContext())
+    fetched = await service.Fetch(REQUESTS["Fetch"], LOCAL_CALLER)
     assert pb.FetchResponse.FromString(fetched.SerializeToString()).topic_partitions == 2
 
 
-async def test_a_described_topic_has_its_id(broker: FakeBroker) -> None:
-    described = await AdminService(broker).DescribeTopic(
-        pb.DescribeTopicRequest(name="t"), FakeContext()
-    )
-    assert described.id == broker.metadata.topic_id("t") != 0
+async def test_a_described_topic_has_its_id(cluster: Brokers) -> None:
+    described = await cluster.admin().DescribeTopic(pb.DescribeTopicRequest(name="t"), LOCAL_CALLER)
+    assert described.id == cluster.metadata.topic_id("t") != 0
 
 
 def test_topic_ids_are_unique_and_increase_in_a_cluster() -> None:

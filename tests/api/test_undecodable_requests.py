@@ -22,8 +22,7 @@ from quorumlog.protocol._pb import (
     quorumlog_pb2,
     quorumlog_pb2_grpc,
 )
-from support.fake_broker import FakeBroker
-from support.fake_peers import services_of
+from support.brokers import Brokers
 from support.grpc_servers import stop_server
 from support.requests import produce
 
@@ -38,12 +37,19 @@ GARBAGE = b"\xff\xff\xff"
 
 
 @pytest.fixture
+async def cluster():
+    async with Brokers("a") as cluster:
+        await cluster.create("t", leader="a")
+        yield cluster
+
+
+@pytest.fixture
 async def served(
-    broker: FakeBroker, caplog: pytest.LogCaptureFixture
+    cluster: Brokers, caplog: pytest.LogCaptureFixture
 ) -> AsyncIterator[tuple[Services, grpc.aio.Channel]]:
     """gRPC itself logs nothing about these requests."""
     server = grpc.aio.server()
-    services = services_of(broker)
+    services = cluster.services
     services.add(PEER, PeerService(object()))
     services.add(HEALTH, HealthService())
     server.add_generic_rpc_handlers([GrpcHandlers(services)])
@@ -85,7 +91,7 @@ async def test_an_undecodable_request_is_an_invalid_argument(
 
 
 async def test_the_connection_survives_an_undecodable_request(
-    broker: FakeBroker, served: tuple[Services, grpc.aio.Channel]
+    cluster: Brokers, served: tuple[Services, grpc.aio.Channel]
 ) -> None:
     _, channel = served
     for _ in range(3):
@@ -100,7 +106,7 @@ async def test_the_connection_survives_an_undecodable_request(
     consuming = log.Consume(quorumlog_pb2.ConsumeRequest(topic="t", start=start))
     assert (await consuming.read()).batches
     consuming.cancel()
-    assert len(broker.submitted) == 1
+    assert len(cluster.submitted) == 1
 
 
 async def test_many_undecodable_requests_are_counted_and_rarely_logged(

@@ -6,6 +6,8 @@ from typing import Any
 
 import grpc
 import pytest
+from google.rpc.error_details_pb2 import LocalizedMessage
+from google.rpc.status_pb2 import Status
 
 from quorumlog.api.grpc_handlers import GrpcHandlers
 from quorumlog.api.reflected_symbols import ReflectedSymbols
@@ -28,16 +30,15 @@ from quorumlog.protocol._pb import (
     quorumlog_pb2_grpc,
 )
 from quorumlog.types import MAX_MESSAGE_BYTES
-from support.fake_broker import FakeBroker
-from support.fake_peers import services_of
+from support.brokers import Brokers
 from support.grpc_servers import stop_server
 from support.requests import produce, values_of
 
 
 @pytest.fixture
-async def channel(broker: FakeBroker) -> AsyncIterator[grpc.aio.Channel]:
+async def channel(cluster: Brokers) -> AsyncIterator[grpc.aio.Channel]:
     server = grpc.aio.server(options=SERVER_OPTIONS)
-    server.add_generic_rpc_handlers([GrpcHandlers(services_of(broker))])
+    server.add_generic_rpc_handlers([GrpcHandlers(cluster.services)])
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     async with open_channel(f"127.0.0.1:{port}") as channel:
@@ -55,7 +56,7 @@ async def rpc_failure(call: Any) -> QuorumlogError:
     return error_from_rpc(caught.value)
 
 
-async def test_typed_errors_survive_the_wire(broker: FakeBroker, channel: grpc.aio.Channel) -> None:
+async def test_typed_errors_survive_the_wire(cluster: Brokers, channel: grpc.aio.Channel) -> None:
     log = log_stub(channel)
     unknown = await rpc_failure(log.Produce(produce(b"a", topic="nö")))
     assert isinstance(unknown, UnknownTopic)
@@ -64,7 +65,7 @@ async def test_typed_errors_survive_the_wire(broker: FakeBroker, channel: grpc.a
     outside = await rpc_failure(log.Fetch(request))
     assert isinstance(outside, OffsetOutOfRange)
     assert (outside.offset, outside.start, outside.end) == (5, 0, 0)
-    broker.lead_elsewhere("t", "b")
+    await cluster.lead("t", "b")
     moved = await rpc_failure(log.Produce(produce(b"a")))
     assert isinstance(moved, NotLeader)
     assert moved.leader == "b:7400"
@@ -79,7 +80,7 @@ async def test_a_message_over_the_limit_is_not_retryable(channel: grpc.aio.Chann
 
 
 async def test_a_pack_of_millions_of_requests_is_refused_before_parsing(
-    broker: FakeBroker, channel: grpc.aio.Channel
+    cluster: Brokers, channel: grpc.aio.Channel
 ) -> None:
     hostile = b"\x2a\x00" * 1_000_000
     kind = quorumlog_pb2.ProduceResponse.FromString
@@ -88,11 +89,11 @@ async def test_a_pack_of_millions_of_requests_is_refused_before_parsing(
     stream = channel.stream_stream("/quorumlog.v1.Log/ProduceStream", response_deserializer=kind)()
     await stream.write(hostile)
     assert type(await rpc_failure(stream.read())) is InvalidArgument
-    assert broker.submitted == []
+    assert cluster.submitted == []
 
 
 async def test_a_produce_stream_continues_after_an_error(
-    broker: FakeBroker, channel: grpc.aio.Channel
+    cluster: Brokers, channel: grpc.aio.Channel
 ) -> None:
     stream = log_stub(channel).ProduceStream()
     requests = [
@@ -117,7 +118,7 @@ async def test_a_produce_stream_continues_after_an_error(
 
 
 async def test_a_cancelled_consume_stream_ends_its_handler(
-    broker: FakeBroker, channel: grpc.aio.Channel
+    cluster: Brokers, channel: grpc.aio.Channel
 ) -> None:
     before = len(asyncio.all_tasks())
     consumer = log_stub(channel).Consume(quorumlog_pb2.ConsumeRequest(topic="t", follow=True))
@@ -131,23 +132,22 @@ async def test_a_cancelled_consume_stream_ends_its_handler(
 
 
 async def test_an_abandoned_produce_stream_leaves_no_task(
-    broker: FakeBroker, channel: grpc.aio.Channel
+    cluster: Brokers, channel: grpc.aio.Channel
 ) -> None:
     before = len(asyncio.all_tasks())
-    broker.held = True
+    cluster.holds_acks = True
     stream = log_stub(channel).ProduceStream()
     await stream.write(produce(b"a"))
     async with asyncio.timeout(5):
-        while not broker.submitted:
+        while not cluster.submitted:
             await asyncio.sleep(0)
         stream.cancel()
         while len(asyncio.all_tasks()) > before:
             await asyncio.sleep(0)
-    broker.commit("t")
 
 
 async def test_batches_of_one_mebibyte_are_read_back(
-    broker: FakeBroker, channel: grpc.aio.Channel
+    cluster: Brokers, channel: grpc.aio.Channel
 ) -> None:
     limits = Limits()
     value = b"x" * (limits.max_record_bytes - 1)
@@ -163,11 +163,14 @@ async def test_batches_of_one_mebibyte_are_read_back(
     assert sum(len(values_of(each)) for each in read) == 20
 
 
-async def test_a_proglog_client_works_unchanged(channel: grpc.aio.Channel) -> None:
+async def test_a_proglog_client_works_unchanged(
+    cluster: Brokers, channel: grpc.aio.Channel
+) -> None:
     log: Any = proglog_pb2_grpc.LogStub(channel)
     record = proglog_pb2.Record(value=b"hello world")
     produced = await log.Produce(proglog_pb2.ProduceRequest(record=record))
     assert produced.offset == 0
+    await cluster.lead("default", "a")  # a follower learns of the commit later
     consumed = await log.Consume(proglog_pb2.ConsumeRequest(offset=produced.offset))
     assert consumed.record.value == b"hello world"
     error = await rpc_failure(log.Consume(proglog_pb2.ConsumeRequest(offset=1)))
@@ -176,8 +179,30 @@ async def test_a_proglog_client_works_unchanged(channel: grpc.aio.Channel) -> No
     assert [each.id for each in servers.servers if each.is_leader] == ["a"]
 
 
+def localized(error: grpc.aio.AioRpcError) -> list[tuple[str, str]]:
+    status = Status.FromString(error.trailing_metadata()["grpc-status-details-bin"])
+    messages = []
+    for detail in status.details:
+        message = LocalizedMessage()
+        if detail.Unpack(message):
+            messages.append((message.locale, message.message))
+    return messages
+
+
+async def test_proglog_gets_a_localized_message_for_an_offset_beyond_the_end(channel):
+    log: Any = proglog_pb2_grpc.LogStub(channel)
+    await log.Produce(proglog_pb2.ProduceRequest())
+    for offset in (1, 2, 1 << 60):
+        with pytest.raises(grpc.aio.AioRpcError) as caught:
+            await log.Consume(proglog_pb2.ConsumeRequest(offset=offset))
+        assert caught.value.code() is grpc.StatusCode.OUT_OF_RANGE
+        assert localized(caught.value) == [
+            ("en-US", f"The requested offset is outside the log's range: {offset}")
+        ]
+
+
 async def test_the_records_service_works_with_the_default_limits_of_grpc(
-    broker: FakeBroker, channel: grpc.aio.Channel
+    cluster: Brokers, channel: grpc.aio.Channel
 ) -> None:
     records: Any = plain_pb2_grpc.RecordsStub(channel)
     almost = [plain_pb2.Record(value=bytes(1_000_000), headers={"n": b"1"})] * 4

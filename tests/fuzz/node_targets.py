@@ -7,7 +7,8 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from fuzz.target import Target, expect, file_with
-from quorumlog.api.convert import draft_of, start_of, topic_config
+from quorumlog.api.convert import draft_of, settings_of, start_of
+from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import (
     ConfigError,
@@ -149,7 +150,8 @@ def _check_start_or_topic(data: bytes) -> None:
         if data[:1] == b"s":
             start_of(quorumlog_pb2.Start.FromString(data[1:]))
             return
-        command = topic_config(quorumlog_pb2.TopicConfig.FromString(data[1:]))
+        settings = settings_of(quorumlog_pb2.TopicConfig.FromString(data[1:]))
+        command = metadata_pb2.TopicConfig(**settings)
     except DecodeError as error:
         raise ProtocolError("not a message") from error
     expect(

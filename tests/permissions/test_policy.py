@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorumlog import ConfigError, InvalidArgument, NotFound, Rule, SubjectRule, UnsafeChange
-from quorumlog.api.metadata_commands import apply_command
 from quorumlog.broker._pb import metadata_pb2 as pb
+from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.metadata import permissions
 from quorumlog.broker.metadata.commands import raise_for
 from quorumlog.broker.metadata.levels import LEVEL_0_2
@@ -17,7 +17,7 @@ from quorumlog.permissions.policy import Policy
 from quorumlog.permissions.rules import OPERATIONS
 from quorumlog.permissions.subjects import principal_of
 from quorumlog.permissions.tokens import chosen_token, digest_of
-from support.fake_broker import FakeBroker
+from support.brokers import Brokers
 
 PRINCIPALS = st.sampled_from(["a", "b", "anonymous"])
 RESOURCES = ["topic:a", "topic:ab", "topic:b", "table:a", "group:a", "cluster"]
@@ -222,11 +222,11 @@ def test_a_snapshot_with_permissions_has_a_format_that_older_releases_refuse(sta
 
 
 async def test_permissions_wait_until_every_node_knows_them():
-    broker = FakeBroker("a", level=LEVEL_0_2)
-    old = pb.Node(id="b", name="old", address="b:7400", version="0.1.0")
-    await broker.propose_metadata(pb.Command(register_node=pb.RegisterNode(node=old)))
-    command = pb.Command(change_permissions=pb.ChangePermissions(add_rules=[OPERATOR]))
-    with pytest.raises(
-        InvalidArgument, match=r"permissions needs feature level 0\.2.*old runs 0\.1"
-    ):
-        await apply_command(broker, command)
+    async with Brokers("a", level=LEVEL_0_2) as cluster:
+        old = pb.Node(id="b", name="old", address="b:7400", version="0.1.0")
+        await cluster.broker.propose_metadata(pb.Command(register_node=pb.RegisterNode(node=old)))
+        command = pb.Command(change_permissions=pb.ChangePermissions(add_rules=[OPERATOR]))
+        with pytest.raises(
+            InvalidArgument, match=r"permissions needs feature level 0\.2.*old runs 0\.1"
+        ):
+            await apply_command(cluster.broker, command)

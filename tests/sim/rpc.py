@@ -25,7 +25,7 @@ from sim.clock import SimClock
 from sim.network import SimNetwork
 from sim.pipe import Pipe
 from sim.process import Process
-from support.fake_context import Aborted
+from support.handler_calls import Aborted
 
 KEEPALIVE_S: Final = 2.0
 """Both sides close a connection without messages after this time."""

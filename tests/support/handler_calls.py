@@ -3,12 +3,34 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
 
+import grpc
 import pytest
 
-from quorumlog.api.grpc_handlers import abort
 from quorumlog.errors import QuorumlogError
-from quorumlog.net.rpc_status import error_from_rpc
-from support.fake_context import Aborted, FakeContext
+from quorumlog.net.rpc_status import TrailingMetadata, error_from_rpc, status_of
+from sim.loop import SimLoop
+
+
+class Aborted(grpc.RpcError):
+    """The status with which a handler ended its call. It has the methods of the error of a real
+    call."""
+
+    def __init__(self, code: grpc.StatusCode, details: str, metadata: TrailingMetadata) -> None:
+        super().__init__(f"{code.name}: {details}")
+        self._status = (code, details, metadata)
+
+    def code(self) -> grpc.StatusCode:
+        return self._status[0]
+
+    def details(self) -> str:
+        return self._status[1]
+
+    def trailing_metadata(self) -> TrailingMetadata:
+        return self._status[2]
+
+
+def as_received(error: QuorumlogError) -> QuorumlogError:
+    return error_from_rpc(Aborted(*status_of(error)))
 
 
 async def aborted(call: Awaitable[object] | AsyncIterator[object]) -> Aborted:
@@ -23,9 +45,7 @@ async def aborted(call: Awaitable[object] | AsyncIterator[object]) -> Aborted:
 
     with pytest.raises(QuorumlogError) as raised:
         await finish()
-    with pytest.raises(Aborted) as caught:
-        await abort(FakeContext(), raised.value, "/log.v1.Log/")
-    return caught.value
+    return Aborted(*status_of(raised.value))
 
 
 async def failure(call: Awaitable[object] | AsyncIterator[object]) -> QuorumlogError:
@@ -35,5 +55,7 @@ async def failure(call: Awaitable[object] | AsyncIterator[object]) -> QuorumlogE
 
 async def settle() -> None:
     """Run all tasks until they wait for something else."""
+    if isinstance(asyncio.get_running_loop(), SimLoop):
+        await asyncio.sleep(0.001)
     for _ in range(20):
         await asyncio.sleep(0)

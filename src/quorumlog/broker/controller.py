@@ -118,6 +118,17 @@ class Controller:
         self._waiting: list[asyncio.Future[None]] = []
         self._on_failure = on_failure
         retention, balance = retention or RetentionConfig(), balance or BalanceConfig()
+        self._create_loops(retention, balance)
+        self._create_views(can_accept)
+        self._create_proposer(require_level)
+        self._create_local_replicas(capacity, key_stores, index_worker)
+        self._create_cleanup(retention, compaction_worker)
+        self._create_partition_duties(membership, balance)
+        self._create_metadata_duties()
+        self.metadata.on_change(self._metadata_changed)
+        membership.on_change(lambda member: self._registration_loop.trigger())
+
+    def _create_loops(self, retention: RetentionConfig, balance: BalanceConfig) -> None:
         self._replica_loop = ReconcileLoop()
         self._index_loop = ReconcileLoop()
         self._freshness_loop = ReconcileLoop()
@@ -128,59 +139,68 @@ class Controller:
         self.retention_loop = ReconcileLoop(interval_s=retention.interval_s)
         self._compaction_loop = ReconcileLoop(interval_s=retention.interval_s)
         self._local_compaction_loop = ReconcileLoop(interval_s=retention.interval_s)
+
+    def _create_views(self, can_accept: Callable[[], bool]) -> None:
+        """What this node finds out about the other nodes."""
         self.reachability = Reachability(
-            node_id=node_id,
+            node_id=self.node_id,
             cluster_id=lambda: self.cluster_id,
             peers=self._running_peers,
-            own_address=lambda: self.gossip.address_of(node_id),
-            identify=calls.identify,
-            last_contact_at=host.last_contact_at,
-            clock=clock,
+            own_address=lambda: self.gossip.address_of(self.node_id),
+            identify=self._calls.identify,
+            last_contact_at=self._host.last_contact_at,
+            clock=self.clock,
             on_change=self._drain_loop.trigger,
             can_accept=can_accept,
-            is_resting=lambda: host.is_resting,
+            is_resting=lambda: self._host.is_resting,
         )
         self.survey = GroupSurvey(
-            node_id=node_id, host=host, calls=calls, closed=self.closed_partitions
+            node_id=self.node_id, host=self._host, calls=self._calls, closed=self.closed_partitions
         )
+        self.watch = ClusterWatch(
+            node_id=self.node_id,
+            host=self._host,
+            metadata=self.metadata,
+            gossip=self.gossip,
+            closed=self.closed_partitions,
+            is_unreachable=lambda node: node in self.unreachable_nodes(),
+            clock=self.clock,
+        )
+
+    def _create_proposer(self, require_level: Callable[[Level], Awaitable[None]]) -> None:
         self._proposer = proposer = MetadataProposer(
-            node_id=node_id,
+            node_id=self.node_id,
             metadata=self.metadata,
             replica=lambda: self.replica,
-            calls=calls,
+            calls=self._calls,
             require_level=require_level,
             limits=self.gossip.descriptor_limits,
         )
         self.propose_here = proposer.propose_here
-        self._freshness = freshness = MetadataFreshness(
+        self._freshness = MetadataFreshness(
             metadata=self.metadata,
             propose=self.propose,
             requeue=self._freshness_loop.trigger,
             on_confirmed=self._metadata_confirmed,
         )
+
+    def _create_local_replicas(
+        self, capacity: PartitionCapacity | None, key_stores: KeyStores, index_worker: Worker
+    ) -> None:
         self._local_replicas = local_replicas = LocalReplicaReconciler(
-            node_id=node_id,
-            host=host,
+            node_id=self.node_id,
+            host=self._host,
             metadata=self.metadata,
-            log_config=log_config,
-            is_durable=partial(is_durable_here, host, self.metadata),
-            is_confirmed=partial(freshness.is_confirmed, "deletion"),
+            log_config=self._log_config,
+            is_durable=partial(is_durable_here, self._host, self.metadata),
+            is_confirmed=partial(self._freshness.is_confirmed, "deletion"),
             requeue=self._replica_loop.trigger,
             capacity=capacity,
         )
         self.partitions = local_replicas.machines
-        self.watch = ClusterWatch(
-            node_id=node_id,
-            host=host,
-            metadata=self.metadata,
-            gossip=self.gossip,
-            closed=self.closed_partitions,
-            is_unreachable=lambda node: node in self.unreachable_nodes(),
-            clock=clock,
-        )
         self._key_indexes = KeyIndexReconciler(
-            node_id=node_id,
-            host=host,
+            node_id=self.node_id,
+            host=self._host,
             metadata=self.metadata,
             stores=key_stores,
             has_descriptors=local_replicas.has_descriptors,
@@ -188,88 +208,96 @@ class Controller:
             is_caught_up=lambda: self.caught_up,
         )
         self.key_indexes = self._key_indexes.indexes
+
+    def _create_cleanup(self, retention: RetentionConfig, compaction_worker: Worker) -> None:
         self._retention = RetentionReconciler(
-            node_id=node_id,
-            host=host,
+            node_id=self.node_id,
+            host=self._host,
             metadata=self.metadata,
-            clock=host.clock,
+            clock=self._host.clock,
             config=retention,
-            confirm=freshness.confirm,
+            confirm=self._freshness.confirm,
         )
         self.cleaned = self._retention.partitions.cleaned
-        host.space.on_low(self.retention_loop.trigger)
+        self._host.space.on_low(self.retention_loop.trigger)
         self._compaction = CompactionReconciler(
-            host=host,
+            host=self._host,
             partitions=self._retention.partitions,
             ages=self._retention.ages,
             interval_s=retention.interval_s,
             on_committed=self._local_compaction_loop.trigger,
         )
         self._local_compaction = LocalCompactionReconciler(
-            host=host,
+            host=self._host,
             partitions=self._retention.partitions,
             indexes=self.key_indexes,
             worker=compaction_worker,
             config=retention,
         )
-        host.clean_points.on_emptied = self._replica_loop.trigger
+        self._host.clean_points.on_emptied = self._replica_loop.trigger
         self._trimming = LogTrimming(
             replica=lambda: self.replica,
-            clock=clock,
+            clock=self.clock,
             interval_s=retention.interval_s,
             max_lag_s=retention.max_lag_s,
             trim_draft=trim_draft,
-            on_damage=partial(host.report_damage, METADATA_GROUP),
+            on_damage=partial(self._host.report_damage, METADATA_GROUP),
             saves_states=True,
         )
-        host.space.on_low(self._trimming.wake)
+        self._host.space.on_low(self._trimming.wake)
+
+    def _create_partition_duties(self, membership: Membership, balance: BalanceConfig) -> None:
+        """The reconcilers for the groups that this node leads."""
         self._leader_balance = LeaderBalanceReconciler(
-            node_id=node_id,
-            host=host,
+            node_id=self.node_id,
+            host=self._host,
             metadata=self.metadata,
             membership=membership,
-            clock=clock,
+            clock=self.clock,
             config=balance,
             is_unreachable=self.reachability.is_unreachable,
         )
         self._reassignment = ReassignmentReconciler(
-            node_id=node_id,
-            host=host,
+            node_id=self.node_id,
+            host=self._host,
             metadata=self.metadata,
             is_alive=self.gossip.is_alive,
-            is_confirmed=partial(freshness.is_confirmed, "members"),
+            is_confirmed=partial(self._freshness.is_confirmed, "members"),
             propose=self.propose,
             requeue=self._reassignment_loop.trigger,
         )
         self._drain = DrainReconciler(
-            node_id=node_id,
-            host=host,
+            node_id=self.node_id,
+            host=self._host,
             metadata=self.metadata,
             is_alive=self.gossip.is_alive,
             is_unreachable=self.reachability.is_unreachable,
         )
+
+    def _create_metadata_duties(self) -> None:
+        """The reconcilers that work only at the metadata's leader."""
         self._replacement = ReplacementReconciler(
-            node_id=node_id,
+            node_id=self.node_id,
             metadata=self.metadata,
             gossip=self.gossip,
             replica=lambda: self.replica,
-            has_contact=host.has_contact,
+            has_contact=self._host.has_contact,
             is_unreachable=self.reachability.is_unreachable,
             detector=self._failure_detector(),
             propose=self._proposer.propose_as_leader,
             # One leader records an absence, another one judges how long it was.
-            clock=host.clock,
+            clock=self._host.clock,
         )
         self._growth = GrowthReconciler(
-            node_id=node_id,
+            node_id=self.node_id,
             metadata=self.metadata,
             gossip=self.gossip,
             replica=lambda: self.replica,
-            has_contact=host.has_contact,
+            has_contact=self._host.has_contact,
             is_unreachable=self.reachability.is_unreachable,
             led_groups=self.survey.led_groups,
             propose=self._proposer.propose_as_leader,
-            clock=clock,
+            clock=self.clock,
         )
         self._liveness = LivenessReconciler(
             metadata=self.metadata,
@@ -277,19 +305,17 @@ class Controller:
             replica=lambda: self.replica,
             detector=self._failure_detector(),
             propose=self._proposer.propose_as_leader,
-            clock=host.clock,
+            clock=self._host.clock,
         )
         self._metadata_voters = MetadataVoterReconciler(
-            node_id=node_id,
+            node_id=self.node_id,
             metadata=self.metadata,
             gossip=self.gossip,
             replica=lambda: self.replica,
             propose=self._proposer.propose_as_leader,
-            clock=clock,
+            clock=self.clock,
             is_unreachable=self.reachability.is_unreachable,
         )
-        self.metadata.on_change(self._metadata_changed)
-        membership.on_change(lambda member: self._registration_loop.trigger())
 
     async def start(
         self, cluster_id: str, members: Members, first_level: Level = LEVEL_0_1

@@ -36,7 +36,7 @@ from sim.process import Process, State
 from sim.rpc import RpcFabric, RpcServer
 from sim.trace import Trace
 from sim.worker import SimWorker
-from support.fake_context import Aborted
+from support.handler_calls import Aborted
 
 RPC_PORT: Final = 7400
 GOSSIP_PORT: Final = 7946

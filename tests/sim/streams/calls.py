@@ -12,7 +12,7 @@ from grpc.aio import EOF, AioRpcError, Metadata
 from sim.pipe import WINDOW
 from sim.process import Process
 from sim.streams.route import End, Medium
-from support.fake_context import Aborted
+from support.handler_calls import Aborted
 
 Status = tuple[grpc.StatusCode, str, Any]
 

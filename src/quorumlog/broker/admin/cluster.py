@@ -1,16 +1,17 @@
-"""The calls of ``quorumlog.v1.Admin`` that change nodes, voters and the placement of replicas."""
+"""Changes nodes, voters, leaders and the placement of replicas."""
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import Iterable, Sequence
 from typing import Final
 
-from quorumlog.api.convert import settings_message, topic_message
-from quorumlog.api.metadata_commands import apply_command
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, raise_command
 from quorumlog.broker.metadata.model import (
     MAX_NAMED_VOTERS,
+    ClusterSettings,
     MembershipStatus,
     NodeInfo,
 )
@@ -28,53 +29,62 @@ from quorumlog.broker.status.safety import (
     names_of,
     voters_without,
 )
-from quorumlog.errors import InvalidArgument, NotFound, UnsafeChange
-from quorumlog.protocol._pb import quorumlog_pb2
-from quorumlog.protocol.releases import level_text
-from quorumlog.types import METADATA_GROUP, NodeId
+from quorumlog.broker.status.stopping import StopCheck, check_stop
+from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError, UnsafeChange
+from quorumlog.protocol.releases import Level
+from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.logger import get_logger
+from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 _NEWS_TIMEOUT_S: Final = 1.0
+_PREFER_TIMEOUT_S: Final = 2.0
+
+_log = get_logger(__name__)
 
 
-class ClusterChanges:
-    """A base class of :class:`~quorumlog.api.admin_service.AdminService`.
+class ClusterAdmin:
+    """A node is given by its name or its id.
 
-    Each call checks whether the change is safe in this node's view, commits a metadata command, and
+    A change checks whether it is safe in this node's view, commits a metadata command, and
     returns. The leaders of the partitions then move replicas in the background. All calls are
     idempotent.
     """
 
-    _broker: Broker
+    def __init__(self, broker: Broker) -> None:
+        self._broker = broker
 
-    async def AssignReplicas(
-        self, request: quorumlog_pb2.AssignReplicasRequest, caller: Caller
-    ) -> quorumlog_pb2.Topic:
+    async def can_stop(self, name: str, *, allow_unavailable: bool = False) -> StopCheck:
         metadata = self._broker.metadata
-        partition = metadata.partition(request.topic, request.partition)
-        wanted = tuple(known_node(metadata, node).id for node in request.replicas)
+        node = known_node(metadata, name)
+        states = await self._broker.replica_states()
+        return check_stop(metadata, states, node.id, allow_unavailable=allow_unavailable)
+
+    async def assign_replicas(self, name: str, number: int, replicas: Sequence[str]) -> None:
+        """Move partition ``number`` of the topic ``name`` to these nodes."""
+        metadata = self._broker.metadata
+        partition = metadata.partition(name, number)
+        wanted = tuple(known_node(metadata, node).id for node in replicas)
         if not wanted or len(set(wanted)) != len(wanted):
             raise InvalidArgument(
-                f"the replicas of {request.topic}/{request.partition} must be at least one node, "
-                f"each named once, not {', '.join(request.replicas) or 'none'}"
+                f"the replicas of {name}/{number} must be at least one node, "
+                f"each named once, not {', '.join(replicas) or 'none'}"
             )
         self._check_eligible([node for node in wanted if node not in partition.target])
-        topic = metadata.topic(request.topic)
+        topic = metadata.topic(name)
         led = await self._broker.led_groups([partition.group])
         check_reassignments(metadata, [(topic, partition, wanted)], self._broker.alive_nodes(), led)
         message = metadata_pb2.AssignReplicas(group=partition.group, wanted=wanted)
         await apply_command(self._broker, metadata_pb2.Command(assign_replicas=message))
-        return topic_message(self._broker, metadata.topic(request.topic))
 
-    async def AddVoter(
-        self, request: quorumlog_pb2.AddVoterRequest, caller: Caller
-    ) -> quorumlog_pb2.AddVoterResponse:
+    async def add_voter(self, name: str) -> tuple[NodeId, ...]:
+        """Return the planned voters of the metadata."""
         metadata = self._broker.metadata
         while True:
-            node, voters = known_node(metadata, request.node), self._metadata_voters()
+            node, voters = known_node(metadata, name), self._metadata_voters()
             voters_index = metadata.voters_index
             if node.id in voters:
                 await self._name_voter(node.id)
-                return quorumlog_pb2.AddVoterResponse(voters=voters)
+                return voters
             if node.status is not MembershipStatus.ACTIVE:
                 raise InvalidArgument(f"node {node.name or node.id} is {node.status}")
             wanted = tuple(sorted([*voters, node.id]))
@@ -85,22 +95,21 @@ class ClusterChanges:
             await self._name_voter(node.id)
             message = metadata_pb2.SetVoters(voters=wanted, voters_index=voters_index)
             if await self._change_voters(metadata_pb2.Command(set_voters=message), voters_index):
-                return quorumlog_pb2.AddVoterResponse(voters=wanted)
+                return wanted
 
-    async def RemoveNode(
-        self, request: quorumlog_pb2.RemoveNodeRequest, caller: Caller
-    ) -> quorumlog_pb2.RemoveNodeResponse:
+    async def remove_node(self, name: str, replaced_by: str = "") -> int:
+        """Return the number of replicas that move."""
         metadata, alive = self._broker.metadata, self._broker.alive_nodes()
-        if metadata.is_removed(NodeId(request.node)):
-            return quorumlog_pb2.RemoveNodeResponse()
-        node = known_node(metadata, request.node)
+        if metadata.is_removed(NodeId(name)):
+            return 0
+        node = known_node(metadata, name)
         replacement = None
-        if request.replacement:
-            replacement = known_node(metadata, request.replacement).id
+        if replaced_by:
+            replacement = known_node(metadata, replaced_by).id
             if replacement == node.id:
                 raise InvalidArgument(f"{node.name or node.id} cannot replace itself")
             if replacement not in alive:
-                raise UnsafeChange(f"node {request.replacement} is not up: start it first")
+                raise UnsafeChange(f"node {replaced_by} is not up: start it first")
             self._check_eligible([replacement])
         while True:
             present, voters_index = self._metadata_voters(), metadata.voters_index
@@ -118,46 +127,75 @@ class ClusterChanges:
                 voters_index=voters_index,
             )
             if await self._change_voters(metadata_pb2.Command(remove_node=message), voters_index):
-                return quorumlog_pb2.RemoveNodeResponse(moving=len(moves))
+                return len(moves)
 
-    async def DrainNode(
-        self, request: quorumlog_pb2.DrainNodeRequest, caller: Caller
-    ) -> quorumlog_pb2.DrainNodeResponse:
+    async def drain_node(self, name: str, *, undo: bool = False, replicas: bool = False) -> int:
+        """Return the number of replicas that move."""
         metadata, alive = self._broker.metadata, self._broker.alive_nodes()
-        node = known_node(metadata, request.node)
+        node = known_node(metadata, name)
         moves: list[Reassignment] = []
-        if not request.undo:
+        if not undo:
             others = [each for each in alive if each != node.id and metadata.may_lead(each)]
             if not others:
                 raise UnsafeChange("no other node that can become leader is up: start one first")
-            moves = await self._evacuation(node, alive, None) if request.replicas else []
+            moves = await self._evacuation(node, alive, None) if replicas else []
         message = metadata_pb2.DrainNode(
             node=node.id,
-            undo=request.undo,
-            replicas=request.replicas,
+            undo=undo,
+            replicas=replicas,
             candidates=self._eligible_for_replicas_of(node, alive),
         )
         await apply_command(self._broker, metadata_pb2.Command(drain_node=message))
-        return quorumlog_pb2.DrainNodeResponse(moving=len(moves))
+        return len(moves)
 
-    async def AlterCluster(
-        self, request: quorumlog_pb2.AlterClusterRequest, caller: Caller
-    ) -> quorumlog_pb2.ClusterSettings:
-        message = metadata_pb2.SetCluster()
-        if request.HasField("replace_failed_after_s"):
-            message.replace_failed_after_s = request.replace_failed_after_s
-        if request.HasField("metadata_voters"):
-            message.metadata_voters = request.metadata_voters
+    async def alter(
+        self, *, replace_failed_after_s: int | None = None, metadata_voters: int | None = None
+    ) -> ClusterSettings:
+        message = metadata_pb2.SetCluster(
+            replace_failed_after_s=replace_failed_after_s, metadata_voters=metadata_voters
+        )
         await apply_command(self._broker, metadata_pb2.Command(set_cluster=message))
-        return settings_message(self._broker.metadata.settings)
+        return self._broker.metadata.settings
 
-    async def RaiseFeatureLevel(
-        self, request: quorumlog_pb2.RaiseFeatureLevelRequest, caller: Caller
-    ) -> quorumlog_pb2.RaiseFeatureLevelResponse:
+    async def raise_feature_level(self) -> Level:
         metadata = self._broker.metadata
         if not metadata.has_level(NEWEST):
             await apply_command(self._broker, raise_command(NEWEST))
-        return quorumlog_pb2.RaiseFeatureLevelResponse(feature_level=level_text(metadata.level))
+        return metadata.level
+
+    async def transfer_leadership(
+        self, name: str, number: int, target: NodeId | None, topic_id: TopicId
+    ) -> NodeId:
+        """Return the new leader of partition ``number`` of the topic ``name``."""
+        metadata = self._broker.metadata
+        partition = metadata.partition(name, number, topic_id)
+        if target is not None and target not in partition.holders:
+            raise InvalidArgument(
+                f"{names_of(metadata, [target])} has no replica of "
+                f"{name}/{number}: its replicas are on "
+                f"{names_of(metadata, partition.replicas)}"
+            )
+        leader = await self._broker.transfer_leadership(name, number, target, topic_id)
+        await self._prefer(partition.group, leader)
+        return leader
+
+    async def _prefer(self, group: GroupId, leader: NodeId) -> None:
+        """Make ``leader`` the first replica, which is the preferred leader.
+
+        If the metadata cannot be changed now, the leadership soon returns to the previous one.
+        """
+        try:
+            async with asyncio.timeout(_PREFER_TIMEOUT_S):
+                # The command names all replicas. With old metadata, it would move them back.
+                await apply_command(self._broker, BARRIER)
+                partition = self._broker.metadata.group(group)
+                target = partition.target if partition is not None else ()
+                if leader in target[1:]:
+                    wanted = (leader, *(node for node in target if node != leader))
+                    command = metadata_pb2.AssignReplicas(group=group, wanted=wanted)
+                    await apply_command(self._broker, metadata_pb2.Command(assign_replicas=command))
+        except (QuorumlogError, TimeoutError) as error:
+            _log.warning("leader_not_preferred", group=group, error=str(error))
 
     async def _evacuation(
         self, node: NodeInfo, alive: Iterable[NodeId], replacement: NodeId | None
@@ -200,17 +238,10 @@ class ClusterChanges:
         message = metadata_pb2.SetCluster(named_voters=metadata_pb2.NamedVoters(nodes=nodes))
         await apply_command(self._broker, metadata_pb2.Command(set_cluster=message))
 
-    def _eligible_nodes(self, alive: Iterable[NodeId], replicas: int) -> list[NodeId]:
-        """Return those of ``alive`` that can receive a replica of a partition with ``replicas``
-        replicas. Nodes that clients cannot reach are included only if there are too few others."""
-        unable = self._broker.ineligible_nodes()
-        able = [node for node in alive if node not in unable]
-        return within_reach(able, self._broker.cluster_status().unreachable, replicas)
-
     def _eligible_for_replicas_of(self, node: NodeInfo, alive: Iterable[NodeId]) -> list[NodeId]:
         """Return the nodes that can receive the replicas of ``node``."""
         replicas = replicas_needed(self._broker.metadata.groups_of(node.id))
-        return self._eligible_nodes((each for each in alive if each != node.id), replicas)
+        return eligible_nodes(self._broker, (each for each in alive if each != node.id), replicas)
 
     def _check_eligible(self, nodes: Iterable[NodeId]) -> None:
         """Raise UnsafeChange if one of ``nodes`` cannot receive a replica."""
@@ -229,6 +260,14 @@ class ClusterChanges:
         roles = self._broker.cluster_status().roles
         now = sorted(node for node, role in roles.items() if role == "voter")
         return self._broker.metadata.voters or tuple(NodeId(node) for node in now)
+
+
+def eligible_nodes(broker: Broker, alive: Iterable[NodeId], replicas: int) -> list[NodeId]:
+    """Return those of ``alive`` that can receive a replica of a partition with ``replicas``
+    replicas. Nodes that clients cannot reach are included only if there are too few others."""
+    unable = broker.ineligible_nodes()
+    able = [node for node in alive if node not in unable]
+    return within_reach(able, broker.cluster_status().unreachable, replicas)
 
 
 def known_node(metadata: MetadataState, name_or_id: str) -> NodeInfo:

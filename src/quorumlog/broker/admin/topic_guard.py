@@ -6,15 +6,14 @@ must apply a command alike, and most checks need the records of a partition.
 
 import asyncio
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from quorumlog.api.leader_relay import LeaderRelay
-from quorumlog.api.metadata_commands import apply_command
-from quorumlog.api.table_service import TableService
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.metadata.levels import LEVEL_0_3, too_low
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.values import Earliest, Latest
@@ -31,7 +30,6 @@ from quorumlog.errors import (
 from quorumlog.eventstore.translation import is_of_a_store
 from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
-from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_config import COMPACT, UNSET, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.tables.rows import decode_rows
@@ -50,10 +48,16 @@ _PARTIAL_STREAMS: Final = (
 class TopicGuard:
     """Its methods raise UnsafeChange, and Unavailable if the change cannot be checked now."""
 
-    def __init__(self, broker: Broker, relay: LeaderRelay, tables: TableService) -> None:
+    def __init__(
+        self,
+        broker: Broker,
+        relay: LeaderRelay,
+        prepare_deletion: Callable[[str, TopicId], Awaitable[None]],
+    ) -> None:
+        """``prepare_deletion`` asks the leader of a table whether it can be deleted."""
         self._broker = broker
         self._relay = relay
-        self._tables = tables
+        self._prepare_deletion = prepare_deletion
 
     async def identify(self, name: str, topic_id: TopicId) -> TopicId:
         """Bring this node's metadata up to date, and return the id of the topic. The checks hold
@@ -70,12 +74,14 @@ class TopicGuard:
         self._broker.metadata.partition(name, 0, topic_id)
         return self._broker.metadata.topic_id(name)
 
-    async def check_alteration(self, request: pb.AlterTopicRequest, topic_id: TopicId) -> None:
-        topic = self._broker.metadata.topic(request.name)
-        before, after = topic.config, topic.config.changed_by(request.config)
+    async def check_alteration(
+        self, name: str, partitions: int, config: metadata_pb2.TopicConfig, topic_id: TopicId
+    ) -> None:
+        topic = self._broker.metadata.topic(name)
+        before, after = topic.config, topic.config.changed_by(config)
         if before.table:
             return  # the metadata refuses what would harm a table
-        if request.partitions > len(topic.partitions):
+        if partitions > len(topic.partitions):
             _check_growth(topic)
         harm = _harm_to_events(before, after)
         if harm is None or not _can_hold_events(before):
@@ -112,19 +118,19 @@ class TopicGuard:
             ) from error
         return topic_id
 
-    async def check_trim(self, request: pb.DeleteBeforeRequest) -> None:
+    async def check_trim(self, name: str, partition: int, offset: int, topic_id: TopicId) -> None:
         metadata = self._broker.metadata
-        topic = metadata.topic(request.topic)
-        if request.partition == 0 and _can_hold_events(topic.config):
-            topic_id = TopicId(request.topic_id) or metadata.topic_id(topic.name)
+        topic = metadata.topic(name)
+        if partition == 0 and _can_hold_events(topic.config):
+            topic_id = topic_id or metadata.topic_id(topic.name)
             start = await self._broker.find_offset(topic.name, 0, Earliest(), topic_id)
-            if request.offset > start.offset and await self._has_events(topic, topic_id):
+            if offset > start.offset and await self._has_events(topic, topic_id):
                 raise _harms_events(topic, f"trimming it {_PARTIAL_STREAMS}")
 
     async def delete_table(self, topic: Topic, topic_id: TopicId) -> None:
         """Delete a table if nothing depends on it. Also raises OutcomeUnknown."""
         with self._asking_the_leader(topic):
-            await self._tables.prepare_deletion(topic.name, topic_id)
+            await self._prepare_deletion(topic.name, topic_id)
         command = metadata_pb2.DeleteTopic(name=topic.name, first_group=topic.partitions[0].group)
         try:
             with suppress(NotFound):  # the replicas of a sealed table delete it too

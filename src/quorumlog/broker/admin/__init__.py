@@ -1,0 +1,1 @@
+"""Administration of topics and nodes, on plain values, for every protocol."""

@@ -1,0 +1,122 @@
+"""Creates, alters, trims and deletes topics."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.admin.cluster import eligible_nodes
+from quorumlog.broker.admin.metadata_commands import apply_command
+from quorumlog.broker.admin.topic_guard import TopicGuard
+from quorumlog.broker.broker import Broker
+from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS
+from quorumlog.broker.metadata.levels import LEVEL_0_3
+from quorumlog.broker.metadata.model import Topic
+from quorumlog.broker.metadata.placement import resized, within_reach
+from quorumlog.broker.status.safety import check_reassignments
+from quorumlog.errors import Unavailable
+from quorumlog.protocol.topic_id import TopicId
+
+Settings = Mapping[str, Any]
+"""Some fields of ``TopicConfig``, by name."""
+
+
+class TopicAdmin:
+    """A change returns when this node has applied it. ``force`` skips the checks of the guard."""
+
+    def __init__(self, broker: Broker, guard: TopicGuard) -> None:
+        self._broker = broker
+        self._guard = guard
+
+    async def create(self, name: str, partitions: int, replicas: int, settings: Settings) -> Topic:
+        """``partitions`` and ``replicas`` may be 0 for their defaults."""
+        await apply_command(
+            self._broker, creation(self._broker, name, partitions, replicas, settings)
+        )
+        return self._broker.metadata.topic(name)
+
+    async def alter(
+        self,
+        name: str,
+        partitions: int,
+        replicas: int,
+        settings: Settings,
+        topic_id: TopicId,
+        *,
+        force: bool = False,
+    ) -> Topic:
+        """``partitions`` and ``replicas`` may be 0 for no change."""
+        config = metadata_pb2.TopicConfig(**settings)
+        if not force:
+            topic_id = await self._guard.identify(name, topic_id)
+            await self._guard.check_alteration(name, partitions, config, topic_id)
+        if config.table:
+            topic_id = await self._guard.check_becomes_table(name, topic_id)
+        alive = candidates = self._broker.alive_nodes()
+        if replicas:
+            metadata = self._broker.metadata
+            candidates = eligible_nodes(self._broker, alive, replicas)
+            topic, eligible = metadata.topic(name), metadata.eligible_nodes(candidates)
+            moves = resized(metadata.topics(), topic, replicas, eligible)
+            led = await self._broker.led_groups([partition.group for _, partition, _ in moves])
+            check_reassignments(metadata, moves, alive, led)
+        elif partitions:
+            present = self._broker.metadata.topic(name).replicas
+            candidates = within_reach(alive, self._broker.cluster_status().unreachable, present)
+        command = metadata_pb2.AlterTopic(
+            name=name,
+            partitions=partitions,
+            config=config,
+            candidates=candidates,
+            replicas=replicas,
+            first_group=self._broker.metadata.first_group(name, topic_id),
+        )
+        await apply_command(self._broker, metadata_pb2.Command(alter_topic=command))
+        return self._broker.metadata.topic(name)
+
+    async def delete(self, name: str, topic_id: TopicId, *, force: bool = False) -> None:
+        if not force:
+            topic_id = await self._guard.identify(name, topic_id)
+            if (topic := self._broker.metadata.topic(name)).config.table:
+                await self._guard.delete_table(topic, topic_id)
+                return
+        command = metadata_pb2.DeleteTopic(
+            name=name, first_group=self._broker.metadata.first_group(name, topic_id)
+        )
+        await apply_command(self._broker, metadata_pb2.Command(delete_topic=command))
+
+    async def delete_before(
+        self, name: str, partition: int, offset: int, topic_id: TopicId, *, force: bool = False
+    ) -> int:
+        """Return the new start of the partition, which this node must lead."""
+        if not force:
+            await self._guard.check_trim(name, partition, offset, topic_id)
+        return await self._broker.delete_before(name, partition, offset, topic_id)
+
+
+def creation(
+    broker: Broker, name: str, partitions: int, wanted_replicas: int, settings: Settings
+) -> metadata_pb2.Command:
+    """Return the command that creates a topic, with defaults for missing values, and with the nodes
+    that can receive replicas now.
+
+    Raises:
+        Unavailable: the cluster has enough nodes, but not all of them are up.
+    """
+    candidates = broker.alive_nodes()
+    known = {*broker.cluster_status().roles, *(node.id for node in broker.metadata.nodes())}
+    replicas = wanted_replicas or max(1, min(DEFAULT_REPLICAS, len(known)))
+    if len(candidates) < replicas <= len(known):
+        raise Unavailable(
+            f"{replicas} replicas need {replicas} live nodes, but only {len(candidates)} of "
+            f"{len(known)} are up: try again when the others are up, or ask for fewer replicas"
+        )
+    command = metadata_pb2.CreateTopic(
+        name=name,
+        partitions=partitions or 1,
+        replicas=replicas,
+        config=metadata_pb2.TopicConfig(**settings),
+        candidates=within_reach(candidates, broker.cluster_status().unreachable, replicas),
+    )
+    if broker.metadata.has_level(LEVEL_0_3):
+        command.target_replicas = wanted_replicas or DEFAULT_REPLICAS
+    return metadata_pb2.Command(create_topic=command)
