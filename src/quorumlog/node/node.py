@@ -310,10 +310,10 @@ class Node:
             # import takes as long as several heartbeats.
             await worker.run(lambda: import_module("quorumlog.http.gateway"))
             from quorumlog.http.gateway import Gateway
-            from quorumlog.node.own_clients import OwnClients
+            from quorumlog.http.own_node import OwnClients
 
             config = self.config
-            clients = OwnClients(self.address, config.listen, self._server.port, self.connector_for)
+            clients = OwnClients(self.address, self._server.services.methods, self.connector_for)
             return Gateway(
                 access.admit_to_api, clients, limits.connections, config.max_record_bytes
             )
