@@ -340,7 +340,7 @@ class GroupHost:
             spec = GroupSpec(members, state_machine, log_config)
             replica = await self._open_or_resync(group, spec, None)
             self._specs[group] = spec
-            if self._config.is_alone and len(replica.core.members.all_nodes) == 1:
+            if self._config.is_alone:
                 replica.campaign()
             return replica
 

@@ -334,7 +334,8 @@ class Replica:
         """Start an election, unless a vote is being saved: that election has only begun."""
         if self.failure is None and not self._closed and not self._driver.persister.is_saving:
             self._driver.update_delays()
-            self.core.campaign(self._clock.monotonic_s())
+            campaign = self.core.campaign_alone if self._config.is_alone else self.core.campaign
+            campaign(self._clock.monotonic_s())
             self._driver.schedule_drain()
 
     def expect_campaign(self, late_s: float = 0.0) -> None:

@@ -333,6 +333,13 @@ class RaftCore:
         if self._is_voter and self._may_vote(now):
             self._start_election(now, force=False)
 
+    def campaign_alone(self, now: float) -> None:
+        """Like :meth:`campaign`, on a node that has no peers. No other leader can rely on a promise
+        from before its restart. Does nothing if the group has other members."""
+        if len(self.members.all_nodes) == 1:
+            self._promised_until = float("-inf")
+            self.campaign(now)
+
     def expect_campaign(self, late_s: float = 0.0) -> None:
         """Another member of this new group calls :meth:`campaign`, up to ``late_s`` later than
         usual. If disks are slow, also wait until it could have created its log and saved its vote,

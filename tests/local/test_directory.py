@@ -48,7 +48,8 @@ def test_a_client_goes_on_after_a_signal_to_the_serving_processes(tmp_path, numb
         assert client.lock("l").try_acquire() is None
 
 
-def test_a_killed_node_is_replaced_without_a_new_interpreter(tmp_path):
+def test_a_killed_node_is_replaced_without_a_new_interpreter_or_an_election_timeout(tmp_path):
+    (tmp_path / "quorumlog.toml").write_text("election_timeout_ms = 60000")
     with quorumlog.connect(tmp_path) as client:
         client.table("t").put("k", b"1")
         killed = signature(tmp_path)

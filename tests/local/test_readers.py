@@ -96,7 +96,7 @@ def test_a_reader_alone_gives_out_no_offsets(path):
     with quorumlog.connect(path) as client:
         client.table("t").put("k", b"", ttl_s=0.5)
     with reader_of(path) as reader:
-        end = int(reader("client.offsets('t')[0][1]"))
+        end = int(reader("client.offsets('t')[0].end"))
         assert reader(f"len(client.fetch('t', 0, {end}, max_wait_s=1.5))") == "0"
 
 
