@@ -72,16 +72,17 @@ check: setup ## Lint, types, import contracts, generated code
 	$(BIN)/mypy
 	PYTHONPATH=src $(BIN)/lint-imports --no-cache
 	PYTHON="$(BIN)/python" bash tools/proto.sh --check
+	$(BIN)/python tools/blocking.py --check
 
 .PHONY: pages
-pages: setup ## Write the pages and docstrings that are generated from the code
+pages: setup ## Write the pages and the classes for threads, which are generated from the code
 	$(BIN)/python tools/command_line_page.py
 	$(BIN)/python tools/configuration_page.py
 	$(BIN)/python tools/metrics_page.py
 	$(BIN)/python tools/http_page.py
 	$(BIN)/python tools/permissions_page.py
 	$(BIN)/python tools/dashboard.py
-	$(BIN)/python tools/sync_docstrings.py
+	$(BIN)/python tools/blocking.py
 
 .PHONY: docs
 docs: pages ## Build the site of the documentation in site/, and install its generator first

@@ -42,6 +42,14 @@ def test_topics_and_status(client: Client, cluster: FakeCluster) -> None:
         client.describe_topic("t")
 
 
+def test_submit_many_returns_futures_for_threads(client: Client) -> None:
+    client.create_topic("t")
+    with client.producer("t") as producer:
+        (run,) = producer.submit_many([b"a", b"b"])
+        assert list(run.positions) == [0, 1]
+        assert run.acknowledged.result(10).last_offset == 1
+
+
 def test_produced_records_are_consumed(client: Client, cluster: FakeCluster) -> None:
     cluster.add_topic("t", 3)
     with client.producer("t") as producer:

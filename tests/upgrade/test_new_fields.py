@@ -77,8 +77,9 @@ def _methods(release=None) -> dict[str, MethodDescriptor]:
     """All methods of a release, or of this tree. It reads the generated code, because one process
     cannot import that of two releases."""
     root = (source_of(RELEASES[release]) if release else _SOURCE) / "quorumlog"
+    package = "protocol" if (root / "protocol").exists() else "api"
     files = {}
-    for path in [*root.glob("api/_pb/*_pb2.py"), *root.glob("tables/_pb/table_pb2.py")]:
+    for path in [*root.glob(f"{package}/_pb/*_pb2.py"), *root.glob("tables/_pb/table_pb2.py")]:
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Call) and getattr(node.func, "attr", "") == "AddSerializedFile":
                 file = FileDescriptorProto.FromString(ast.literal_eval(node.args[0]))

@@ -185,16 +185,18 @@ class SyncPermissions:
     def __init__(self, permissions: Permissions, background: BackgroundLoop) -> None:
         """Use ``client.permissions``."""
         self._permissions = permissions
-        self._run = background.run
+        self._background = background
 
     @property
     def unconfirmed_nodes(self) -> tuple[str, ...]:
         """The names of the nodes that have not confirmed the last change."""
         return self._permissions.unconfirmed_nodes
 
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
     def describe(self) -> PermissionsInfo:
         """Return whether permissions are on, and all rules and tokens, without secrets."""
-        return self._run(self._permissions.describe())
+        return self._background.run(self._permissions.describe())
 
     def decide(
         self, questions: Iterable[tuple[str, str]], *, principal: str | None = None
@@ -205,7 +207,7 @@ class SyncPermissions:
             questions: such as ``[("read", "topic:orders")]``.
             principal: ask what the rules allow this principal, even while permissions are off.
         """
-        return self._run(self._permissions.decide(questions, principal=principal))
+        return self._background.run(self._permissions.decide(questions, principal=principal))
 
     def create_token(
         self, name: str, principal: str | None = None, *, ttl_s: float | None = DEFAULT_TTL_S
@@ -216,15 +218,15 @@ class SyncPermissions:
             principal: by default ``name``. A principal can have several tokens.
             ttl_s: the token expires after this time, by default 90 days. None: never.
         """
-        return self._run(self._permissions.create_token(name, principal, ttl_s=ttl_s))
+        return self._background.run(self._permissions.create_token(name, principal, ttl_s=ttl_s))
 
     def revoke_token(self, name: str) -> None:
         """Delete a token, and end its open calls. Raises NotFound."""
-        self._run(self._permissions.revoke_token(name))
+        self._background.run(self._permissions.revoke_token(name))
 
     def add(self, *rules: Rule) -> None:
         """Add up to 100 rules together. Those that exist already are no error."""
-        self._run(self._permissions.add(*rules))
+        self._background.run(self._permissions.add(*rules))
 
     def remove(self, *rules: Rule) -> None:
         """Remove up to 100 rules together, and end the calls that needed them.
@@ -232,13 +234,13 @@ class SyncPermissions:
         Raises:
             NotFound: one of them does not exist. None was removed.
         """
-        self._run(self._permissions.remove(*rules))
+        self._background.run(self._permissions.remove(*rules))
 
     def set_subject_rules(self, *rules: SubjectRule) -> None:
         """Replace the rules that give certificates their principals. The first that matches counts.
         Without any, the principal is the common name.
         """
-        self._run(self._permissions.set_subject_rules(*rules))
+        self._background.run(self._permissions.set_subject_rules(*rules))
 
     def enable(self) -> None:
         """Turn permissions on. Then only what a rule allows is possible.
@@ -246,8 +248,8 @@ class SyncPermissions:
         Raises:
             UnsafeChange: there is no operator, or a node is down or cannot tell nodes from clients.
         """
-        self._run(self._permissions.enable())
+        self._background.run(self._permissions.enable())
 
     def disable(self) -> None:
         """Turn permissions off. Tokens and rules are kept."""
-        self._run(self._permissions.disable())
+        self._background.run(self._permissions.disable())

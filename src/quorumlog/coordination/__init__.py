@@ -4,14 +4,16 @@
 tables (``quorumlog.open_tables``). This package exports them for type annotations.
 """
 
+from quorumlog.coordination.blocking.coordinator import Coordinator
 from quorumlog.coordination.blocking.locks import Election, HeldLock, Leadership, Lease, Lock
-from quorumlog.coordination.blocking.table import Coordinator, Table, Watch
-from quorumlog.coordination.coordinator import AsyncCoordinator, AsyncTable
+from quorumlog.coordination.blocking.table import Table, Watch
+from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.elections import AsyncElection, AsyncLeadership
 from quorumlog.coordination.embedded import AsyncTables, Tables
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.locks import AsyncHeldLock, AsyncLock
 from quorumlog.coordination.models import Change, Committed, Entry, Holder, Listing
+from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import AsyncTransaction, Transaction
 from quorumlog.coordination.watches import AsyncWatch
 

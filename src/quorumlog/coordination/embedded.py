@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any, Final, Self, TypeVar
 
-from quorumlog.coordination.blocking.table import Coordinator
+from quorumlog.coordination.blocking.coordinator import Coordinator
 from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.embedded_log import EmbeddedTableLog
 from quorumlog.coordination.ports import TablePort

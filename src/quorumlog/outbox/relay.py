@@ -12,7 +12,7 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.coordination import arguments
-from quorumlog.coordination.coordinator import DEFAULT_TTL_S
+from quorumlog.coordination.locking import DEFAULT_TTL_S
 from quorumlog.errors import Closed, InvalidArgument, LockLost, QuorumlogError, WrongContext
 from quorumlog.outbox.database import Database, describe
 from quorumlog.outbox.outbox import Outbox

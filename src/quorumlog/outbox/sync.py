@@ -6,7 +6,7 @@ from typing import Self
 import sqlalchemy as sql
 
 from quorumlog.client.blocking.client import Client
-from quorumlog.coordination.coordinator import DEFAULT_TTL_S
+from quorumlog.coordination.locking import DEFAULT_TTL_S
 from quorumlog.errors import Closed, InvalidArgument
 from quorumlog.outbox.outbox import Outbox
 from quorumlog.outbox.relay import DEFAULT_DATABASE_TIMEOUT_S, DEFAULT_POLL_S, AsyncRelay

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.coordination import arguments
-from quorumlog.coordination.coordinator import AsyncTable
+from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import (
     ComparisonFailed,
     InvalidArgument,

@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from quorumlog.coordination.coordinator import AsyncTable
+from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import ComparisonFailed, InvalidArgument, QuorumlogError, RecordTooLarge
 from quorumlog.outbox.database import failure

@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.locks import AsyncHeldLock
+from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import (
     ComparisonFailed,
     LockLost,

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.locks import AsyncHeldLock
 from quorumlog.coordination.models import Change, Entry
+from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import Closed, ComparisonFailed, OutcomeUnknown, QuorumlogError
 

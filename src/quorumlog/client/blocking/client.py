@@ -27,7 +27,7 @@ from quorumlog.client.consuming.consumer import (
     DEFAULT_RETRY_TIMEOUT_S,
 )
 from quorumlog.client.groups.admin import Kind, SyncGroup
-from quorumlog.client.groups.consumer import Callback, GroupConsumer
+from quorumlog.client.groups.consumer import Callback
 from quorumlog.client.groups.joining import DEFAULT_TTL_S
 from quorumlog.client.groups.member import DEFAULT_AUTO_COMMIT_S, DEFAULT_REJOIN_S
 from quorumlog.client.metrics import ClientMetrics
@@ -45,7 +45,7 @@ from quorumlog.client.producing.deduplication import AppendedOnce
 from quorumlog.client.producing.producer import DEFAULT_BUFFER_BYTES, DEFAULT_DELIVERY_TIMEOUT_S
 from quorumlog.client.transport import Connector
 from quorumlog.codec import Codec
-from quorumlog.coordination.blocking.table import Coordinator
+from quorumlog.coordination.blocking.coordinator import Coordinator
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.net.tls.settings import Tls
 from quorumlog.permissions.answers import Decision, Identity
@@ -119,15 +119,35 @@ class Client(Coordinator):
         """
         self._background.close(self._client.close())
 
-    def whoami(self) -> Identity:
-        """Return the principal of this client. Raises Unauthenticated for an invalid token."""
-        return self._background.run(self._client.whoami())
+    def event_store(
+        self,
+        topic: str,
+        *,
+        types: "EventTypes | None" = None,
+        subject_keys: "SubjectKeys | PathArgument | None" = None,
+        fencing_token: int | None = None,
+    ) -> "EventStore":
+        """Return the event store in a topic. The topic is created with its first use, unless it
+        exists.
 
-    def can_i(self, operation: str, resource: str) -> Decision:
-        """Return whether this client may do ``operation``, such as ``read``, on ``resource``, such
-        as ``topic:orders``.
+        Args:
+            types: the classes of the events. None: events have plain data, such as dicts.
+            subject_keys: the keys of subjects, see :meth:`EventStore.forget`: the path of a SQLite
+                file, or another store for keys. Needs ``quorumlog[encryption]``. None: events
+                cannot have a subject.
+            fencing_token: token of the lock under which this store appends, deletes and truncates.
+                Once the topic has a newer token, these calls raise ``StaleFencingToken``.
         """
-        return self._background.run(self._client.can_i(operation, resource))
+        from quorumlog.client.blocking.topic_log import TopicLog
+        from quorumlog.client.topic_log import AsyncTopicLog
+        from quorumlog.eventstore.store import EventStore
+        from quorumlog.eventstore.subjects import opened_keys
+
+        log = TopicLog(AsyncTopicLog(self._client, topic, fencing_token), self._background)
+        open_at_follower = partial(log.open_reader, allow_follower=True)
+        return EventStore(log, types, opened_keys(subject_keys), open_at_follower)
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
 
     def create_topic(
         self,
@@ -373,6 +393,16 @@ class Client(Coordinator):
         """
         return self._background.run(self._client.transfer_leadership(topic, partition, target))
 
+    def whoami(self) -> Identity:
+        """Return the principal of this client. Raises Unauthenticated for an invalid token."""
+        return self._background.run(self._client.whoami())
+
+    def can_i(self, operation: str, resource: str) -> Decision:
+        """Return whether this client may do ``operation``, such as ``read``, on ``resource``, such
+        as ``topic:orders``.
+        """
+        return self._background.run(self._client.can_i(operation, resource))
+
     def producer(
         self,
         topic: str,
@@ -403,7 +433,7 @@ class Client(Coordinator):
         Raises:
             CodecUnavailable: the library for ``compression`` is not installed.
         """
-        producer = self._client.producer(
+        made = self._client.producer(
             topic,
             batch_bytes=batch_bytes,
             buffer_bytes=buffer_bytes,
@@ -414,7 +444,34 @@ class Client(Coordinator):
             topic_id=topic_id,
             codec=codec,
         )
-        return SyncProducer(producer, self._background)
+        return SyncProducer(made, self._background)
+
+    def append_at(
+        self,
+        topic: str,
+        partition: int,
+        offset: int,
+        records: Sequence[RecordLike],
+        *,
+        fencing_token: int | None = None,
+        topic_id: str | None = None,
+    ) -> RecordMetadata:
+        """Append ``records`` atomically, only if the partition ends at ``offset``.
+
+        The first record then gets ``offset``. So a decision that rests on all records before it is
+        still valid when it is appended.
+
+        Raises:
+            WrongExpectedOffset: the partition ends elsewhere; ``end`` says where.
+            StaleFencingToken, RecordTooLarge, InvalidArgument: nothing was appended.
+            TopicRecreated: ``offset`` belongs to a topic that was deleted and created again.
+            OutcomeUnknown: no answer within the time limit. The records may have been appended.
+        """
+        return self._background.run(
+            self._client.append_at(
+                topic, partition, offset, records, fencing_token=fencing_token, topic_id=topic_id
+            )
+        )
 
     def append_keyed(
         self,
@@ -553,34 +610,6 @@ class Client(Coordinator):
             )
         )
 
-    def event_store(
-        self,
-        topic: str,
-        *,
-        types: "EventTypes | None" = None,
-        subject_keys: "SubjectKeys | PathArgument | None" = None,
-        fencing_token: int | None = None,
-    ) -> "EventStore":
-        """Return the event store in a topic. The topic is created with its first use, unless it
-        exists.
-
-        Args:
-            types: the classes of the events. None: events have plain data, such as dicts.
-            subject_keys: the keys of subjects, see :meth:`EventStore.forget`: the path of a SQLite
-                file, or another store for keys. Needs ``quorumlog[encryption]``. None: events
-                cannot have a subject.
-            fencing_token: token of the lock under which this store appends, deletes and truncates.
-                Once the topic has a newer token, these calls raise ``StaleFencingToken``.
-        """
-        from quorumlog.client.blocking.topic_log import TopicLog
-        from quorumlog.client.topic_log import AsyncTopicLog
-        from quorumlog.eventstore.store import EventStore
-        from quorumlog.eventstore.subjects import opened_keys
-
-        log = TopicLog(AsyncTopicLog(self._client, topic, fencing_token), self._background)
-        open_at_follower = partial(log.open_reader, allow_follower=True)
-        return EventStore(log, types, opened_keys(subject_keys), open_at_follower)
-
     @overload
     def consumer(
         self,
@@ -651,9 +680,8 @@ class Client(Coordinator):
             group: share the partitions with the other consumers of this group, and commit
                 automatically. :meth:`group_consumer` has the further options of groups.
         """
-        # No overload has all arguments.
-        make: Any = self._client.consumer
-        consumer = make(
+        make: Any = self._client.consumer  # no overload has all arguments
+        made = make(
             topic,
             partitions=partitions,
             start=start,
@@ -668,9 +696,11 @@ class Client(Coordinator):
             codec=codec,
             group=group,
         )
-        if isinstance(consumer, GroupConsumer):
-            return SyncGroupConsumer(consumer, self._background)
-        return SyncConsumer(consumer, self._background)
+        from quorumlog.client.consuming.consumer import Consumer
+
+        if isinstance(made, Consumer):
+            return SyncConsumer(made, self._background)
+        return SyncGroupConsumer(made, self._background)
 
     def group_consumer(
         self,
@@ -706,7 +736,7 @@ class Client(Coordinator):
                 ``rejoin_s`` for the next member with this name.
             max_bytes, prefetch_bytes, retry_timeout_s, codec: as in :meth:`consumer`.
         """
-        consumer = self._client.group_consumer(
+        made = self._client.group_consumer(
             topics,
             group,
             start=start,
@@ -722,7 +752,7 @@ class Client(Coordinator):
             retry_timeout_s=retry_timeout_s,
             codec=codec,
         )
-        return SyncGroupConsumer(consumer, self._background)
+        return SyncGroupConsumer(made, self._background)
 
     def queue(
         self,
@@ -747,7 +777,7 @@ class Client(Coordinator):
                 is cut off. While it runs, it keeps them without a limit.
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
         """
-        queue = self._client.queue(
+        made = self._client.queue(
             topic,
             group,
             max_attempts=max_attempts,
@@ -756,11 +786,12 @@ class Client(Coordinator):
             ttl_s=ttl_s,
             codec=codec,
         )
-        return SyncQueue(queue, self._background)
+        return SyncQueue(made, self._background)
 
     def group(self, name: str) -> SyncGroup:
         """Return a consumer group or a queue, to describe, reset or delete it."""
-        return SyncGroup(self._client.group(name), self._background)
+        made = self._client.group(name)
+        return SyncGroup(made, self._background)
 
     def list_groups(self) -> dict[str, Kind]:
         """Return the names of all groups, each with its kind: ``consumer`` or ``queue``."""
@@ -784,21 +815,19 @@ class Client(Coordinator):
 
         The arguments are those of :meth:`consumer`. ``checkpoint`` names one in each topic.
         """
-        return SyncMultiTopicConsumer(
-            self._client.multi_topic_consumer(
-                topics,
-                start=start,
-                end=end,
-                follow=follow,
-                max_bytes=max_bytes,
-                prefetch_bytes=prefetch_bytes,
-                retry_timeout_s=retry_timeout_s,
-                checkpoint=checkpoint,
-                fencing_token=fencing_token,
-                codec=codec,
-            ),
-            self._background,
+        made = self._client.multi_topic_consumer(
+            topics,
+            start=start,
+            end=end,
+            follow=follow,
+            max_bytes=max_bytes,
+            prefetch_bytes=prefetch_bytes,
+            retry_timeout_s=retry_timeout_s,
+            checkpoint=checkpoint,
+            fencing_token=fencing_token,
+            codec=codec,
         )
+        return SyncMultiTopicConsumer(made, self._background)
 
     def fetch(
         self,
@@ -832,37 +861,15 @@ class Client(Coordinator):
             )
         )
 
-    def append_at(
-        self,
-        topic: str,
-        partition: int,
-        offset: int,
-        records: Sequence[RecordLike],
-        *,
-        fencing_token: int | None = None,
-        topic_id: str | None = None,
-    ) -> RecordMetadata:
-        """Append ``records`` atomically, only if the partition ends at ``offset``.
+    def offset(
+        self, topic: str, partition: int, start: Start, *, topic_id: str | None = None
+    ) -> int:
+        """Return the present offset of ``start`` in a partition."""
+        return self._background.run(self._client.offset(topic, partition, start, topic_id=topic_id))
 
-        The first record then gets ``offset``. So a decision that rests on all records before it is
-        still valid when it is appended.
-
-        Raises:
-            WrongExpectedOffset: the partition ends elsewhere; ``end`` says where.
-            StaleFencingToken, RecordTooLarge, InvalidArgument: nothing was appended.
-            TopicRecreated: ``offset`` belongs to a topic that was deleted and created again.
-            OutcomeUnknown: no answer within the time limit. The records may have been appended.
-        """
-        return self._background.run(
-            self._client.append_at(
-                topic,
-                partition,
-                offset,
-                records,
-                fencing_token=fencing_token,
-                topic_id=topic_id,
-            )
-        )
+    def offsets(self, topic: str) -> dict[int, OffsetRange]:
+        """Return the first offset and the end of each partition, as their leaders know them."""
+        return self._background.run(self._client.offsets(topic))
 
     def fence(self, topic: str, partition: int, token: int, *, topic_id: str | None = None) -> int:
         """Refuse all writes to a partition that have an older fencing token than ``token``.
@@ -935,13 +942,3 @@ class Client(Coordinator):
             UnknownTopic.
         """
         self._background.run(self._client.forget_checkpoint(topic, name))
-
-    def offset(
-        self, topic: str, partition: int, start: Start, *, topic_id: str | None = None
-    ) -> int:
-        """Return the present offset of ``start`` in a partition."""
-        return self._background.run(self._client.offset(topic, partition, start, topic_id=topic_id))
-
-    def offsets(self, topic: str) -> dict[int, OffsetRange]:
-        """Return the first offset and the end of each partition, as their leaders know them."""
-        return self._background.run(self._client.offsets(topic))

@@ -119,14 +119,6 @@ class SyncConsumer(SyncRecordSource[V]):
     def topic(self) -> str:
         return self._consumer.topic
 
-    @property
-    def topic_id(self) -> str:
-        return self._consumer.topic_id
-
-    @property
-    def partitions(self) -> tuple[int, ...]:
-        return self._consumer.partitions
-
     def __enter__(self) -> Self:
         self.open()
         return self
@@ -138,19 +130,6 @@ class SyncConsumer(SyncRecordSource[V]):
         traceback: TracebackType | None,
     ) -> None:
         self.close()
-
-    def open(self) -> None:
-        """Find the first offset of every partition and begin to read. Can be called again.
-
-        With the start ``latest``, the consumer returns the records that are appended after this
-        call.
-
-        Raises:
-            UnknownTopic, PartitionOutOfRange, OffsetOutOfRange, InvalidArgument.
-            TopicRecreated: the topic was deleted and created again, and the offsets in ``start`` or
-                the ``topic_id`` belong to the deleted one.
-        """
-        self._background.run(self._consumer.open())
 
     def commit(self, *, rewind: bool = False) -> dict[int, int]:
         """Set the checkpoint to the position of this consumer, after the last record that it
@@ -192,13 +171,38 @@ class SyncConsumer(SyncRecordSource[V]):
         for partition in self.partitions:
             self.seek(partition, "earliest")
 
-    def end_offsets(self) -> dict[int, int]:
-        """Return the current end of every partition: the offset that its next record will get."""
-        return self._background.run(self._consumer.end_offsets())
-
     def close(self) -> None:
         """Stop reading. Can be called again."""
         self._close(self._consumer.close())
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
+    def open(self) -> None:
+        """Find the first offset of every partition and begin to read. Can be called again.
+
+        With the start ``latest``, the consumer returns the records that are appended after this
+        call.
+
+        Raises:
+            UnknownTopic, PartitionOutOfRange, OffsetOutOfRange, InvalidArgument.
+            TopicRecreated: the topic was deleted and created again, and the offsets in ``start`` or
+                the ``topic_id`` belong to the deleted one.
+        """
+        self._background.run(self._consumer.open())
+
+    @property
+    def topic_id(self) -> str:
+        """The id of the topic. Store it together with positions. Empty before :meth:`open`."""
+        return self._consumer.topic_id
+
+    @property
+    def partitions(self) -> tuple[int, ...]:
+        """The partitions that this consumer reads, sorted. Empty before :meth:`open`."""
+        return self._consumer.partitions
+
+    def end_offsets(self) -> dict[int, int]:
+        """Return the current end of every partition: the offset that its next record will get."""
+        return self._background.run(self._consumer.end_offsets())
 
 
 class SyncMultiTopicConsumer(SyncRecordSource[V]):
@@ -208,11 +212,6 @@ class SyncMultiTopicConsumer(SyncRecordSource[V]):
     def __init__(self, consumer: MultiTopicConsumer[V], background: BackgroundLoop) -> None:
         super().__init__(consumer, background)
         self._consumer = consumer
-
-    @property
-    def partitions(self) -> dict[str, tuple[int, ...]]:
-        """The partitions that this consumer reads, by topic."""
-        return self._consumer.partitions
 
     def __enter__(self) -> Self:
         self.open()
@@ -225,10 +224,6 @@ class SyncMultiTopicConsumer(SyncRecordSource[V]):
         traceback: TracebackType | None,
     ) -> None:
         self.close()
-
-    def open(self) -> None:
-        """Find the first offset of every partition and begin to read, as ``Consumer.open`` does."""
-        self._background.run(self._consumer.open())
 
     def commit(self, *, rewind: bool = False) -> dict[str, dict[int, int]]:
         """Set the checkpoint of every topic to the position of this consumer, as
@@ -257,3 +252,14 @@ class SyncMultiTopicConsumer(SyncRecordSource[V]):
     def close(self) -> None:
         """Stop reading. Can be called again."""
         self._close(self._consumer.close())
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
+    @property
+    def partitions(self) -> dict[str, tuple[int, ...]]:
+        """The partitions that this consumer reads, by topic. Empty before :meth:`open`."""
+        return self._consumer.partitions
+
+    def open(self) -> None:
+        """Find the first offset of every partition and begin to read, as ``Consumer.open`` does."""
+        self._background.run(self._consumer.open())

@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any, Generic, Self
 
 from quorumlog.client.arguments import checks_arguments
@@ -61,6 +62,7 @@ class SyncGroupConsumer(Generic[V]):
                 "a callback must be a function without `async`: use `AsyncClient`"
             )
         self.group = consumer.group
+        self._consumer = consumer
         self._member = consumer.member
         self._callbacks = consumer.callbacks
         self._background = background
@@ -76,14 +78,6 @@ class SyncGroupConsumer(Generic[V]):
             self.close()
         else:
             self._close(has_finished=False)
-
-    def open(self) -> None:
-        """Join the group. Partitions are assigned while the program iterates. Can be called again.
-
-        Raises:
-            UnknownTopic, InvalidArgument.
-        """
-        self._background.run(self._member.open())
 
     def close(self) -> None:
         """Call ``on_revoked``, commit if commits are automatic, and leave the group. Can be called
@@ -106,11 +100,6 @@ class SyncGroupConsumer(Generic[V]):
     def _close(self, *, has_finished: bool) -> None:
         with suppress(Closed):
             self._background.run(self._member.close(has_finished=has_finished))
-
-    @property
-    def assignment(self) -> list[TopicPartition]:
-        """The partitions that this consumer reads now, sorted."""
-        return self._member.assignment
 
     def __iter__(self) -> Iterator[ConsumedRecord[V]]:
         return self
@@ -180,13 +169,34 @@ class SyncGroupConsumer(Generic[V]):
     def _call(self, rebalance: Rebalance) -> None:
         callables.ran(f"on_{rebalance.kind}", self._callbacks.call(rebalance))
 
+    def transaction(self) -> SyncGroupTransaction:
+        """Begin outputs that are committed together with the positions. Needs
+        ``auto_commit_s=None``.
+        """
+        return SyncGroupTransaction(self._member, self._background)
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
+    def open(self) -> None:
+        """Join the group. Partitions are assigned while the program iterates. Can be called again.
+
+        Raises:
+            UnknownTopic, InvalidArgument.
+        """
+        self._background.run(self._consumer.open())
+
+    @property
+    def assignment(self) -> list[TopicPartition]:
+        """The partitions that this consumer reads now, sorted."""
+        return self._consumer.assignment
+
     def position(self, topic: str, partition: int) -> int:
         """Return the offset from which this consumer continues in one of its partitions."""
-        return self._background.call(self._member.position, TopicPartition(topic, partition))
+        return self._background.call(partial(self._consumer.position, topic, partition))
 
     def seek(self, topic: str, partition: int, start: Start) -> None:
         """Continue from ``start`` in one of this consumer's partitions."""
-        self._background.run(self._member.seek(TopicPartition(topic, partition), start))
+        self._background.run(self._consumer.seek(topic, partition, start))
 
     def commit(self) -> dict[TopicPartition, int]:
         """Store the positions after the records that were returned. Returns those that changed.
@@ -197,10 +207,4 @@ class SyncGroupConsumer(Generic[V]):
             AssignmentLost: other members may have the partitions. Nothing was stored.
             OutcomeUnknown: no answer within the time limit.
         """
-        return self._background.run(self._member.commit())
-
-    def transaction(self) -> SyncGroupTransaction:
-        """Begin outputs that are committed together with the positions. Needs
-        ``auto_commit_s=None``.
-        """
-        return SyncGroupTransaction(self._member, self._background)
+        return self._background.run(self._consumer.commit())

@@ -4,16 +4,31 @@ import asyncio
 import concurrent.futures
 import contextlib
 import itertools
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from types import TracebackType
-from typing import Generic
+from typing import Generic, TypeVar
 
-from quorumlog.client.models import RecordMetadata, SendSummary
+from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
 from quorumlog.client.producing.encoding import ValueItem, iterate
 from quorumlog.client.producing.producer import SUBMIT_RECORDS, BulkSend, Producer
 from quorumlog.errors import Closed
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.types import RecordLike, V
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class SyncSubmittedRun:
+    """A chunk: records of one ``submit_many`` call that are acknowledged or fail together.
+
+    ``positions`` are their positions in the call. ``acknowledged`` ends with their offsets, or with
+    the error.
+    """
+
+    positions: Sequence[int]
+    acknowledged: "concurrent.futures.Future[RunMetadata]"
 
 
 class SyncProducer(Generic[V]):
@@ -45,27 +60,6 @@ class SyncProducer(Generic[V]):
         else:
             self.abort()
 
-    def send(
-        self,
-        value: V | None,
-        *,
-        key: bytes | None = None,
-        headers: Mapping[str, bytes] | None = None,
-        partition: int | None = None,
-    ) -> RecordMetadata:
-        """Append one record and wait until it is committed.
-
-        If the call is cancelled, the record is still sent.
-
-        Raises:
-            RecordTooLarge, InvalidArgument, UnknownTopic, PartitionOutOfRange: nothing was sent.
-            Unavailable: not delivered in time. The record is not in the log.
-            OutcomeUnknown: not acknowledged in time. The record may be in the log.
-        """
-        return self._background.run(
-            self._producer.send(value, key=key, headers=headers, partition=partition)
-        )
-
     def submit(
         self,
         value: V | None,
@@ -77,16 +71,28 @@ class SyncProducer(Generic[V]):
         """Queue one record, waiting for space in the buffer. Returns a future with its
         acknowledgement. For many records, :meth:`send_many` is much faster."""
 
-        acknowledged: concurrent.futures.Future[RecordMetadata] = concurrent.futures.Future()
+        async def queue() -> "concurrent.futures.Future[RecordMetadata]":
+            submitting = self._producer.submit(value, key=key, headers=headers, partition=partition)
+            return _for_threads(await submitting)
 
-        async def queue() -> None:
-            future = await self._producer.submit(
-                value, key=key, headers=headers, partition=partition
-            )
-            future.add_done_callback(lambda done: _copy(done, acknowledged))
+        return self._background.run(queue())
 
-        self._background.run(queue())
-        return acknowledged
+    def submit_many(
+        self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None
+    ) -> list[SyncSubmittedRun]:
+        """Queue many records (values, ``(key, value)`` or ``RecordData``). Returns one future for
+        each chunk of them.
+
+        This waits for space in the buffer, but not for acknowledgements. If a record is invalid,
+        for example too large, none is queued. All of ``records`` is encoded at once, so pass at
+        most some MiB per call.
+        """
+
+        async def queue() -> list[SyncSubmittedRun]:
+            runs = await self._producer.submit_many(records, partition=partition)
+            return [SyncSubmittedRun(run.positions, _for_threads(run.acknowledged)) for run in runs]
+
+        return self._background.run(queue())
 
     def send_many(
         self, records: Iterable[RecordLike | ValueItem[V]], *, partition: int | None = None
@@ -103,6 +109,39 @@ class SyncProducer(Generic[V]):
             self._background.run(bulk.add(some))
         return self._background.run(bulk.finish())
 
+    def abort(self) -> None:
+        """Fail all unacknowledged records without waiting, and accept no further ones. Does nothing
+        if the client is closed."""
+
+        async def give_up() -> None:
+            self._producer.abort()
+
+        with contextlib.suppress(Closed):
+            self._background.run(give_up())
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
+    def send(
+        self,
+        value: V | None,
+        *,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
+        partition: int | None = None,
+    ) -> RecordMetadata:
+        """Append one record and wait until it is committed.
+
+        If the call is cancelled, the record is still sent.
+
+        Raises:
+            RecordTooLarge, InvalidArgument, UnknownTopic, PartitionOutOfRange: nothing was sent.
+            Unavailable: not delivered in time. The record is not in the log.
+            OutcomeUnknown: not acknowledged in time. The record may be in the log.
+        """
+        return self._background.run(
+            self._producer.send(value, key=key, headers=headers, partition=partition)
+        )
+
     def flush(self) -> None:
         """Wait until every record that was sent is acknowledged or has failed.
 
@@ -117,21 +156,14 @@ class SyncProducer(Generic[V]):
         """
         self._background.run(self._producer.close())
 
-    def abort(self) -> None:
-        """Fail all unacknowledged records without waiting, and accept no further ones. Does nothing
-        if the client is closed."""
 
-        async def give_up() -> None:
-            self._producer.abort()
-
-        with contextlib.suppress(Closed):
-            self._background.run(give_up())
+def _for_threads(source: "asyncio.Future[T]") -> "concurrent.futures.Future[T]":
+    target: concurrent.futures.Future[T] = concurrent.futures.Future()
+    source.add_done_callback(lambda done: _copy(done, target))
+    return target
 
 
-def _copy(
-    source: "asyncio.Future[RecordMetadata]",
-    target: "concurrent.futures.Future[RecordMetadata]",
-) -> None:
+def _copy(source: "asyncio.Future[T]", target: "concurrent.futures.Future[T]") -> None:
     if not target.set_running_or_notify_cancel():
         return
     error = source.exception()

@@ -73,14 +73,6 @@ class SyncQueue(Generic[V]):
     def __exit__(self, *error: object) -> None:
         self.close()
 
-    def open(self) -> None:
-        """Join the group, and create its dead-letter topic unless it exists. Can be called again.
-
-        Raises:
-            UnknownTopic, InvalidArgument.
-        """
-        self._background.run(self._queue.open())
-
     def close(self) -> None:
         """Send all outcomes, and leave the group. Jobs that are not settled are delivered again,
         and this attempt counts. Can be called again.
@@ -156,6 +148,16 @@ class SyncQueue(Generic[V]):
             concurrency, retry_delay_s, max_retry_delay_s, None, grace_s, log_messages
         )
         work_in_threads(self, handler, options, stop)
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
+    def open(self) -> None:
+        """Join the group, and create its dead-letter topic unless it exists. Can be called again.
+
+        Raises:
+            UnknownTopic, InvalidArgument.
+        """
+        self._background.run(self._queue.open())
 
 
 def work_in_threads(

@@ -26,6 +26,18 @@ class TopicLog:
         self._log = log
         self._background = background
 
+    def open_reader(
+        self, start: Start, key: bytes | None = None, *, allow_follower: bool = False
+    ) -> "SyncTopicReader":
+        """With ``allow_follower`` too, the leader is asked for the start and the end: only it knows
+        all that is committed.
+        """
+        opening = self._log.open_reader(start, key, allow_follower=allow_follower)
+        reader = self._background.run(opening)
+        return SyncTopicReader(reader, self._background)
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
     def append_keyed(
         self, records: Sequence[RecordData], *, expected: ExpectedVersions | None = None
     ) -> Appended:
@@ -40,6 +52,7 @@ class TopicLog:
         return self._background.run(self._log.version_at(key, offset))
 
     def newest(self, key: bytes) -> VersionedRecord | None:
+        """The newest record of ``key``."""
         return self._background.run(self._log.newest(key))
 
     def list_keys(self, prefix: bytes = b"") -> Iterator[bytes]:
@@ -50,13 +63,6 @@ class TopicLog:
 
     def offset_for_time(self, timestamp_ms: int) -> Offset:
         return self._background.run(self._log.offset_for_time(timestamp_ms))
-
-    def open_reader(
-        self, start: Start, key: bytes | None = None, *, allow_follower: bool = False
-    ) -> "SyncTopicReader":
-        opening = self._log.open_reader(start, key, allow_follower=allow_follower)
-        reader = self._background.run(opening)
-        return SyncTopicReader(reader, self._background)
 
     def close(self) -> None:
         """End the readers. The client remains open."""

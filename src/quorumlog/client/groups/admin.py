@@ -25,7 +25,7 @@ from quorumlog.client.groups.models import (
 from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.coordination import arguments
-from quorumlog.coordination.coordinator import AsyncTable
+from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import (
     ComparisonFailed,
     InvalidArgument,
@@ -362,6 +362,8 @@ class SyncGroup:
         self.name = group.name
         self._group = group
         self._background = background
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
 
     def describe(self) -> GroupInfo:
         """Return the members, and the position and the lag in each partition."""

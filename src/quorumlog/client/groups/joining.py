@@ -17,8 +17,8 @@ from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.client.tables import ClusterTable, TableCalls
 from quorumlog.coordination import arguments
-from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.leases import AsyncLease
+from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import (
     AssignmentLost,

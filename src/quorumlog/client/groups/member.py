@@ -27,9 +27,9 @@ from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.codec import Codec
-from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.leases import AsyncLease
 from quorumlog.coordination.models import Change, Entry
+from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.coordination.watches import AsyncWatch
 from quorumlog.errors import (

@@ -23,7 +23,7 @@ from quorumlog.client.groups.worker import (
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.codec import Codec
 from quorumlog.coordination import arguments
-from quorumlog.coordination.coordinator import AsyncTable
+from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import (
     Closed,
     ComparisonFailed,

@@ -4,8 +4,8 @@ from collections.abc import Container, Iterator
 from typing import Final, Self
 
 from quorumlog.client.groups.models import GroupMember
-from quorumlog.coordination.coordinator import AsyncTable
 from quorumlog.coordination.models import Entry
+from quorumlog.coordination.table import AsyncTable
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Member, Owner, Source
 from quorumlog.protocol.group_progress import Progress

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from quorumlog.client.producing.encoding import encode_within_limit
 from quorumlog.client.tables import ClusterTable, TableCalls
 from quorumlog.coordination import arguments
-from quorumlog.coordination.coordinator import AsyncTable
+from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import ComparisonFailed, InvalidArgument, NotFound, RecordTooLarge
 from quorumlog.log.records import encode_record, record_data
 from quorumlog.protocol.doubt import Doubt

@@ -119,6 +119,12 @@ class HeldLock(_Held[AsyncHeldLock]):
 class Leadership(_Held[AsyncLeadership]):
     """As :class:`AsyncLeadership`, for a ``with`` statement. ``lost`` is a ``threading.Event``."""
 
+    def resign(self) -> None:
+        """Hand the leadership to the next candidate. Can be called again."""
+        self.revoke()
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
     def announce(self, value: str) -> None:
         """Replace the value that observers see, up to 4,096 bytes.
 
@@ -126,10 +132,6 @@ class Leadership(_Held[AsyncLeadership]):
             LockLost: this program no longer leads.
         """
         self._background.run(self._lease.announce(value))
-
-    def resign(self) -> None:
-        """Hand the leadership to the next candidate. Can be called again."""
-        self.revoke()
 
 
 class Lock:
@@ -142,30 +144,12 @@ class Lock:
         self._background = background
         self._entered: dict[int, HeldLock] = {}
 
-    def acquire(self) -> HeldLock:
-        """Wait for the lock, in the order of arrival. The program must release it.
-
-        Raises:
-            LockBusy: the ``timeout_s`` of the lock has passed.
-            Unavailable, OutcomeUnknown: the table had no leader within the time limit of the
-                client.
-        """
-        return kept(HeldLock, self._background, self._lock.acquire)
-
     def try_acquire(self) -> HeldLock | None:
         """Acquire the lock if that needs no waiting. Otherwise return None."""
         try:
             return self.acquire_within(0)
         except LockBusy:
             return None
-
-    def acquire_within(self, timeout_s: float | None) -> HeldLock:
-        """As ``acquire``, with another time limit than that of the lock."""
-        return kept(HeldLock, self._background, partial(self._lock.acquire_within, timeout_s))
-
-    def holders(self) -> list[Holder]:
-        """Return the present holders, the oldest first, and at most 1,000."""
-        return self._background.run(self._lock.holders())
 
     def __enter__(self) -> HeldLock:
         if threading.get_ident() in self._entered:
@@ -176,6 +160,26 @@ class Lock:
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
         exiting(self._entered, threading.get_ident(), self.name).__exit__(kind, *error)
 
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
+    def acquire(self) -> HeldLock:
+        """Wait for the lock, in the order of arrival. The program must release it.
+
+        Raises:
+            LockBusy: the ``timeout_s`` of the lock has passed.
+            Unavailable, OutcomeUnknown: the table had no leader within the time limit of the
+                client.
+        """
+        return kept(HeldLock, self._background, self._lock.acquire)
+
+    def acquire_within(self, timeout_s: float | None) -> HeldLock:
+        """As ``acquire``, with another time limit than that of the lock."""
+        return kept(HeldLock, self._background, partial(self._lock.acquire_within, timeout_s))
+
+    def holders(self) -> list[Holder]:
+        """Return the present holders, the oldest first, and at most 1,000."""
+        return self._background.run(self._lock.holders())
+
 
 class Election:
     """As :class:`AsyncElection`, for programs without asyncio."""
@@ -185,21 +189,6 @@ class Election:
         self.name = election.name
         self._election = election
         self._background = background
-
-    def campaign(self, value: str = "", *, timeout_s: float | None = None) -> Leadership:
-        """Wait until this program leads. Use the result in a ``with`` statement.
-
-        Args:
-            value: what observers see, for example an address. Up to 4,096 bytes.
-            timeout_s: raise ``LockBusy`` after this time. None: wait without a limit.
-        """
-        campaign = partial(self._election.campaign, value, timeout_s=timeout_s)
-        return kept(Leadership, self._background, campaign)
-
-    def campaign_until_elected(self, value: str = "") -> Leadership:
-        """Like ``campaign``, but also wait while the cluster is down."""
-        campaign = partial(self._election.campaign_until_elected, value)
-        return kept(Leadership, self._background, campaign)
 
     def run(self, work: Callable[[Leadership], T], value: str = "") -> T:
         """Run ``work`` only while this program leads. Resign when it ends, and return its result.
@@ -218,10 +207,6 @@ class Election:
                 if error.lease != leadership.token:
                     raise
 
-    def leader(self) -> Holder | None:
-        """Return the present leader, or None."""
-        return self._background.run(self._election.leader())
-
     def observe(self) -> Iterator[Holder | None]:
         """Yield the present leader, and again when the leader or its value has changed. None: there
         is no leader. An observer that is slow gets only the newest state.
@@ -233,3 +218,28 @@ class Election:
 
         while True:
             yield self._background.run(following())
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
+
+    def campaign(self, value: str = "", *, timeout_s: float | None = None) -> Leadership:
+        """Wait until this program leads. Use the result in a ``with`` statement.
+
+        Args:
+            value: what observers see, for example an address. Up to 4,096 bytes.
+            timeout_s: raise ``LockBusy`` after this time. None: wait without a limit.
+        """
+        return kept(
+            Leadership,
+            self._background,
+            partial(self._election.campaign, value, timeout_s=timeout_s),
+        )
+
+    def campaign_until_elected(self, value: str = "") -> Leadership:
+        """Like ``campaign``, but also wait while the cluster is down."""
+        return kept(
+            Leadership, self._background, partial(self._election.campaign_until_elected, value)
+        )
+
+    def leader(self) -> Holder | None:
+        """Return the present leader, or None."""
+        return self._background.run(self._election.leader())

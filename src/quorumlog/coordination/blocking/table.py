@@ -3,22 +3,17 @@
 Each method runs that of the class for asyncio in the event loop of a background thread.
 """
 
-from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Generic, Self
 
-from quorumlog.codec import Codec
 from quorumlog.coordination.arguments import HasId
-from quorumlog.coordination.blocking.locks import Election, Lease, Lock, kept
-from quorumlog.coordination.coordinator import (
-    DEFAULT_TTL_S,
-    AsyncCoordinator,
-    AsyncLocks,
-    AsyncTable,
-)
+from quorumlog.coordination.blocking.locking import Locks
+from quorumlog.coordination.blocking.locks import Lease, kept
+from quorumlog.coordination.locking import DEFAULT_TTL_S, AsyncLocks
 from quorumlog.coordination.models import Change, Entry, Listing, V
+from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import Transaction
 from quorumlog.coordination.watches import HOLD_S, AsyncWatch
 from quorumlog.runtime.background_loop import BackgroundLoop
@@ -79,58 +74,6 @@ class Watch(Generic[V]):
         self._changes.extend(changes)
 
 
-class Locks(ABC):
-    """The locks and elections of one table."""
-
-    _background: BackgroundLoop
-
-    @abstractmethod
-    def _async_locks(self) -> AsyncLocks: ...
-
-    def lock(
-        self,
-        name: str,
-        *,
-        ttl_s: float = DEFAULT_TTL_S,
-        timeout_s: float | None = None,
-        shared: bool = False,
-        value: str = "",
-    ) -> Lock:
-        """Return a lock, for ``with``. Waiters get it in the order of their arrival.
-
-        Args:
-            ttl_s: the lock is released this long after its holder has stopped renewing it.
-            timeout_s: raise ``LockBusy`` after waiting this long. None: wait without a limit.
-            shared: hold it as a reader, together with other readers.
-            value: what ``holders`` shows for this holder, up to 4,096 bytes.
-        """
-        locks = self._async_locks()
-        lock = locks.lock(name, ttl_s=ttl_s, timeout_s=timeout_s, shared=shared, value=value)
-        return Lock(lock, self._background)
-
-    def semaphore(
-        self,
-        name: str,
-        permits: int,
-        *,
-        ttl_s: float = DEFAULT_TTL_S,
-        timeout_s: float | None = None,
-        value: str = "",
-    ) -> Lock:
-        """Return a lock with up to ``permits`` holders. Other arguments are as in ``lock``."""
-        locks = self._async_locks()
-        lock = locks.semaphore(name, permits, ttl_s=ttl_s, timeout_s=timeout_s, value=value)
-        return Lock(lock, self._background)
-
-    def election(self, name: str, *, ttl_s: float = DEFAULT_TTL_S) -> Election:
-        """Return an election.
-
-        Args:
-            ttl_s: the next candidate leads this long after the leader has stopped renewing.
-        """
-        return Election(self._async_locks().election(name, ttl_s=ttl_s), self._background)
-
-
 class Table(Locks, Generic[V]):
     """As :class:`AsyncTable`, for programs without asyncio. Several threads can share it."""
 
@@ -144,6 +87,16 @@ class Table(Locks, Generic[V]):
 
     def _async_locks(self) -> AsyncLocks:
         return self._table
+
+    def transaction(self, *, fencing_token: int | None = None) -> Transaction[V]:
+        """Begin a transaction: conditions on this table, and writes to any tables and topics.
+
+        Args:
+            fencing_token: as in ``put``, for all keys that it changes in this table.
+        """
+        return Transaction(self.port, self.values, fencing_token, self._background)
+
+    # tools/blocking.py writes the rest of this class: run `make pages`.
 
     def get(self, key: str, *, local: bool = False) -> Entry[V] | None:
         """Return the entry of ``key``, or None.
@@ -184,8 +137,8 @@ class Table(Locks, Generic[V]):
         Args:
             start_revision: the first revision to return. None: the next one.
         """
-        watch = self._table.watch(prefix, key=key, start_revision=start_revision)
-        return Watch(watch, self._background)
+        made = self._table.watch(prefix, key=key, start_revision=start_revision)
+        return Watch(made, self._background)
 
     def put(
         self,
@@ -232,14 +185,6 @@ class Table(Locks, Generic[V]):
             self._table.delete(key, if_revision=if_revision, fencing_token=fencing_token)
         )
 
-    def transaction(self, *, fencing_token: int | None = None) -> Transaction[V]:
-        """Begin a transaction: conditions on this table, and writes to any tables and topics.
-
-        Args:
-            fencing_token: as in ``put``, for all keys that it changes in this table.
-        """
-        return Transaction(self.port, self.values, fencing_token, self._background)
-
     def lease(self, ttl_s: float = DEFAULT_TTL_S) -> Lease:
         """Create a lease, which is renewed in the background. Its keys are deleted when it ends.
 
@@ -254,19 +199,3 @@ class Table(Locks, Generic[V]):
         Its holder notices that at the next renewal. Until then, only the fencing token stops it.
         """
         return self._background.run(self._table.revoke(lease))
-
-
-class Coordinator(Locks):
-    """What ``Client`` and embedded tables have in common. Their locks and elections are in the
-    table ``quorumlog-locks``."""
-
-    @abstractmethod
-    def _async_locks(self) -> AsyncCoordinator: ...
-
-    def table(self, name: str, *, codec: Codec[V] | None = None) -> Table[V]:
-        """Return a table. Its first write or watch creates it, unless it exists.
-
-        Args:
-            codec: encodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
-        """
-        return Table(self._async_locks().table(name, codec=codec), self._background)

@@ -1,0 +1,202 @@
+"""A table, for programs with asyncio."""
+
+import uuid
+from collections.abc import AsyncGenerator, Iterable
+from typing import Generic
+
+from quorumlog.codec import Codec
+from quorumlog.coordination import arguments
+from quorumlog.coordination.arguments import HasId, Values
+from quorumlog.coordination.leases import AsyncLease, Granting, granted
+from quorumlog.coordination.locking import DEFAULT_TTL_S, AsyncLocks
+from quorumlog.coordination.models import Change, Entry, Listing, V
+from quorumlog.coordination.ports import TablePort
+from quorumlog.coordination.transactions import AsyncTransaction
+from quorumlog.coordination.watches import AsyncWatch
+from quorumlog.errors import ComparisonFailed, InvalidArgument, InvariantViolation
+from quorumlog.protocol import table_limits as limits
+from quorumlog.protocol._pb import table_pb2 as pb
+
+
+class AsyncTable(AsyncLocks, Generic[V]):
+    """Keys with values. Each change has a revision, which is greater than all before it.
+
+    Reads are linearizable. The object belongs to the table that it has used first: if that is
+    deleted, its calls raise ``UnknownTopic`` or ``TopicRecreated``.
+    """
+
+    def __init__(self, port: TablePort, codec: Codec[V] | None) -> None:
+        """Use ``client.table``."""
+        self.name = port.name
+        self.port = port
+        self.values = Values(port.name, codec)
+
+    def _port_of_locks(self) -> TablePort:
+        return self.port
+
+    async def get(self, key: str, *, local: bool = False) -> Entry[V] | None:
+        """Return the entry of ``key``, or None.
+
+        Args:
+            local: let any replica answer, also without a majority. The entry may be out of date.
+        """
+        found = await self.port.get(arguments.checked_key(key), arguments.flag("local", local))
+        return None if found is None else self.values.entry(found)
+
+    async def get_many(self, keys: Iterable[str], *, local: bool = False) -> dict[str, Entry[V]]:
+        """Return the entries of up to 1,000 keys, at one revision. Missing keys are left out."""
+        if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
+            raise InvalidArgument(f"keys must be a list of str, not {type(keys).__name__}")
+        wanted = dict.fromkeys(map(arguments.checked_key, keys))
+        limits.check_count(len(wanted), "keys in one read")
+        response = await self.port.get_many(
+            pb.GetRequest(keys=wanted, local=arguments.flag("local", local))
+        )
+        found = {message.key: message for message in response.entries}
+        return {key: self.values.entry(found[key]) for key in wanted if key in found}
+
+    async def list(
+        self, prefix: str = "", *, after: str = "", limit: int | None = None, local: bool = False
+    ) -> Listing[V]:
+        """Return the entries whose keys begin with ``prefix``, sorted by key.
+
+        Up to 10,000 entries and 4 MiB are read at one revision. The rest of a longer list may be
+        newer than its ``revision``.
+
+        Args:
+            after: return only the keys after this one.
+            limit: return at most this number of entries.
+            local: as in ``get``.
+        """
+        request = pb.ListRequest(
+            prefix=arguments.text("prefix", prefix),
+            after=arguments.text("after", after),
+            local=arguments.flag("local", local),
+        )
+        remaining = limits.MAX_TOKEN if limit is None else arguments.number("limit", limit)
+        entries: list[Entry[V]] = []
+        revisions = []
+        while remaining:
+            request.limit = min(remaining, (1 << 32) - 1)
+            response = await self.port.list(request)
+            revisions.append(response.revision)
+            entries.extend(map(self.values.entry, response.entries))
+            if not response.has_more:
+                break
+            remaining -= len(response.entries)
+            request.after = entries[-1].key
+        return Listing(entries, min(revisions))
+
+    async def history(self, key: str) -> AsyncGenerator[Change[V], None]:
+        """Return the changes of ``key``, newest first, as far as compaction has kept them."""
+        request = pb.HistoryRequest(key=arguments.checked_key(key))
+        while True:
+            response = await self.port.history(request)
+            for event in response.events:
+                yield self.values.change(event)
+            if not response.cursor:
+                return
+            request.cursor = response.cursor
+
+    def watch(
+        self, prefix: str = "", *, key: str | None = None, start_revision: int | None = None
+    ) -> AsyncWatch[V]:
+        """Return the changes of the keys that begin with ``prefix``, or of one ``key``.
+
+        Args:
+            start_revision: the first revision to return. None: the next one.
+        """
+        if prefix and key is not None:
+            raise InvalidArgument("a watch must have a prefix or a key, not both")
+        request = pb.WatchRequest(prefix=arguments.text("prefix", prefix))
+        if key is not None:
+            request.prefix, request.exact = arguments.checked_key(key), True
+        if start_revision is not None:
+            request.start_revision = max(arguments.number("start_revision", start_revision, 0), 1)
+        return AsyncWatch(self.port, self.values, request)
+
+    async def put(
+        self,
+        key: str,
+        value: V,
+        *,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+        ttl_s: float | None = None,
+        lease: HasId | int | None = None,
+        fencing_token: int | None = None,
+    ) -> int:
+        """Set ``key``, and return its new revision. An earlier time to live or lease is dropped.
+
+        Args:
+            if_revision: only if the key is at this revision. 0: only if it does not exist.
+            if_absent: only if the key does not exist.
+            ttl_s: delete the key after this time.
+            lease: delete the key when this lease of the table ends.
+            fencing_token: only if the key was not written with a newer token.
+
+        Raises:
+            ComparisonFailed, StaleFencingToken, LeaseEnded, TableFull, InvalidArgument: nothing
+                was changed.
+            OutcomeUnknown: no answer within the time limit. The key may have been set.
+        """
+        transaction = self.transaction(fencing_token=fencing_token)
+        if if_revision is not None:
+            transaction.if_revision(key, if_revision)
+        if arguments.flag("if_absent", if_absent):
+            transaction.if_absent(key)
+        return (await transaction.put(key, value, ttl_s=ttl_s, lease=lease).commit()).revision
+
+    async def delete(
+        self, key: str, *, if_revision: int | None = None, fencing_token: int | None = None
+    ) -> bool:
+        """Delete ``key``, and return whether it existed. Arguments and errors are as in ``put``."""
+        if if_revision is not None:
+            transaction = self.transaction(fencing_token=fencing_token).delete(key)
+            await transaction.if_revision(key, if_revision).commit()
+            return bool(if_revision)
+        if fencing_token is None:
+            return bool((await self.transaction().delete(key).commit()).revision)
+        # A new token is stored also if the key is absent, so the revision does not tell.
+        exists = True
+        while True:
+            transaction = self.transaction(fencing_token=fencing_token).delete(key)
+            try:
+                await (transaction.if_present if exists else transaction.if_absent)(key).commit()
+                return exists
+            except ComparisonFailed:
+                exists = not exists
+
+    def transaction(self, *, fencing_token: int | None = None) -> AsyncTransaction[V]:
+        """Begin a transaction: conditions on this table, and writes to any tables and topics.
+
+        Args:
+            fencing_token: as in ``put``, for all keys that it changes in this table.
+        """
+        return AsyncTransaction(self.port, self.values, fencing_token)
+
+    def lease(self, ttl_s: float = DEFAULT_TTL_S) -> Granting[AsyncLease]:
+        """Create a lease, which is renewed in the background. Its keys are deleted when it ends.
+
+        Args:
+            ttl_s: the lease ends this long after its last renewal. 0.1 or more.
+        """
+        grant = pb.Grant(ttl_ms=arguments.ttl_ms(ttl_s, limits.MIN_LEASE_TTL_MS))
+
+        async def create() -> AsyncLease:
+            found = await granted(AsyncLease, self.port, grant)
+            if found is None:
+                raise InvariantViolation("the table has refused a lease without a reason")
+            return found[0]
+
+        return Granting(create())
+
+    async def revoke(self, lease: HasId | int) -> bool:
+        """End a lease or a lock of any program now, and return whether it existed.
+
+        Its holder notices that at the next renewal. Until then, only the fencing token stops it.
+        """
+        command = pb.Command(
+            request_id=uuid.uuid4().bytes, revoke=arguments.lease_id(lease, self.name)
+        )
+        return bool((await self.port.write(command)).revision)

@@ -1,0 +1,371 @@
+"""Writes the classes for threads from those for asyncio: `make pages` (decision 0041).
+
+A class for threads begins with the methods that are written by hand. After the line ``MARK``, this
+tool writes every other public method of its original. Methods by hand get the docstring of the
+original, and must have its parameters. With ``--check``, the tool changes nothing.
+
+It only reads source, so it also works while the generated code cannot be imported.
+"""
+
+import ast
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from copy import deepcopy
+from functools import cache
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from ruff.__main__ import find_ruff_bin
+
+ROOT: Final = Path(__file__).parents[1]
+MARK: Final = "    # tools/blocking.py writes the rest of this class: run `make pages`."
+
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+
+class Twin(NamedTuple):
+    """``copy`` and ``original`` are classes below ``quorumlog``. ``inner`` is the attribute of the
+    copy that has the original. Without it, all methods are written by hand."""
+
+    copy: str
+    original: str
+    inner: str = ""
+
+
+TWINS: Final = (
+    Twin("client.blocking.client.Client", "client.client.AsyncClient", "_client"),
+    Twin(
+        "client.blocking.producer.SyncProducer", "client.producing.producer.Producer", "_producer"
+    ),
+    Twin(
+        "client.blocking.consumer.SyncConsumer", "client.consuming.consumer.Consumer", "_consumer"
+    ),
+    Twin(
+        "client.blocking.consumer.SyncMultiTopicConsumer",
+        "client.consuming.multi_topic.MultiTopicConsumer",
+        "_consumer",
+    ),
+    Twin(
+        "client.blocking.group_consumer.SyncGroupConsumer",
+        "client.groups.consumer.GroupConsumer",
+        "_consumer",
+    ),
+    Twin(
+        "client.blocking.group_consumer.SyncGroupTransaction",
+        "client.groups.consumer.GroupTransaction",
+    ),
+    Twin("client.blocking.queue.SyncQueue", "client.groups.queue.Queue", "_queue"),
+    Twin("client.blocking.queue.SyncJob", "client.groups.jobs.Job"),
+    Twin("client.groups.admin.SyncGroup", "client.groups.admin.Group", "_group"),
+    Twin("client.permissions.SyncPermissions", "client.permissions.Permissions", "_permissions"),
+    Twin("client.blocking.topic_log.TopicLog", "client.topic_log.AsyncTopicLog", "_log"),
+    Twin(
+        "coordination.blocking.locking.Locks", "coordination.locking.AsyncLocks", "_async_locks()"
+    ),
+    Twin(
+        "coordination.blocking.coordinator.Coordinator",
+        "coordination.coordinator.AsyncCoordinator",
+        "_async_locks()",
+    ),
+    Twin("coordination.blocking.table.Table", "coordination.table.AsyncTable", "_table"),
+    Twin("coordination.blocking.table.Watch", "coordination.watches.AsyncWatch"),
+    Twin("coordination.blocking.locks.Lock", "coordination.locks.AsyncLock", "_lock"),
+    Twin(
+        "coordination.blocking.locks.Election", "coordination.elections.AsyncElection", "_election"
+    ),
+    Twin(
+        "coordination.blocking.locks.Leadership", "coordination.elections.AsyncLeadership", "_lease"
+    ),
+    Twin("coordination.transactions.Transaction", "coordination.transactions.AsyncTransaction"),
+)
+DOCSTRINGS_ONLY: Final = (
+    Twin("eventstore.aio.AsyncEventStore", "eventstore.store.EventStore"),
+    Twin("eventstore.aio_subscription.AsyncSubscription", "eventstore.subscription.Subscription"),
+    Twin("replicated.replicated.Replicated", "replicated.machine.Group"),
+)
+
+LEASES: Final = {
+    "AsyncLease": "Lease",
+    "AsyncHeldLock": "HeldLock",
+    "AsyncLeadership": "Leadership",
+}
+"""Results that must be revoked if Ctrl-C interrupts the call."""
+
+ASYNCIO_PARAMETER: Final = "cancel_on_loss"
+"""A thread cannot be cancelled."""
+
+LEFT_OUT: Final = {
+    "Leadership": "abandon on_loss",
+    "SyncConsumer": "commit_positions confirm has_ended position_with ready_batch take_batch",
+    "SyncMultiTopicConsumer": "commit_positions confirm position_with take_batch",
+    "SyncProducer": "acknowledged buffered_bytes failed released sealed submit_runs "
+    "unacknowledged_records update_layout waiting",
+    "SyncQueue": "take",
+}
+"""Methods of the original that only code in the event loop uses."""
+
+DIFFERENT: Final = {
+    "Client.close",
+    "Election.run",
+    "SyncGroupConsumer.close",
+    "SyncProducer.abort",
+    "SyncProducer.send_many",
+    "SyncProducer.submit",
+    "SyncQueue.get",
+    "SyncQueue.work",
+}
+"""Methods by hand that have their own docstring and parameters."""
+
+_COPIES: Final = {twin.original.rpartition(".")[2]: twin.copy for twin in TWINS}
+_NAMES: Final = {
+    **{original: copy.rpartition(".")[2] for original, copy in _COPIES.items()},
+    **LEASES,
+}
+_IMPORTS: Final = {
+    "Any": "typing",
+    "Iterator": "collections.abc",
+    "partial": "functools",
+    **dict.fromkeys(["kept", *LEASES.values()], "quorumlog.coordination.blocking.locks"),
+    **{_NAMES[name]: "quorumlog." + copy.rpartition(".")[0] for name, copy in _COPIES.items()},
+}
+"""The modules of the names that generated code has, and its original does not."""
+
+
+class Method(NamedTuple):
+    """``definitions`` are the overloads, and then the implementation."""
+
+    module: str
+    definitions: list[Function]
+
+
+def main() -> None:
+    modules = sorted({_split(twin.copy)[0] for twin in (*TWINS, *DOCSTRINGS_ONLY)})
+    for module, text in [(module, generated(module)) for module in modules]:
+        if text == _source(module):
+            continue
+        if "--check" in sys.argv:
+            sys.exit(f"{_path(module)} is out of date: run `make pages`")
+        _path(module).write_text(text, "utf-8")
+
+
+def generated(module: str) -> str:
+    """Return the source of ``module`` as it should be."""
+    lines = _source(module).splitlines()
+    twins = {_split(twin.copy): twin for twin in (*TWINS, *DOCSTRINGS_ONLY)}
+    imports: dict[str, str] = {}
+    # From the end, so that the numbers of the earlier lines remain valid.
+    for kind in reversed(_classes(module).values()):
+        if (twin := twins.get((module, kind.name))) is None:
+            continue
+        originals = _methods(*_split(twin.original))
+        by_hand = _by_hand(module, kind)
+        if twin in TWINS:
+            present = {*_inherited(module, kind), *(each.name for each in by_hand)}
+            present.update(LEFT_OUT.get(kind.name, "").split())
+            missing = [name for name in originals if name not in present]
+            if twin.inner:
+                written = [_forwarder(originals[name], twin.inner) for name in missing]
+                lines[lines.index(MARK, kind.lineno) + 1 : kind.end_lineno] = written
+                for name in missing:
+                    imports |= _origins(originals[name].module)
+            elif missing:
+                sys.exit(f"{twin.copy} lacks {', '.join(missing)}: write that by hand")
+        for function in reversed({each.name: each for each in by_hand}.values()):
+            if function.name in originals and f"{kind.name}.{function.name}" not in DIFFERENT:
+                original = originals[function.name].definitions[-1]
+                if twin in TWINS and _arguments(function) != _arguments(_signature(original)):
+                    sys.exit(f"{twin.copy}.{function.name} needs the parameters of {twin.original}")
+                _copy_docstring(original, function, lines)
+    text = _with_imports("\n".join(lines) + "\n", module, imports | _IMPORTS)
+    return _ruff(module, _ruff(module, text, "check", "--select=I,F401", "--fix-only"), "format")
+
+
+# ---------------------------------------------------------------------------------- writing
+
+
+def _forwarder(method: Method, inner: str) -> str:
+    lines = []
+    for original in method.definitions:
+        function = _signature(original)
+        decorators = {"property", "overload"}.intersection(
+            map(ast.unparse, original.decorator_list)
+        )
+        result = re.sub(r"Granting\[(\w+)\]", r"\1", _result(original))
+        result = re.sub(r"AsyncGenerator\[(.*), None\]", r"Iterator[\1]", result)
+        result = re.sub(r"\w+", lambda name: _NAMES.get(name[0], name[0]), result)
+        lines += ["", *(f"    @{each}" for each in decorators)]
+        lines.append(f"    def {function.name}({ast.unparse(function.args)}) -> {result}:")
+        if "overload" in decorators:
+            body = ["..."]
+        elif "property" in decorators:
+            body = [f"return self.{inner}.{function.name}"]
+        else:
+            body = list(_body(function, f"self.{inner}.{function.name}", method.module))
+        lines += [*_docstring(original), *(f"        {line}" for line in body)]
+    return "\n".join(lines)
+
+
+def _body(function: Function, target: str, module: str) -> Iterator[str]:
+    result, arguments = _result(function), _arguments(function)
+    call = f"{target}({arguments})"
+    bound = f"partial({target}, {arguments})" if arguments else target
+    names = re.findall(r"\w+", result)
+    returned = "" if result == "None" else "return "
+    if leases := [LEASES[name] for name in names if name in LEASES]:
+        yield f"return kept({leases[0]}, self._background, {bound})"
+    elif names[0] == "AsyncGenerator":
+        yield f"return self._background.iterate({call})"
+    elif wrapped := [name for name in names if name in _COPIES]:
+        if len(wrapped) > 1:
+            yield f"make: Any = {target}  # no overload has all arguments"
+            call = f"make({arguments})"
+        if isinstance(function, ast.AsyncFunctionDef):
+            call = f"self._background.run({call})"
+        yield f"made = {call}"
+        # An original with its result in quotes imports that class with the first call.
+        yield from _wrapping(wrapped, module, is_late=isinstance(function.returns, ast.Constant))
+    elif isinstance(function, ast.AsyncFunctionDef):
+        yield f"{returned}self._background.run({call})"
+    else:
+        yield f"{returned}self._background.call({bound})"
+
+
+def _wrapping(classes: list[str], module: str, *, is_late: bool) -> Iterator[str]:
+    """Statements that return ``made``, which has one of ``classes``, in its class for threads."""
+    for name in classes:
+        copy = _NAMES[name]
+        if is_late:
+            yield f"from {_IMPORTS[copy]} import {copy}"
+        statement = f"return {copy}(made, self._background)"
+        if name != classes[-1]:
+            yield f"from {_origins(module)[name]} import {name}"
+            statement = f"if isinstance(made, {name}): {statement}"
+        yield statement
+
+
+def _result(function: Function) -> str:
+    assert function.returns is not None
+    return ast.unparse(function.returns)
+
+
+def _signature(original: Function) -> Function:
+    function = deepcopy(original)
+    names = [each.arg for each in function.args.kwonlyargs]
+    if ASYNCIO_PARAMETER in names:
+        place = names.index(ASYNCIO_PARAMETER)
+        del function.args.kwonlyargs[place], function.args.kw_defaults[place]
+    return function
+
+
+def _arguments(function: Function) -> str:
+    """The arguments of a call that passes on all parameters."""
+    parameters = function.args
+    passed = [each.arg for each in (*parameters.posonlyargs, *parameters.args)][1:]
+    passed += [f"*{parameters.vararg.arg}"] if parameters.vararg else []
+    passed += [f"{each.arg}={each.arg}" for each in parameters.kwonlyargs]
+    passed += [f"**{parameters.kwarg.arg}"] if parameters.kwarg else []
+    return ", ".join(passed)
+
+
+def _docstring(original: Function) -> list[str]:
+    if not (text := ast.get_docstring(original)):
+        return []
+    text = re.sub(rf"\n +{ASYNCIO_PARAMETER}: .*|await |async (?=with|for)", "", text)
+    text = text.replace("AsyncClient", "Client").replace("an ``with", "a ``with")
+    text = text.replace("with ``await`` or ``with``", "in a ``with`` statement")
+    closing = "" if "\n" not in text and len(text) <= 86 else "\n"
+    return [f"        {line}".rstrip() for line in f'"""{text}{closing}"""'.splitlines()]
+
+
+def _copy_docstring(original: Function, function: Function, lines: list[str]) -> None:
+    if (docstring := _docstring(original)) and not function.decorator_list:
+        first = function.body[0]
+        end = first.end_lineno if ast.get_docstring(function) else first.lineno - 1
+        lines[first.lineno - 1 : end] = docstring
+
+
+def _with_imports(text: str, module: str, origins: dict[str, str]) -> str:
+    """Import the names that ``text`` lacks; only for type checkers, if they occur in quotes."""
+    report = _ruff(module, text, "check", "--select=F821", "--exit-zero", "--output-format=concise")
+    tree = ast.parse(text)
+    results = [each for each in ast.walk(tree) if isinstance(each, ast.arg | Function)]
+    hints = [each.annotation if isinstance(each, ast.arg) else each.returns for each in results]
+    quoted = " ".join(str(each.value) for each in hints if isinstance(each, ast.Constant))
+    for name in sorted(set(re.findall(r"Undefined name `(\w+)`", report))):
+        line, guard = f"from {origins[name]} import {name}\n", "\nif TYPE_CHECKING:\n"
+        if guard in text and re.search(rf"\b{name}\b", quoted):
+            text = text.replace(guard, f"{guard}    {line}", 1)
+        else:
+            text = text.replace("\nfrom quorumlog", f"\n{line}from quorumlog", 1)
+    return text
+
+
+def _ruff(module: str, text: str, *arguments: str) -> str:
+    command = [find_ruff_bin(), *arguments, "--quiet", f"--stdin-filename={_path(module)}"]
+    return subprocess.check_output(command, input=text, encoding="utf-8", cwd=ROOT)
+
+
+# ---------------------------------------------------------------------------------- reading
+
+
+def _methods(module: str, name: str) -> dict[str, Method]:
+    """The public methods of a class, with those of its bases."""
+    kind = _classes(module)[name]
+    own: dict[str, Method] = {}
+    for each in kind.body:
+        if isinstance(each, Function) and not each.name.startswith("_"):
+            own.setdefault(each.name, Method(module, [])).definitions.append(each)
+    return _inherited(module, kind) | own
+
+
+def _inherited(module: str, kind: ast.ClassDef) -> dict[str, Method]:
+    found: dict[str, Method] = {}
+    for base in reversed(kind.bases):
+        name = ast.unparse(base).partition("[")[0]
+        if (origin := _origins(module).get(name, "")).startswith("quorumlog."):
+            found |= _methods(origin, name)
+            for twin in TWINS:
+                if _split(twin.copy) == (origin, name):  # it may get further methods in this run
+                    found |= _methods(*_split(twin.original))
+    return found
+
+
+def _by_hand(module: str, kind: ast.ClassDef) -> list[Function]:
+    lines = _source(module).splitlines()
+    functions = (each for each in kind.body if isinstance(each, Function))
+    return [each for each in functions if MARK not in lines[kind.lineno : each.lineno]]
+
+
+@cache
+def _origins(module: str) -> dict[str, str]:
+    """For each name in ``module``, the module from which to import it."""
+    found = dict.fromkeys(re.findall(r"^(?:class )?(\w+)", _source(module), re.MULTILINE), module)
+    for each in ast.walk(ast.parse(_source(module))):
+        if isinstance(each, ast.ImportFrom) and each.module:
+            found |= {alias.name: each.module for alias in each.names}
+    return found
+
+
+@cache
+def _classes(module: str) -> dict[str, ast.ClassDef]:
+    body = ast.parse(_source(module)).body
+    return {each.name: each for each in body if isinstance(each, ast.ClassDef)}
+
+
+def _split(kind: str) -> tuple[str, str]:
+    module, _, name = kind.rpartition(".")
+    return f"quorumlog.{module}", name
+
+
+def _source(module: str) -> str:
+    return _path(module).read_text("utf-8")
+
+
+def _path(module: str) -> Path:
+    return ROOT.joinpath("src", *module.split(".")).with_suffix(".py")
+
+
+if __name__ == "__main__":
+    main()
