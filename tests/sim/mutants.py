@@ -456,7 +456,7 @@ MUTANTS: Final = (
     Mutant(
         "number of partitions not updated",
         Producer,
-        "update_layout",
+        "_update_layout",
         _partitions_not_updated,
         10,
         shape=_with_recreated_topic,

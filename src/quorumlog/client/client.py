@@ -239,7 +239,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
             return
         self._nodes.affinity.check_loop(asyncio.get_running_loop())
         producers = list(self._producers)
-        unacknowledged = {producer: producer.unacknowledged_records() for producer in producers}
+        unacknowledged = {producer: producer._unacknowledged_records() for producer in producers}
         for producer in producers:
             producer.abort()
         for consumer in list(self._consumers):

@@ -43,14 +43,14 @@ class EmbeddedTableLog:
 
     @property
     def compacted_to(self) -> int:
-        return clean_point_of(self._log.source.segments())
+        return clean_point_of(self._log._source.segments())
 
     def read(self, offset: int, max_bytes: int) -> tuple[Sequence[Batch], int]:
-        return committed_batches(self._log.source, offset, max_bytes, self.end)
+        return committed_batches(self._log._source, offset, max_bytes, self.end)
 
     def append(self, draft: Draft) -> "asyncio.Future[Any]":
         try:
-            ticket = self._log.commits.submit(draft, self._appended_end)
+            ticket = self._log._commits.submit(draft, self._appended_end)
         except WrongExpectedOffset:
             raise Unavailable("the disk is full, and earlier writes are rolled back") from None
         self._appended_end = ticket.end_offset
@@ -64,7 +64,7 @@ class EmbeddedTableLog:
         waiting = self._waiting
         try:
             while waiting:
-                await self._worker.run(self._log.commits.flush)
+                await self._worker.run(self._log._commits.flush)
                 while waiting and waiting[0][0].is_done:
                     ticket, outcome = waiting.popleft()
                     self._committed.advance(ticket.end_offset)

@@ -132,11 +132,14 @@ class AsyncLog(Generic[V]):
         fenced."""
         self._submit: Callable[
             [Draft, int | None, ExpectedVersions | None], Ticket | KeyedAppend
-        ] = log.commits.submit
-        self._flush = log.commits.flush
-        if log.has_key_index:
-            self._submit, self._flush = log.require_keyed().enqueue, log.require_keyed().append_all
-        log.on_fenced = self._wake_from_thread
+        ] = log._commits.submit
+        self._flush = log._commits.flush
+        if log._has_key_index:
+            self._submit, self._flush = (
+                log._require_keyed().enqueue,
+                log._require_keyed().append_all,
+            )
+        log._on_fenced = self._wake_from_thread
 
     @property
     def start_offset(self) -> Offset:
@@ -196,7 +199,7 @@ class AsyncLog(Generic[V]):
         """Append ``records`` as one atomic batch, and return the offset of the first. Otherwise as
         ``append``."""
         self._check_open()
-        body, count = self._log.drafter.joined(self._encoded(records))
+        body, count = self._log._drafter.joined(self._encoded(records))
         return (await self._append(body, count, expected_end)).base_offset
 
     async def append_keyed(
@@ -207,9 +210,9 @@ class AsyncLog(Generic[V]):
         expected_end: int | None = None,
     ) -> Appended:
         """See :meth:`quorumlog.EmbeddedLog.append_keyed`."""
-        self._log.require_keyed()
+        self._log._require_keyed()
         conditions = checked_versions(expected)
-        body, count = self._log.drafter.joined(self._encoded(records))
+        body, count = self._log._drafter.joined(self._encoded(records))
         return (await self._append(body, count, expected_end, conditions)).appended
 
     async def newest(self, key: bytes | str) -> VersionedRecord[V] | None:
@@ -260,13 +263,13 @@ class AsyncLog(Generic[V]):
         begin, stop = checked_range(start, end, log_range, follow=follow, reverse=reverse)
         if reverse and stop is not None:
             return self._read_backward(begin, stop)
-        return self._read(Cursor(self._log.source, begin), stop, follow)
+        return self._read(Cursor(self._log._source, begin), stop, follow)
 
     def read_versioned(
         self, start: Start | None = None, *, end: int | None = None, follow: bool = False
     ) -> AsyncIterator[VersionedRecord[V]]:
         """See :meth:`quorumlog.EmbeddedLog.read_versioned`."""
-        self._log.require_keyed()
+        self._log._require_keyed()
         return self._read_from(start, partial(self._versioned_records, end, follow))
 
     def _versioned_records(
@@ -274,13 +277,13 @@ class AsyncLog(Generic[V]):
     ) -> AsyncIterator[VersionedRecord]:
         log_range = self.start_offset, self.end_offset
         begin, stop = checked_range(start, end, log_range, follow=follow, reverse=False)
-        return self._read_versioned(self._reader(self._log.open_chunks(None), begin), stop, follow)
+        return self._read_versioned(self._reader(self._log._open_chunks(None), begin), stop, follow)
 
     async def open_reader(self, start: Start, key: bytes | None = None) -> "AsyncRecordReader":
         """See :meth:`quorumlog.EmbeddedLog.open_reader`."""
         start = argument(start)
-        chunks = self._log.open_chunks(key)
-        find = partial(self._log.offset_of_start, start, chunks.end_offset)
+        chunks = self._log._open_chunks(key)
+        find = partial(self._log._offset_of_start, start, chunks.end_offset)
         # Only a time has to be searched on the disk.
         begin = await self._run_read(find) if isinstance(start, datetime) else find()
         return self._reader(chunks, begin)
@@ -360,7 +363,7 @@ class AsyncLog(Generic[V]):
         conditions: ExpectedVersions | None = None,
     ) -> "Ticket | KeyedAppend":
         self._check_loop()
-        drafter = self._log.drafter
+        drafter = self._log._drafter
         if not drafter.is_compressed:
             append = await self._enter(drafter.draft(body, count), expected_end, conditions)
         else:
@@ -405,7 +408,7 @@ class AsyncLog(Generic[V]):
                     append.outcome.set_exception(copy(error))
                 self._waiting_bytes.release(append.size_bytes)
             self._waiting.clear()
-            self._log.commits.watches.end()
+            self._log._commits.watches.end()
             self._wake_readers()
             if not isinstance(error, Exception):
                 raise
@@ -483,7 +486,7 @@ class AsyncLog(Generic[V]):
         while self.end_offset <= offset:
             if self._closing is not None:
                 return False
-            self._log.source.check_usable()
+            self._log._source.check_usable()
             self._check_loop()
             await self._grown.wait()
         return True
@@ -501,7 +504,7 @@ class AsyncLog(Generic[V]):
                 yield record
 
     async def _read_backward(self, start: int, end: int) -> AsyncIterator[Record]:
-        lists = lists_backward(self._log.source, start, end)
+        lists = lists_backward(self._log._source, start, end)
         while batches := await self._run_read(partial(next, lists, None)):
             for batch in reversed(batches):
                 for record in newest_first(batch, start, end):
@@ -516,7 +519,7 @@ class AsyncLog(Generic[V]):
             lambda: self.end_offset,
             self._wait_beyond,
             self._run_read,
-            self._log.commits.watches,
+            self._log._commits.watches,
         )
 
     async def _read_pages(self, items: Iterator[Item]) -> AsyncIterator[Item]:
@@ -551,4 +554,4 @@ class AsyncLog(Generic[V]):
     def _check_open(self) -> None:
         if self._closing is not None:
             raise Closed("the log is closed")
-        self._log.check_open()
+        self._log._check_open()

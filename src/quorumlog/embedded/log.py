@@ -36,6 +36,7 @@ from quorumlog.log.log import Log
 from quorumlog.log.records import encode_fields
 from quorumlog.log.recovery import RecoveryReport
 from quorumlog.ports import Clock, Disk
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.system import PathArgument
 from quorumlog.scalars import argument, as_bytes, time_in_ms, whole
 from quorumlog.types import (
@@ -63,7 +64,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class EmbeddedLog(Generic[V]):
+class EmbeddedLog(KeepsFormerNames, Generic[V]):
     """A log for any number of threads. All methods block.
 
     Concurrent appends share one fdatasync. A record becomes visible to readers when it is as
@@ -77,6 +78,18 @@ class EmbeddedLog(Generic[V]):
     A forked process cannot use the log of its parent. It can open the log after the parent has
     closed it.
     """
+
+    _former_names = (
+        "drafter",
+        "commits",
+        "source",
+        "check_open",
+        "require_keyed",
+        "open_chunks",
+        "offset_of_start",
+        "has_key_index",
+        "on_fenced",
+    )
 
     def __init__(
         self,
@@ -119,7 +132,7 @@ class EmbeddedLog(Generic[V]):
         self._keyed: KeyedLog | None = None
         self.last_housekeeping: MaintenanceReport | None = None
         """The report of the last run of retention and compaction. Check its ``errors``."""
-        self.on_fenced: Callable[[], None] = _nothing
+        self._on_fenced: Callable[[], None] = _nothing
         """Called, on any thread, when a call finds that the log is fenced."""
         try:
             self._log = Log.open(disk, directory, config, clock, is_complete=True)
@@ -222,22 +235,12 @@ class EmbeddedLog(Generic[V]):
         return () if self._scrubbing is None else self._scrubbing.findings
 
     @property
-    def commits(self) -> GroupCommit:
-        """How this log appends. For :mod:`quorumlog.embedded.aio`."""
-        return self._commits
-
-    @property
-    def drafter(self) -> Drafter:
-        """How this log encodes batches. For :mod:`quorumlog.embedded.aio`."""
-        return self._drafter
-
-    @property
-    def has_key_index(self) -> bool:
+    def _has_key_index(self) -> bool:
         """Whether the log was opened with ``key_index``."""
         return self._keyed is not None
 
     @property
-    def source(self) -> Log:
+    def _source(self) -> Log:
         """The underlying log, for reading. For :mod:`quorumlog.embedded.aio`."""
         return self._log
 
@@ -263,7 +266,7 @@ class EmbeddedLog(Generic[V]):
                 open.
             Closed
         """
-        self.check_open()
+        self._check_open()
         content = value if self._coder is None else self._coder.encode(value)
         draft = self._drafter.draft(encode_fields(content, key, headers), 1)
         return self._append(draft, expected_end)
@@ -279,7 +282,7 @@ class EmbeddedLog(Generic[V]):
         Raises:
             InvalidArgument: also if there are no records, or more than 4 MiB of them.
         """
-        self.check_open()
+        self._check_open()
         return self._append(self._drafter.of_values(self._encoded(records)), expected_end)
 
     def append_keyed(
@@ -305,14 +308,14 @@ class EmbeddedLog(Generic[V]):
             RecordIdReused: the log has another record with the id of a new one.
             WrongExpectedOffset, InvalidArgument, DiskFull, LogFenced, Closed: see ``append``.
         """
-        keyed = self.require_keyed()
+        keyed = self._require_keyed()
         draft = self._drafter.of_values(self._encoded(records))
         conditions = checked_versions(expected)
         return self._waking(lambda: keyed.append(draft, expected_end, conditions))
 
     def newest(self, key: bytes | str) -> VersionedRecord[V] | None:
         """The newest record of ``key``, or None. Needs ``key_index``."""
-        record: VersionedRecord[Any] | None = self.require_keyed().newest(as_bytes("key", key))
+        record: VersionedRecord[Any] | None = self._require_keyed().newest(as_bytes("key", key))
         return record if record is None or self._coder is None else self._coder.decode(record)
 
     def read_key(
@@ -332,18 +335,18 @@ class EmbeddedLog(Generic[V]):
         if start_version is not None:
             version = whole("start_version", start_version)
         return self._decoded(
-            self.require_keyed().read(as_bytes("key", key), version, reverse=reverse)
+            self._require_keyed().read(as_bytes("key", key), version, reverse=reverse)
         )
 
     def version_at(self, key: bytes | str, offset: int) -> int:
         """The version of the first record of ``key`` that is not before ``offset``. If there is
         none, the version that the next record gets. Needs ``key_index``."""
-        return self.require_keyed().version_at(as_bytes("key", key), whole("offset", offset))
+        return self._require_keyed().version_at(as_bytes("key", key), whole("offset", offset))
 
     def list_keys(self, prefix: bytes | str = b"") -> Iterator[bytes]:
         """The keys that begin with ``prefix``, sorted. Without those whose newest record is a
         tombstone. Needs ``key_index``."""
-        return self.require_keyed().keys(as_bytes("prefix", prefix))
+        return self._require_keyed().keys(as_bytes("prefix", prefix))
 
     def truncate_key(self, key: bytes | str, before_version: int) -> None:
         """Delete the records of ``key`` before ``before_version``, durably. Needs ``key_index``.
@@ -354,7 +357,7 @@ class EmbeddedLog(Generic[V]):
         Raises:
             DiskFull, LogFenced, Closed: see ``append``.
         """
-        keyed = self.require_keyed()
+        keyed = self._require_keyed()
         version = whole("before_version", before_version)
         self._waking(lambda: keyed.truncate(as_bytes("key", key), version))
 
@@ -365,7 +368,7 @@ class EmbeddedLog(Generic[V]):
 
         The version is -1 if the record has no key, or was appended before the log had an index.
         """
-        self.require_keyed()
+        self._require_keyed()
         first = resolved(start, self.offset_for_time)
         log_range = self.start_offset, self.end_offset
         begin, stop = checked_range(first, end, log_range, follow=follow, reverse=False)
@@ -381,17 +384,17 @@ class EmbeddedLog(Generic[V]):
         """
         from quorumlog.embedded.record_reader import RecordReader
 
-        chunks = self.open_chunks(key)
+        chunks = self._open_chunks(key)
         return RecordReader(
             chunks,
-            self.offset_of_start(start, chunks.end_offset),
+            self._offset_of_start(start, chunks.end_offset),
             lambda: self.end_offset,
             self._wait_beyond,
             self._commits.wake_followers,
             self._commits.watches,
         )
 
-    def offset_of_start(self, start: Start, end_offset: Offset) -> int:
+    def _offset_of_start(self, start: Start, end_offset: Offset) -> int:
         """The offset that ``start`` means in a log that ends at ``end_offset``. Errors as
         ``open_reader``."""
         start = argument(start)
@@ -400,11 +403,11 @@ class EmbeddedLog(Generic[V]):
         log_range = self.start_offset, end_offset
         return checked_range(start, None, log_range, follow=True, reverse=False)[0]
 
-    def open_chunks(self, key: bytes | None) -> "Chunks":
+    def _open_chunks(self, key: bytes | None) -> "Chunks":
         """For :mod:`quorumlog.embedded.aio`, which waits for new records in another way."""
         from quorumlog.embedded.record_reader import Chunks
 
-        return Chunks(self._log, self.require_keyed(), key, self.end_offset)
+        return Chunks(self._log, self._require_keyed(), key, self.end_offset)
 
     def read(
         self,
@@ -437,7 +440,7 @@ class EmbeddedLog(Generic[V]):
             Corrupt: the stored data is damaged.
             UndecodableValue: the codec fails. The iterator continues with the next record.
         """
-        self.check_open()
+        self._check_open()
         first = resolved(start, self.offset_for_time)
         log_range = self.start_offset, self.end_offset
         begin, stop = checked_range(first, end, log_range, follow=follow, reverse=reverse)
@@ -448,7 +451,7 @@ class EmbeddedLog(Generic[V]):
     def offset_for_time(self, timestamp_ms: int | datetime) -> Offset:
         """The offset of the first record with a timestamp of at least ``timestamp_ms``
         (milliseconds, or a datetime), or ``end_offset``."""
-        self.check_open()
+        self._check_open()
         return self._log.offset_for_time(time_in_ms(timestamp_ms), self.end_offset)
 
     def flush(self) -> None:
@@ -459,7 +462,7 @@ class EmbeddedLog(Generic[V]):
         Raises:
             DiskFull, LogFenced, Closed
         """
-        self.check_open()
+        self._check_open()
         self._waking(self._commits.sync)
 
     def delete_before(self, offset: int) -> int:
@@ -473,7 +476,7 @@ class EmbeddedLog(Generic[V]):
             StorageError: a file cannot be removed. The next call continues.
             DiskFull, LogFenced, Closed
         """
-        self.check_open()
+        self._check_open()
         begin = whole("offset", offset)
         if begin > self.end_offset:
             raise OffsetOutOfRange(begin, self.start_offset, self.end_offset)
@@ -487,7 +490,7 @@ class EmbeddedLog(Generic[V]):
         """
         from quorumlog.embedded.backup import backup
 
-        self.check_open()
+        self._check_open()
         if self._directory == IN_MEMORY:
             raise InvalidArgument("a log in memory cannot be backed up: open it in a directory")
         return backup(self._directory, target)
@@ -498,7 +501,7 @@ class EmbeddedLog(Generic[V]):
         Raises:
             LogFenced, Closed: all other errors are in the report.
         """
-        self.check_open()
+        self._check_open()
         with self._maintenance_mutex:
             self._maintenance = self._maintenance or self._create_maintenance()
             report = self._waking(self._maintenance.run_once)
@@ -536,7 +539,7 @@ class EmbeddedLog(Generic[V]):
                         self._directory_lock.release()
 
     def __enter__(self) -> "EmbeddedLog[V]":
-        self.check_open()
+        self._check_open()
         return self
 
     def __exit__(
@@ -547,16 +550,16 @@ class EmbeddedLog(Generic[V]):
     ) -> None:
         self.close()
 
-    def check_open(self) -> None:
+    def _check_open(self) -> None:
         """Raise Closed if the log is closed, and WrongContext in a forked process."""
         if self._is_closed:
             raise Closed(f"{self._directory}: the log is closed")
         self._check_process()
 
-    def require_keyed(self) -> "KeyedLog":
+    def _require_keyed(self) -> "KeyedLog":
         """The key index. Raises InvalidArgument if there is none. For
         :mod:`quorumlog.embedded.aio`."""
-        self.check_open()
+        self._check_open()
         if self._keyed is None:
             raise InvalidArgument(
                 f"{self._directory} has no key index: open the log with key_index=True"
@@ -598,7 +601,7 @@ class EmbeddedLog(Generic[V]):
         if self._log.is_fenced:
             self._commits.wake_followers()
             self._commits.watches.end()
-            self.on_fenced()
+            self._on_fenced()
 
     def _read(self, cursor: Cursor, end: int | None, follow: bool) -> Iterator[Record]:
         while end is None or cursor.offset < end:

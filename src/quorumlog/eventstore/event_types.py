@@ -18,6 +18,7 @@ from quorumlog.eventstore.limits import MAX_TYPE_BYTES, encoded_name
 from quorumlog.eventstore.models import STREAM_DELETED
 from quorumlog.read_back import Misfit, cause_of, check_read_back
 from quorumlog.runtime import callables
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.scalars import builtin
 
 T = TypeVar("T")
@@ -61,12 +62,14 @@ class _EventType:
         return None if subject is None else str(subject)
 
 
-class EventTypes:
+class EventTypes(KeepsFormerNames):
     """The classes of the events of a store, by the names of their types.
 
     A store without registered classes takes and returns plain data, such as dicts. As soon as one
     class is registered, all types have to be. So a misspelt name is an error.
     """
+
+    _former_names = ("names_of", "decoder")
 
     def __init__(
         self, *, codec: str = "json", codecs: Mapping[str, Codec[Any]] | None = None
@@ -163,7 +166,7 @@ class EventTypes:
 
         return register
 
-    def names_of(self, types: object) -> frozenset[bytes]:
+    def _names_of(self, types: object) -> frozenset[bytes]:
         """The encoded names of ``types``: names or registered classes.
 
         Raises:
@@ -219,9 +222,9 @@ class EventTypes:
         Raises:
             UnknownEventType, CodecUnavailable, UndecodableEvent: see :attr:`Event.data`.
         """
-        return self.decoder(stored.type, stored.codec, stored.schema)(stored.value)
+        return self._decoder(stored.type, stored.codec, stored.schema)(stored.value)
 
-    def decoder(self, name: str, codec: str, schema: int) -> Callable[[bytes], Any]:
+    def _decoder(self, name: str, codec: str, schema: int) -> Callable[[bytes], Any]:
         """The function that decodes the data of all stored events with this type, codec and
         version. Both raise the errors of :meth:`decode`."""
         known = self._by_name.get(name)

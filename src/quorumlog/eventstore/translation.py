@@ -178,7 +178,7 @@ def events_of(types: EventTypes, records: Iterable[VersionedRecord]) -> list[Eve
         decoder = decoders.get(kind)
         if decoder is None:
             name, codec, schema = kind
-            decoder = decoders[kind] = types.decoder(name.decode(), codec.decode(), int(schema))
+            decoder = decoders[kind] = types._decoder(name.decode(), codec.decode(), int(schema))
         return decoder(record.value or b"")
 
     return [Event(record, decode) for record in records]
@@ -230,5 +230,5 @@ def event_filter(
     types: EventTypes, wanted: Iterable[str | type] | None, prefix: str
 ) -> EventFilter:
     """Raises UnknownEventType and InvalidArgument."""
-    names = None if wanted is None else types.names_of(wanted)
+    names = None if wanted is None else types._names_of(wanted)
     return EventFilter(names, stream_prefix(prefix))

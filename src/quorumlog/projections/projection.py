@@ -145,7 +145,7 @@ class Projection:
             UnknownEventType: a class, or a name, is not one of the registered ``types``.
             ConfigError: a type has a handler already.
         """
-        names = [name.decode() for name in self._types.names_of(types)]
+        names = [name.decode() for name in self._types._names_of(types)]
         if not names:
             raise ConfigError("a handler needs the type of its events: @projection.on('NAME')")
 

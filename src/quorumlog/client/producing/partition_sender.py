@@ -69,28 +69,28 @@ class SenderOwner(Protocol):
     """The producer of a sender. The sender calls it in the event loop."""
 
     @property
-    def bound_to(self) -> TopicId:
+    def _bound_to(self) -> TopicId:
         """The id of the only topic that this producer may write to. ``ANY_TOPIC``: any topic that
         has the name."""
         ...
 
-    def update_layout(self, topic_id: TopicId, partitions: int) -> None:
+    def _update_layout(self, topic_id: TopicId, partitions: int) -> None:
         """A node has reported which topic has the name, or its number of partitions."""
         ...
 
-    def acknowledged(self, topic_id: TopicId) -> None:
+    def _acknowledged(self, topic_id: TopicId) -> None:
         """The topic has accepted the first batch of a sender."""
         ...
 
-    def released(self, size_bytes: int) -> None:
+    def _released(self, size_bytes: int) -> None:
         """A batch was acknowledged or has failed, and no longer takes space in the buffer."""
         ...
 
-    def sealed(self, partition: int) -> None:
+    def _sealed(self, partition: int) -> None:
         """A batch of ``partition`` was closed for further records."""
         ...
 
-    def failed(self, error: QuorumlogError) -> None:
+    def _failed(self, error: QuorumlogError) -> None:
         """A batch has failed."""
         ...
 
@@ -171,7 +171,7 @@ class PartitionSender:
         queue = self._queue
         if queue.open is not None:
             queue.seal()
-            self._owner.sealed(self._partition)
+            self._owner._sealed(self._partition)
         queue.open = OpenBatch(self._loop.time() + self._delivery_timeout_s, self._batch_bytes)
         return queue.open
 
@@ -197,7 +197,7 @@ class PartitionSender:
             sealing = not self._queue.waiting
             batch = self._queue.take()
             if sealing:
-                self._owner.sealed(self._partition)
+                self._owner._sealed(self._partition)
             self._transmit(link, batch)
 
     def _transmit(self, link: ProduceLink, batch: SealedBatch) -> None:
@@ -241,10 +241,10 @@ class PartitionSender:
                     address, error = missing
                     missing = None
                     await services.leader_calls.note_failure(
-                        self._topic, self._partition, address, error, self._owner.bound_to
+                        self._topic, self._partition, address, error, self._owner._bound_to
                     )
                 leader = await services.routes.leader(
-                    self._topic, self._partition, avoid, self._owner.bound_to
+                    self._topic, self._partition, avoid, self._owner._bound_to
                 )
                 self._use_topic(await services.routes.identify(self._topic))
                 # Last, because failed batches reset the identity, also during the search.
@@ -256,7 +256,7 @@ class PartitionSender:
                 if isinstance(failure, PartitionOutOfRange):
                     # The topic was created again, with fewer partitions.
                     topic_id = services.routes.topic_id(self._topic)
-                    self._owner.update_layout(topic_id, failure.partitions)
+                    self._owner._update_layout(topic_id, failure.partitions)
                 if not can_retry(failure):
                     self._fail_batches(self._queue.give_up_all(failure))
                 delay_s = self._backoff.next_s()
@@ -267,8 +267,8 @@ class PartitionSender:
 
     def _use_topic(self, layout: TopicLayout) -> None:
         """Continue in the topic that has the name now."""
-        before, self._topic_id = self._topic_id, self._owner.bound_to or layout.id
-        self._owner.update_layout(layout.id, layout.partitions)
+        before, self._topic_id = self._topic_id, self._owner._bound_to or layout.id
+        self._owner._update_layout(layout.id, layout.partitions)
         if before not in (ANY_TOPIC, self._topic_id):
             self._is_acknowledged = False
             error = self._services.routes.changed_id(self._topic, before, self._topic_id)
@@ -287,7 +287,7 @@ class PartitionSender:
         while in_flight and (first_answer := in_flight[0].answer) is not None:
             if isinstance(first_answer, pb.ProduceResponse):
                 if first_answer.topic_partitions:
-                    self._owner.update_layout(self._topic_id, first_answer.topic_partitions)
+                    self._owner._update_layout(self._topic_id, first_answer.topic_partitions)
                 self._acknowledge(first_answer.base_offset, first_answer.timestamp_ms)
             elif isinstance(first_answer, DuplicateSequence):
                 self._acknowledge(None, 0)
@@ -304,8 +304,8 @@ class PartitionSender:
         if not self._is_acknowledged:
             self._is_acknowledged = True
             self._services.routes.was_used(self._topic, self._topic_id)
-            self._owner.acknowledged(self._topic_id)
-        self._owner.released(batch.size_bytes)
+            self._owner._acknowledged(self._topic_id)
+        self._owner._released(batch.size_bytes)
         if (metrics := self._services.metrics) is not None:
             metrics.produced(self._topic, batch.record_count, batch.size_bytes)
         batch.acknowledge(self._topic, self._partition, base_offset, timestamp_ms)
@@ -350,8 +350,8 @@ class PartitionSender:
 
     def _fail_batches(self, lost: list[tuple[SealedBatch, QuorumlogError]]) -> None:
         for batch, error in lost:
-            self._owner.released(batch.size_bytes)
-            self._owner.failed(error)
+            self._owner._released(batch.size_bytes)
+            self._owner._failed(error)
             if (metrics := self._services.metrics) is not None:
                 metrics.not_produced(self._topic, batch.record_count, error.reason)
             batch.fail(error)

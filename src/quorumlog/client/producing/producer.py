@@ -38,6 +38,7 @@ from quorumlog.errors import (
 from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.records import encode_fields
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.tasks import shielded
 from quorumlog.scalars import argument
 from quorumlog.types import MAX_BATCH_BYTES, RecordLike, V
@@ -124,7 +125,7 @@ class SubmittedRun:
     acknowledged: "asyncio.Future[RunMetadata]"
 
 
-class Producer(Generic[V]):
+class Producer(KeepsFormerNames, Generic[V]):
     """Appends records to one topic. ``AsyncClient.producer`` creates it. Use it in one event loop.
 
     The records of one partition are appended in the order of the calls, each exactly once, even if
@@ -145,6 +146,17 @@ class Producer(Generic[V]):
     may be lost, and a ``RuntimeWarning`` says how many.
     """
 
+    _former_names = (
+        "bound_to",
+        "update_layout",
+        "acknowledged",
+        "released",
+        "sealed",
+        "failed",
+        "waiting",
+        "unacknowledged_records",
+    )
+
     def __init__(
         self,
         topic: str,
@@ -161,11 +173,11 @@ class Producer(Generic[V]):
         """Whether a node has confirmed the number of partitions since the timer was set."""
         self._is_stale = False
         self._layout_timer: asyncio.TimerHandle | None = None
-        self.bound_to = parse_topic_id(options.topic_id)
+        self._bound_to = parse_topic_id(options.topic_id)
         self._senders: dict[int, PartitionSender] = {}
         self._sticky = StickyPartitioner(services.rng)
         self._buffered_bytes = 0
-        self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
+        self._space_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._drained: asyncio.Future[None] | None = None
         self._unreported: QuorumlogError | None = None
         self._closed = False
@@ -204,7 +216,7 @@ class Producer(Generic[V]):
             OutcomeUnknown: not acknowledged in time. The record may be in the log.
         """
         future = await self.submit(value, key=key, headers=headers, partition=partition)
-        with self.waiting():
+        with self._waiting():
             return await future
 
     async def submit(
@@ -245,7 +257,7 @@ class Producer(Generic[V]):
             partition = argument(partition)
             await self._prepare(partition, has_key=key is not None)
         buffered_bytes = self._buffered_bytes + len(record)
-        if self._waiting or self._closed or buffered_bytes > self._options.buffer_bytes:
+        if self._space_waiters or self._closed or buffered_bytes > self._options.buffer_bytes:
             await self._reserve(len(record))
         else:
             self._buffered_bytes = buffered_bytes
@@ -353,10 +365,9 @@ class Producer(Generic[V]):
         self._on_closed(self)
 
     # -------------------------------------------------------------- for other parts of the client
-    # The documentation lists the methods that have a docstring, and programs do not need these.
 
     @contextmanager
-    def waiting(self) -> Iterator[None]:
+    def _waiting(self) -> Iterator[None]:
         # Surrounds a call of the program that waits for acknowledgements. If the call raises an
         # error, `flush` does not raise it again.
         self._waiting_calls += 1
@@ -374,14 +385,14 @@ class Producer(Generic[V]):
         """The size of the records that are not acknowledged yet."""
         return self._buffered_bytes
 
-    def unacknowledged_records(self) -> int:
+    def _unacknowledged_records(self) -> int:
         if self._closed or self._waiting_calls or self._services.affinity.was_forked:
             return 0
         return sum(sender.record_count for sender in self._senders.values())
 
     # ------------------------------------------------------------------------------ SenderOwner
 
-    def update_layout(self, topic_id: TopicId, partitions: int) -> None:
+    def _update_layout(self, topic_id: TopicId, partitions: int) -> None:
         self._is_confirmed = True
         known = self._layout
         if known is not None and known.id == topic_id:
@@ -391,14 +402,14 @@ class Producer(Generic[V]):
         elif known is None or not is_newer(known.id, topic_id):
             self._layout = TopicLayout(topic_id, partitions)
 
-    def acknowledged(self, topic_id: TopicId) -> None:
-        if self._options.fencing_token is not None and not self.bound_to:
-            self.bound_to = topic_id
+    def _acknowledged(self, topic_id: TopicId) -> None:
+        if self._options.fencing_token is not None and not self._bound_to:
+            self._bound_to = topic_id
 
-    def released(self, size_bytes: int) -> None:
+    def _released(self, size_bytes: int) -> None:
         self._buffered_bytes -= size_bytes
-        while self._waiting and self._fits(self._waiting[0][0]):
-            reserved_bytes, future = self._waiting.popleft()
+        while self._space_waiters and self._fits(self._space_waiters[0][0]):
+            reserved_bytes, future = self._space_waiters.popleft()
             if not future.done():
                 self._buffered_bytes += reserved_bytes
                 future.set_result(None)
@@ -406,10 +417,10 @@ class Producer(Generic[V]):
             self._drained.set_result(None)
             self._drained = None
 
-    def sealed(self, partition: int) -> None:
+    def _sealed(self, partition: int) -> None:
         self._sticky.batch_complete(partition, self._partitions())
 
-    def failed(self, error: QuorumlogError) -> None:
+    def _failed(self, error: QuorumlogError) -> None:
         if self._unreported is None:
             self._unreported = error
 
@@ -417,10 +428,10 @@ class Producer(Generic[V]):
 
     def _refuse(self) -> None:
         self._closed = True
-        for _, future in self._waiting:
+        for _, future in self._space_waiters:
             if not future.done():
                 future.set_exception(Closed("this producer is closed"))
-        self._waiting.clear()
+        self._space_waiters.clear()
 
     def _partitions(self) -> int:
         return self._layout.partitions if self._layout is not None else 1
@@ -455,7 +466,7 @@ class Producer(Generic[V]):
                 raise PartitionOutOfRange(self.topic, partition, self._partitions())
 
     def _use_layout(self, layout: TopicLayout) -> None:
-        self.update_layout(layout.id, layout.partitions)
+        self._update_layout(layout.id, layout.partitions)
 
     async def _refresh_layout(self) -> None:
         """Ask the cluster for the number of partitions."""
@@ -496,16 +507,16 @@ class Producer(Generic[V]):
         """Wait for ``size_bytes`` in the buffer and reserve them. Earlier callers come first."""
         if self._closed:
             raise Closed("this producer is closed")
-        if not self._waiting and self._fits(size_bytes):
+        if not self._space_waiters and self._fits(size_bytes):
             self._buffered_bytes += size_bytes
             return
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append((size_bytes, future))
+        self._space_waiters.append((size_bytes, future))
         try:
             await future
         except asyncio.CancelledError:
             if future.done() and not future.cancelled() and future.exception() is None:
-                self.released(size_bytes)
+                self._released(size_bytes)
             raise
 
     def _sender(self, partition: int) -> PartitionSender:
@@ -571,7 +582,7 @@ class BulkSend(Generic[V]):
 
     async def finish(self) -> SendSummary:
         """Wait for the acknowledgements of all added records. Raises the first error."""
-        with self._producer.waiting():
+        with self._producer._waiting():
             if self._pending:
                 await asyncio.wait(self._pending)
             for future in self._pending:

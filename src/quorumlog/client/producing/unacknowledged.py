@@ -12,7 +12,7 @@ class Submitter(Protocol):
     @property
     def topic(self) -> str: ...
 
-    def unacknowledged_records(self) -> int:
+    def _unacknowledged_records(self) -> int:
         """Return the number of unacknowledged records, or 0 if a call of the program waits for
         acknowledgements."""
         ...
@@ -40,7 +40,7 @@ def warn_of(topic: str, count: int, moment: str) -> None:
 
 def _warn_at_exit() -> None:
     for submitter in list(_submitters):
-        if count := submitter.unacknowledged_records():
+        if count := submitter._unacknowledged_records():
             warn_of(submitter.topic, count, "the program ends")
 
 

@@ -1,0 +1,42 @@
+"""Internal members that had a public name in an earlier release (docs/decisions/0042)."""
+
+from abc import ABCMeta
+from inspect import isfunction
+from operator import attrgetter
+from typing import ClassVar
+
+
+class _Unlisting(ABCMeta):
+    def __dir__(cls) -> list[str]:
+        return [name for name in super().__dir__() if name not in vars(cls)["_former_names"]]
+
+
+class KeepsFormerNames(metaclass=_Unlisting):
+    """For each ``name`` in ``_former_names``, the member ``_name`` also works as ``name``.
+
+    Editors, ``dir`` and the reference do not show these names. ``__getattr__`` would do the same,
+    but would slow down the access to all other attributes.
+    """
+
+    __slots__ = ()
+    _former_names: ClassVar[tuple[str, ...]] = ()
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        own = vars(cls).get("_former_names", ())
+        cls._former_names = tuple(
+            {name: None for base in cls.__mro__ for name in vars(base).get("_former_names", ())}
+        )
+        for name in cls._former_names:
+            member = vars(cls).get(f"_{name}")
+            if isfunction(member) or isinstance(member, staticmethod):
+                setattr(cls, name, member)
+            elif name in own:
+                setattr(cls, name, _alias_of(f"_{name}"))
+
+    def __dir__(self) -> list[str]:
+        return [name for name in super().__dir__() if name not in self._former_names]
+
+
+def _alias_of(name: str) -> property:
+    return property(attrgetter(name), lambda self, value: setattr(self, name, value))
