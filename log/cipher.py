@@ -124,7 +124,7 @@ class SegmentCipher:
         stamp = header.key
         if stamp is None:
             return None
-        keys = [] if ring is None else ring.keys_named(stamp.key_id)
+        keys = [] if ring is None else ring._keys_named(stamp.key_id)
         if ring is None or not keys:
             have = "none was given" if ring is None else f"which has {', '.join(ring.names)}"
             raise KeyMissing(

@@ -116,7 +116,7 @@ class KeyRing:
         """The key with this name, or None. It is secret. Derive other keys from it."""
         return self._keys.get(name)
 
-    def keys_named(self, name: str) -> list[bytes]:
+    def _keys_named(self, name: str) -> list[bytes]:
         """The keys that a segment with this name in its header may need."""
         key = self.key(name)
         return [] if key is None else [key]

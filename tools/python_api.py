@@ -3,32 +3,13 @@
 import inspect
 import re
 from collections.abc import Iterator
+from importlib import import_module
 from typing import Any
 
-import quorumlog
-from quorumlog import coordination
-from quorumlog.client.groups import admin, consumer, models
+PACKAGES = ("", ".coordination", ".eventstore", ".outbox", ".projections", ".testing", ".tracing")
 
-HIDDEN = {"Client", "JSON", "NodeConfig", "RecordLike", "__version__"}
-"""Names that have the methods of another one, a page of their own, or no docstring."""
-
-COORDINATION = {
-    name: getattr(coordination, name)
-    for name in coordination.__all__
-    if f"Async{name}" not in coordination.__all__ and name != "AsyncCoordinator"
-}
-"""The classes that tables and locks return. Those for threads have the same methods."""
-
-GROUPS = {
-    "client.group": admin.Group,
-    "GroupTransaction": consumer.GroupTransaction,
-    "GroupInfo": models.GroupInfo,
-    "GroupMember": models.GroupMember,
-    "GroupPartition": models.GroupPartition,
-    "DeadLetter": models.DeadLetter,
-    "Reset": models.Reset,
-}
-"""The classes that groups and queues return. ``quorumlog.Group`` is another class."""
+HIDDEN = {"NodeConfig"}
+"""Names that have a page of their own."""
 
 SECTION = re.compile(r"(Args|Attributes|Raises|Returns|Yields)\b.*:")
 
@@ -67,28 +48,42 @@ def signature(function: Any) -> str:
     return str(whole.replace(parameters=parameters, return_annotation=inspect.Signature.empty))
 
 
-def methods(kind: type) -> Iterator[str]:
+def methods(title: str, kind: type) -> Iterator[str]:
     for name, member in inspect.getmembers(kind):
         docstring = inspect.getdoc(member)
         if name.startswith("_") or not docstring:
             continue
-        heading = f"#### {kind.__name__}.{name}\n\n"
+        heading = f"#### {title}.{name}\n\n"
         if isinstance(member, property):
             yield f"{heading}{markdown(docstring)}\n"
         elif inspect.isfunction(member):
             yield f"{heading}`{name}{signature(member)}`\n\n{markdown(docstring)}\n"
 
 
+def exported() -> dict[str, Any]:
+    """All public names, with their package if that is not ``quorumlog``."""
+    return {
+        f"{package}.{name}".lstrip("."): getattr(module, name)
+        for package in PACKAGES
+        for module in [import_module(f"quorumlog{package}")]
+        for name in module.__all__
+    }
+
+
 def reference() -> str:
     """A section for each name, with its methods."""
     parts = ["## Details\n"]
-    values = {name: getattr(quorumlog, name) for name in set(quorumlog.__all__) - HIDDEN}
-    values |= COORDINATION | GROUPS
+    # A class with several names gets the first one, which is that with Async.
+    names: dict[Any, str] = {}
+    for name, value in exported().items():
+        if (isinstance(value, type) or inspect.isfunction(value)) and name not in HIDDEN:
+            names.setdefault(value, name)
+    values = {name: value for value, name in names.items()}
     for name, value in sorted(values.items(), key=lambda item: item[0].lower()):
         if isinstance(value, type) and issubclass(value, BaseException):
             continue
         call = f"`{name}{signature(value)}`\n\n" if inspect.isfunction(value) else ""
         parts.append(f"### {name}\n\n{call}{markdown(inspect.getdoc(value) or '')}\n")
         if isinstance(value, type):
-            parts += methods(value)
+            parts += methods(name, value)
     return "\n".join(parts)

@@ -31,8 +31,8 @@ class KeyFiles(KeyRing):
         self._last: Final = last
         self._active, self._keys, self._random_bytes = last._active, last._keys, last._random_bytes
 
-    def keys_named(self, name: str) -> list[bytes]:
-        return [key for ring in self._files.values() for key in ring.keys_named(name)]
+    def _keys_named(self, name: str) -> list[bytes]:
+        return [key for ring in self._files.values() for key in ring._keys_named(name)]
 
     def __str__(self) -> str:
         return " or ".join(self._files)
@@ -82,7 +82,7 @@ def check_keys(
             header.key.key_id,
             "add the key file that it was written with, as --keys FILE",
         )
-        if keys is not None and keys.keys_named(name):
+        if keys is not None and keys._keys_named(name):
             raise WrongKey(
                 f"{path} was encrypted with another key than {name!r} in {keys}: {advice}"
             )

@@ -111,18 +111,56 @@ from quorumlog.types import (
 
 if TYPE_CHECKING:
     from quorumlog.client.blocking.client import Client
-    from quorumlog.client.blocking.queue import SyncJob
+    from quorumlog.client.blocking.consumer import SyncConsumer, SyncMultiTopicConsumer
+    from quorumlog.client.blocking.group_consumer import SyncGroupConsumer, SyncGroupTransaction
+    from quorumlog.client.blocking.producer import SyncProducer
+    from quorumlog.client.blocking.queue import SyncJob, SyncQueue
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.consuming.consumed import ConsumedBatch
     from quorumlog.client.consuming.consumer import Consumer
+    from quorumlog.client.consuming.consumer import Consumer as AsyncConsumer
+    from quorumlog.client.consuming.multi_topic import MultiTopicConsumer as AsyncMultiTopicConsumer
+    from quorumlog.client.groups.admin import Group as AsyncGroup
+    from quorumlog.client.groups.admin import SyncGroup
     from quorumlog.client.groups.consumer import GroupConsumer
+    from quorumlog.client.groups.consumer import GroupConsumer as AsyncGroupConsumer
+    from quorumlog.client.groups.consumer import GroupTransaction as AsyncGroupTransaction
     from quorumlog.client.groups.jobs import Job, Reject
-    from quorumlog.client.groups.models import TopicPartition
+    from quorumlog.client.groups.jobs import Job as AsyncJob
+    from quorumlog.client.groups.models import (
+        DeadLetter,
+        GroupInfo,
+        GroupMember,
+        GroupPartition,
+        Reset,
+        TopicPartition,
+    )
     from quorumlog.client.groups.queue import Queue
+    from quorumlog.client.groups.queue import Queue as AsyncQueue
     from quorumlog.client.metrics import ClientMetrics
-    from quorumlog.client.models import ConsumedRecord
+    from quorumlog.client.models import (
+        ClosedReplicaInfo,
+        ClusterInfo,
+        ClusterSettings,
+        ConsumedRecord,
+        GossipMemberInfo,
+        NodeInfo,
+        OffsetRange,
+        PartitionInfo,
+        ProblemInfo,
+        RecordMetadata,
+        ReplacementInfo,
+        ReplicaInfo,
+        RunMetadata,
+        SendSummary,
+        StopInfo,
+        TopicInfo,
+    )
+    from quorumlog.client.permissions import Permissions as AsyncPermissions
+    from quorumlog.client.permissions import SyncPermissions
     from quorumlog.client.producing.deduplication import AppendedOnce
-    from quorumlog.client.producing.producer import Producer
+    from quorumlog.client.producing.producer import Producer, SubmittedRun
+    from quorumlog.client.producing.producer import Producer as AsyncProducer
     from quorumlog.codec import JSON, Codec
     from quorumlog.coordination.embedded import open_tables, open_tables_async
     from quorumlog.embedded import EmbeddedLog, open
@@ -134,22 +172,34 @@ if TYPE_CHECKING:
     from quorumlog.eventstore.opening import open_event_store, open_event_store_async
     from quorumlog.eventstore.store import EventStore
     from quorumlog.local.connect import connect, connect_async
+    from quorumlog.log.backup.log_copy import CopiedLog
+    from quorumlog.log.cleaning.compaction import CompactionReport
+    from quorumlog.log.cleaning.compaction_pass import Totals
     from quorumlog.log.cleaning.compaction_plan import Compaction
+    from quorumlog.log.cleaning.maintenance import MaintenanceReport
+    from quorumlog.log.inspection.damage import Finding, Flaw, Severity, Span
     from quorumlog.log.key_ring import KeyRing
+    from quorumlog.log.recovery import RecoveryReport
     from quorumlog.net.tls.settings import Tls
     from quorumlog.node.backup import back_up_node, restore_node
+    from quorumlog.node.backup.copying import NodeBackup
+    from quorumlog.node.backup.restore import RestoredNode
     from quorumlog.node.config import NodeConfig
-    from quorumlog.node.log_import import import_logs
+    from quorumlog.node.log_import import ImportedLogs, ImportedTopic, import_logs
     from quorumlog.node.node import Node
+    from quorumlog.permissions.answers import Decision, Identity, PermissionsInfo
     from quorumlog.permissions.rules import Rule
     from quorumlog.permissions.subjects import SubjectRule
+    from quorumlog.permissions.tokens import Token
     from quorumlog.protocol.job_headers import deliver_after, deliver_at
+    from quorumlog.protocol.restore_info import RestoreInfo
     from quorumlog.protocol.retention import Retention
     from quorumlog.protocol.topic_config import TopicConfig
     from quorumlog.replicated.config import ReplicatedConfig
     from quorumlog.replicated.in_memory import InMemoryGroup
     from quorumlog.replicated.machine import Command, Group, Machine
     from quorumlog.replicated.replicated import Replicated
+    from quorumlog.types import KeyState
 
 __version__ = "0.3.0"
 
@@ -164,17 +214,30 @@ __all__ = [
     "AppendedOnce",
     "AssignmentLost",
     "AsyncClient",
+    "AsyncConsumer",
     "AsyncEventStore",
+    "AsyncGroup",
+    "AsyncGroupConsumer",
+    "AsyncGroupTransaction",
+    "AsyncJob",
     "AsyncLog",
+    "AsyncMultiTopicConsumer",
+    "AsyncPermissions",
+    "AsyncProducer",
+    "AsyncQueue",
     "CheckpointMove",
     "Client",
     "ClientMetrics",
     "Closed",
+    "ClosedReplicaInfo",
+    "ClusterInfo",
     "ClusterRestored",
+    "ClusterSettings",
     "Codec",
     "CodecUnavailable",
     "Command",
     "Compaction",
+    "CompactionReport",
     "ComparisonFailed",
     "ConditionFailed",
     "ConfigError",
@@ -182,18 +245,30 @@ __all__ = [
     "ConsumedBatch",
     "ConsumedRecord",
     "Consumer",
+    "CopiedLog",
     "Corrupt",
+    "DeadLetter",
+    "Decision",
     "DiskFull",
     "DuplicateNode",
     "DuplicateSequence",
     "EmbeddedLog",
     "EventStore",
+    "Finding",
+    "Flaw",
     "ForeignLog",
     "ForeignPeer",
     "ForeignReadModel",
+    "GossipMemberInfo",
     "Group",
     "GroupConsumer",
+    "GroupInfo",
+    "GroupMember",
+    "GroupPartition",
+    "Identity",
     "IdentityError",
+    "ImportedLogs",
+    "ImportedTopic",
     "InMemoryGroup",
     "IncompatibleMember",
     "IncompleteLog",
@@ -204,6 +279,7 @@ __all__ = [
     "Job",
     "KeyMissing",
     "KeyRing",
+    "KeyState",
     "LeaseEnded",
     "LockBusy",
     "LockLost",
@@ -211,20 +287,27 @@ __all__ = [
     "LogFollower",
     "LogLocked",
     "Machine",
+    "MaintenanceReport",
     "Node",
+    "NodeBackup",
     "NodeConfig",
+    "NodeInfo",
     "NodeRemoved",
     "NodeTooOld",
     "NotFound",
     "NotLeader",
     "OffsetOutOfRange",
+    "OffsetRange",
     "OutOfOrderSequence",
     "OutcomeUnknown",
     "Overloaded",
     "OversizedMessage",
     "OwnedByNode",
+    "PartitionInfo",
     "PartitionOutOfRange",
     "PermissionDenied",
+    "PermissionsInfo",
+    "ProblemInfo",
     "Producer",
     "ProducerFenced",
     "ProducerForgotten",
@@ -239,27 +322,51 @@ __all__ = [
     "RecordData",
     "RecordIdReused",
     "RecordLike",
+    "RecordMetadata",
     "RecordTooLarge",
+    "RecoveryReport",
     "Refused",
     "Reject",
+    "ReplacementInfo",
     "ReplayedPacket",
+    "ReplicaInfo",
     "Replicated",
     "ReplicatedConfig",
+    "Reset",
+    "RestoreInfo",
+    "RestoredNode",
     "Retention",
     "RevisionCompacted",
     "Rule",
+    "RunMetadata",
+    "SendSummary",
     "SequenceError",
+    "Severity",
+    "Span",
     "StaleFencingToken",
+    "StopInfo",
     "StorageError",
     "SubjectRule",
+    "SubmittedRun",
+    "SyncConsumer",
+    "SyncGroup",
+    "SyncGroupConsumer",
+    "SyncGroupTransaction",
     "SyncJob",
+    "SyncMultiTopicConsumer",
+    "SyncPermissions",
+    "SyncProducer",
+    "SyncQueue",
     "TableFull",
     "TimedOut",
     "Tls",
+    "Token",
     "TopicConfig",
     "TopicExists",
+    "TopicInfo",
     "TopicPartition",
     "TopicRecreated",
+    "Totals",
     "Unauthenticated",
     "Unavailable",
     "UndecodableEvent",
@@ -298,40 +405,97 @@ __all__ = [
 _LAZY = {
     "AppendedOnce": "quorumlog.client.producing.deduplication",
     "AsyncClient": "quorumlog.client.client",
+    "AsyncConsumer": "quorumlog.client.consuming.consumer:Consumer",
     "AsyncEventStore": "quorumlog.eventstore.aio",
+    "AsyncGroup": "quorumlog.client.groups.admin:Group",
+    "AsyncGroupConsumer": "quorumlog.client.groups.consumer:GroupConsumer",
+    "AsyncGroupTransaction": "quorumlog.client.groups.consumer:GroupTransaction",
+    "AsyncJob": "quorumlog.client.groups.jobs:Job",
     "AsyncLog": "quorumlog.embedded.aio",
+    "AsyncMultiTopicConsumer": "quorumlog.client.consuming.multi_topic:MultiTopicConsumer",
+    "AsyncPermissions": "quorumlog.client.permissions:Permissions",
+    "AsyncProducer": "quorumlog.client.producing.producer:Producer",
+    "AsyncQueue": "quorumlog.client.groups.queue:Queue",
     "Client": "quorumlog.client.blocking.client",
     "ClientMetrics": "quorumlog.client.metrics",
+    "ClosedReplicaInfo": "quorumlog.client.models",
+    "ClusterInfo": "quorumlog.client.models",
+    "ClusterSettings": "quorumlog.client.models",
     "Codec": "quorumlog.codec",
     "Command": "quorumlog.replicated.machine",
     "Compaction": "quorumlog.log.cleaning.compaction_plan",
+    "CompactionReport": "quorumlog.log.cleaning.compaction",
     "ConsumedBatch": "quorumlog.client.consuming.consumed",
     "ConsumedRecord": "quorumlog.client.models",
     "Consumer": "quorumlog.client.consuming.consumer",
+    "CopiedLog": "quorumlog.log.backup.log_copy",
+    "DeadLetter": "quorumlog.client.groups.models",
+    "Decision": "quorumlog.permissions.answers",
     "EmbeddedLog": "quorumlog.embedded",
     "EventStore": "quorumlog.eventstore.store",
+    "Finding": "quorumlog.log.inspection.damage",
+    "Flaw": "quorumlog.log.inspection.damage",
+    "GossipMemberInfo": "quorumlog.client.models",
     "Group": "quorumlog.replicated.machine",
     "GroupConsumer": "quorumlog.client.groups.consumer",
+    "GroupInfo": "quorumlog.client.groups.models",
+    "GroupMember": "quorumlog.client.groups.models",
+    "GroupPartition": "quorumlog.client.groups.models",
+    "Identity": "quorumlog.permissions.answers",
+    "ImportedLogs": "quorumlog.node.log_import",
+    "ImportedTopic": "quorumlog.node.log_import",
     "InMemoryGroup": "quorumlog.replicated.in_memory",
     "JSON": "quorumlog.codec",
     "Job": "quorumlog.client.groups.jobs",
     "KeyRing": "quorumlog.log.key_ring",
+    "KeyState": "quorumlog.types",
     "LogFollower": "quorumlog.embedded.following",
     "Machine": "quorumlog.replicated.machine",
+    "MaintenanceReport": "quorumlog.log.cleaning.maintenance",
     "Node": "quorumlog.node.node",
+    "NodeBackup": "quorumlog.node.backup.copying",
     "NodeConfig": "quorumlog.node.config",
+    "NodeInfo": "quorumlog.client.models",
+    "OffsetRange": "quorumlog.client.models",
+    "PartitionInfo": "quorumlog.client.models",
+    "PermissionsInfo": "quorumlog.permissions.answers",
+    "ProblemInfo": "quorumlog.client.models",
     "Producer": "quorumlog.client.producing.producer",
     "Queue": "quorumlog.client.groups.queue",
+    "RecordMetadata": "quorumlog.client.models",
+    "RecoveryReport": "quorumlog.log.recovery",
     "Reject": "quorumlog.client.groups.jobs",
+    "ReplacementInfo": "quorumlog.client.models",
+    "ReplicaInfo": "quorumlog.client.models",
     "Replicated": "quorumlog.replicated.replicated",
     "ReplicatedConfig": "quorumlog.replicated.config",
+    "Reset": "quorumlog.client.groups.models",
+    "RestoreInfo": "quorumlog.protocol.restore_info",
+    "RestoredNode": "quorumlog.node.backup.restore",
     "Retention": "quorumlog.protocol.retention",
-    "SyncJob": "quorumlog.client.blocking.queue",
     "Rule": "quorumlog.permissions.rules",
+    "RunMetadata": "quorumlog.client.models",
+    "SendSummary": "quorumlog.client.models",
+    "Severity": "quorumlog.log.inspection.damage",
+    "Span": "quorumlog.log.inspection.damage",
+    "StopInfo": "quorumlog.client.models",
     "SubjectRule": "quorumlog.permissions.subjects",
+    "SubmittedRun": "quorumlog.client.producing.producer",
+    "SyncConsumer": "quorumlog.client.blocking.consumer",
+    "SyncGroup": "quorumlog.client.groups.admin",
+    "SyncGroupConsumer": "quorumlog.client.blocking.group_consumer",
+    "SyncGroupTransaction": "quorumlog.client.blocking.group_consumer",
+    "SyncJob": "quorumlog.client.blocking.queue",
+    "SyncMultiTopicConsumer": "quorumlog.client.blocking.consumer",
+    "SyncPermissions": "quorumlog.client.permissions",
+    "SyncProducer": "quorumlog.client.blocking.producer",
+    "SyncQueue": "quorumlog.client.blocking.queue",
     "Tls": "quorumlog.net.tls.settings",
+    "Token": "quorumlog.permissions.tokens",
     "TopicConfig": "quorumlog.protocol.topic_config",
+    "TopicInfo": "quorumlog.client.models",
     "TopicPartition": "quorumlog.client.groups.models",
+    "Totals": "quorumlog.log.cleaning.compaction_pass",
     "back_up_node": "quorumlog.node.backup",
     "backup": "quorumlog.embedded.backup",
     "connect": "quorumlog.local.connect",
@@ -349,13 +513,14 @@ _LAZY = {
     "restore": "quorumlog.embedded.backup",
     "restore_node": "quorumlog.node.backup",
 }
+"""The module of each name, and after a colon the name that it has there, if that is another."""
 
 
 def __getattr__(name: str) -> Any:
-    module = _LAZY.get(name)
-    if module is None:
+    module, _, defined = _LAZY.get(name, "").partition(":")
+    if not module:
         raise AttributeError(f"module 'quorumlog' has no attribute {name!r}")
-    value = getattr(import_module(module), name)
+    value = getattr(import_module(module), defined or name)
     globals()[name] = value
     return value
 

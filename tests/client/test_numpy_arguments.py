@@ -63,8 +63,7 @@ def _topics(client: Any, name: str) -> None:
         producer.send(b"b", partition=0)
         producer.send_many([b"c"], partition=0)
         producer.submit(b"d", partition=0)
-        is_for_asyncio = isinstance(client.target, AsyncClient)
-        (producer.submit_many if is_for_asyncio else producer.send_many)([b"e"], partition=0)
+        producer.submit_many([b"e"], partition=0)
     assert [client.offset(name, 0, each) for each in (PAST, 2, FUTURE)] == [0, 2, 5]
     assert len(client.fetch(name, 0, 4, max_wait_s=SHORT_S)) == 1
     client.commit_checkpoint(name, "c", {0: 1}, fencing_token=7)
@@ -211,6 +210,12 @@ def _clients(sweep: Sweep, directory: Path) -> None:
                 _tables(client, name + "-2")
                 _events(client.event_store(name + "-events", fencing_token=1))
                 _outbox(sweep, client, directory / f"{name}.db")
+                permissions = sweep(client.target.permissions)
+                permissions.create_token(name, ttl_s=60)
+                assert not sweep(permissions.describe().tokens[0].is_expired)(1)
+        for connect in (quorumlog.connect, quorumlog.connect_async):
+            with sweep(connect)(f"quorumlog://{node.address}") as client:
+                assert client.list_topics()
 
 
 def _outbox(sweep: Sweep, client: Any, path: Path) -> None:
@@ -246,6 +251,8 @@ def _embedded(sweep: Sweep, directory: Path) -> None:
             assert follower.offset_for_time(FUTURE) == 3
     with sweep(quorumlog.open_async)(None, **settings, segment_bytes=1 << 20) as log:
         _log(log)
+    limits = dict.fromkeys(("retention_ms", "retention_bytes", "retention_records"), 10**6)
+    sweep(quorumlog.open)(None, **limits).close()
     for open_tables in (quorumlog.open_tables, quorumlog.open_tables_async):
         with sweep(open_tables)(None) as tables:
             _tables(tables, "t")
@@ -366,7 +373,11 @@ _MODULES = ("", ".coordination", ".discovery", ".eventstore", ".outbox", ".proje
 
 _RESULTS = """AsyncElection AsyncHeldLock AsyncLeadership AsyncLease AsyncLock AsyncLog
 AsyncTransaction Change Command ConsumedBatch Consumer Entry Gossip Job Listing LogFollower Member
-Progress SyncJob Transaction"""
+Progress SyncJob Transaction ClosedReplicaInfo ClusterInfo ClusterSettings CompactionReport
+CopiedLog Finding GroupInfo GroupMember GroupPartition Identity MaintenanceReport NodeBackup
+NodeInfo OffsetRange PartitionInfo Permissions RecordMetadata RecoveryReport ReplacementInfo
+ReplicaInfo RestoreInfo RestoredNode RunMetadata SendSummary StopInfo SubmittedRun Token TopicInfo
+Totals"""
 """Programs get instances of these classes, and do not create them."""
 _INTERNAL = """Consumer.commit_positions Consumer.position_with MultiTopicConsumer.commit_positions
 MultiTopicConsumer.position_with EmbeddedLog.offset_of_start EventTypes.decoder Group.propose

@@ -106,7 +106,8 @@ def _python() -> dict[str, list[str] | None]:
 
 def _members(name: str, kind: type) -> Iterator[tuple[str, Any]]:
     fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
-    for each in sorted({*dir(kind), *(field.name for field in fields)}):
+    hidden = getattr(kind, "_former_names", ())
+    for each in sorted({*dir(kind), *hidden, *(field.name for field in fields)}):
         is_builtin = any(each in dir(base) for base in kind.__mro__ if _is_foreign(base))
         if not each.startswith("_") and not is_builtin:
             yield f"{name}.{each}", getattr(kind, each, None)

@@ -71,7 +71,8 @@ def test_the_comparison_notices_each_kind_of_change(changed, expected):
 def test_python_names_and_arguments_of_the_release_are_unchanged(release, present):
     released, now = _RELEASED[release]["python"], present["python"]
     # A class that calls return may have been exported or renamed since.
-    for new, old in (("quorumlog.", ""), ("MaintenanceReport", "HousekeepingReport")):
+    renamed = {"quorumlog.Async": "", "quorumlog.": "", "MaintenanceReport": "HousekeepingReport"}
+    for new, old in renamed.items():
         now = {name.replace(new, old): each for name, each in now.items()} | now
     assert sorted(released.keys() - now.keys() - _INTERNAL) == []
     moved = _MOVED_IN_0_2 if release == "0.1" else {}

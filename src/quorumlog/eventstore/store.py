@@ -215,7 +215,7 @@ class EventStore:
             finally:
                 if timer is not None:
                     timer.cancel()
-        if found.is_stopped:
+        if found._is_stopped:
             raise TimedOut(f"no such event was appended within {timeout_s} seconds")
         raise Closed("the event store was closed")
 

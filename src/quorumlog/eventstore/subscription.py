@@ -8,15 +8,18 @@ from quorumlog.eventstore.inbox import Inbox, Item
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import RecordReader
 from quorumlog.eventstore.translation import EventFilter
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.scalars import argument
 from quorumlog.types import VersionedRecord
 
 
-class Subscription:
+class Subscription(KeepsFormerNames):
     """Iterate over it. One thread at a time may do so, and any thread may call ``stop``.
 
     The iteration ends after ``stop``, or when the store is closed.
     """
+
+    _former_names = ("is_stopped",)
 
     def __init__(
         self,
@@ -29,7 +32,7 @@ class Subscription:
         self._reader = reader
         self._events_of = events_of
         self._inbox = Inbox(chosen, reader.offset)
-        self.is_stopped = False
+        self._is_stopped = False
         """Whether ``stop`` was called."""
 
     @property
@@ -50,13 +53,13 @@ class Subscription:
 
     def stop(self) -> None:
         """End the iteration, also while it waits. Any thread may call this."""
-        self.is_stopped = True
+        self._is_stopped = True
         self._reader.stop()
 
     def _fill(self, timeout_s: float | None = None) -> None:
         """Wait until an item is ready, or the subscription has ended."""
         inbox = self._inbox
-        while inbox.is_empty and not self.is_stopped:
+        while inbox.is_empty and not self._is_stopped:
             if not inbox.records:
                 try:
                     records = self._reader.read(wait=inbox.is_caught_up, timeout_s=timeout_s)
@@ -65,7 +68,7 @@ class Subscription:
                 except TimeoutError:
                     inbox.skip_to(self._reader.offset)
                     raise
-                if self.is_stopped or not inbox.add_records(records, self._reader.offset):
+                if self._is_stopped or not inbox.add_records(records, self._reader.offset):
                     return
             inbox.add_events(self._events_of(inbox.records))
 

@@ -40,7 +40,7 @@ class Token:
     expires_ms: int | None
 
     def is_expired(self, now_ms: float) -> bool:
-        return self.expires_ms is not None and now_ms >= self.expires_ms
+        return bool(self.expires_ms is not None and now_ms >= self.expires_ms)
 
 
 def lifetime_of(token: Token) -> Lifetime:
