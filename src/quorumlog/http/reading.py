@@ -9,11 +9,11 @@ from collections.abc import AsyncGenerator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple, Self
 
-from quorumlog.client.consuming.fetch_calls import Page, fetch_request
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import InvalidArgument, OffsetOutOfRange
 from quorumlog.http.cursors import ReadCursor
 from quorumlog.http.limits import MAX_READ_PARTITIONS
+from quorumlog.http.paged_calls import Page
 from quorumlog.http.parameters import TOPIC, BeforeEnd
 from quorumlog.http.route import Call
 from quorumlog.log.batch import CODEC_NONE
@@ -102,9 +102,9 @@ class Reading:
 
     async def _find(self, partition: int, place: Place) -> Found:
         start: Start = "latest" if isinstance(place, BeforeEnd) else place
-        fetches = self._call.client.fetch_calls
+        pages = self._call.pages
         try:
-            found = await fetches.list_offsets(self._topic, partition, start, self.cursor.topic_id)
+            found = await pages.list_offsets(self._topic, partition, start, self.cursor.topic_id)
         except OffsetOutOfRange as error:
             error.args = (f"partition {partition}: {error}",)
             raise
@@ -131,8 +131,9 @@ class Reading:
             for partition in behind:
                 offset = positions[partition] = positions.pop(partition)
                 await call.reserve(kept_bytes + MAX_BATCH_BYTES)
-                request = fetch_request(self._topic, partition, offset, _FETCH_BYTES, 0)
-                page = await call.client.fetch_calls.page(request, self.cursor.topic_id)
+                page = await call.pages.batches(
+                    self._topic, partition, offset, _FETCH_BYTES, self.cursor.topic_id
+                )
                 await call.reserve(kept_bytes + _memory_of(page))
                 stop = self._stops[partition]
                 # Earlier records are skipped here, because the decoder cannot pause.
@@ -185,8 +186,8 @@ class Reading:
         return end
 
     async def _end_after(self, partition: int, offset: int, wait_s: float) -> int:
-        fetches = self._call.client.fetch_calls
-        return await fetches.wait_at(self._topic, partition, offset, wait_s, self.cursor.topic_id)
+        pages = self._call.pages
+        return await pages.wait_at(self._topic, partition, offset, wait_s, self.cursor.topic_id)
 
 
 def _memory_of(page: Page) -> int:

@@ -10,9 +10,9 @@ from urllib.parse import unquote_to_bytes
 
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.documents import BytesMember, Document, as_base64, text_or_base64
-from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.http.events import Events
-from quorumlog.http.limits import CALL_TIMEOUT_S, MAX_MEMBERS_BYTES, Quotas
+from quorumlog.http.limits import MAX_MEMBERS_BYTES, Quotas
+from quorumlog.http.paged_calls import PagedCalls, TopicLayout
 from quorumlog.http.parameters import ENCODING, MAX_VALUE_BYTES, Given, Parameter
 from quorumlog.http.schemas import Schema
 from quorumlog.http.sessions import Session
@@ -56,16 +56,17 @@ class Call:
     def client(self) -> AsyncClient:
         return self.session.client
 
+    @property
+    def pages(self) -> PagedCalls:
+        return self.session.pages
+
     async def reserve(self, size_bytes: int = MAX_BATCH_BYTES) -> None:
         """Set the memory of this request. The default is for a response of the cluster."""
         await self.request.exchange.reserve(size_bytes)
 
     async def identify(self, topic: str, topic_id: TopicId = ANY_TOPIC) -> TopicLayout:
         """Ask the cluster for a topic or a table. Raises TopicRecreated unless it has the id."""
-        services = self.client.reader_services
-        layout = await services.leader_calls.identify(topic, CALL_TIMEOUT_S)
-        services.routes.check(topic, topic_id)
-        return TopicLayout(topic_id or layout.id, layout.partitions)
+        return await self.pages.identify(topic, topic_id)
 
     async def open_events(self, id: str) -> None:
         self.deadline.reschedule(None)

@@ -12,6 +12,7 @@ from typing import Final, Generic, TypeVar
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.producing.producer import Producer
 from quorumlog.http.limits import CALL_TIMEOUT_S
+from quorumlog.http.paged_calls import PagedCalls
 from quorumlog.protocol.topic_id import TopicId, text_of
 
 K = TypeVar("K", bound=Hashable)
@@ -51,6 +52,7 @@ class Session:
 
     def __init__(self, client: AsyncClient) -> None:
         self.client = client
+        self.pages = PagedCalls(client)
         self.producers: Pool[tuple[str, TopicId], Producer[bytes | None]] = Pool(
             self._new_producer, Producer.abort, _IDLE_PRODUCERS
         )

@@ -1,14 +1,12 @@
 """Lists topics. ``list_topics`` of a client would convert all partitions without a pause."""
 
-from quorumlog.client.admin import topic_messages
-from quorumlog.http.limits import CALL_TIMEOUT_S
 from quorumlog.http.route import Call
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
 
 async def all_topics(call: Call) -> list[pb.Topic]:
     await call.reserve()
-    return await topic_messages(call.client.reader_services.nodes, CALL_TIMEOUT_S)
+    return await call.pages.topics()
 
 
 async def table_names(call: Call) -> list[str]:

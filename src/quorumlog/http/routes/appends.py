@@ -16,7 +16,6 @@ from quorumlog.errors import (
 )
 from quorumlog.http import schemas
 from quorumlog.http.bodies import MAX_RECORDS, lines_of, records_of
-from quorumlog.http.limits import CALL_TIMEOUT_S
 from quorumlog.http.parameters import (
     BYTES,
     PARTITION_NUMBER,
@@ -198,7 +197,7 @@ def _appended(
 
 async def _produce(call: Call, records: Sequence[RecordData]) -> dict[int, int | None]:
     """Return the last offset by partition. Raises OutcomeUnknown if only some are appended."""
-    known_id = await call.client.reader_services.leader_calls.topic_id(call[TOPIC], CALL_TIMEOUT_S)
+    known_id = await call.pages.known_id(call[TOPIC])
     try:
         return await _produce_in(call, known_id, records)
     except TopicRecreated:

@@ -90,7 +90,7 @@ async def list_keys(call: Call) -> object:
     for _ in range(_CALLS_PER_PAGE):
         if partition >= partitions or page.is_full:
             break
-        keys, after = await call.client.keyed_calls.key_page(
+        keys, after = await call.pages.keys(
             call[TOPIC], partition, call[_PREFIX] or b"", after, call[LIMIT] - len(page), topic_id
         )
         for number, key in enumerate(keys, 1):
@@ -109,7 +109,7 @@ async def list_keys(call: Call) -> object:
 async def _shortened(call: Call, partition: int, after: bytes, topic_id: str) -> bytes:
     """A short key between ``after`` and the next key, if there is one."""
     short = after[:_CURSOR_KEY_BYTES] + b"\xff" * 16
-    keys, last = await call.client.keyed_calls.key_page(
+    keys, last = await call.pages.keys(
         call[TOPIC], partition, call[_PREFIX] or b"", after, 1, topic_id
     )
     following = keys[0] if keys else last
@@ -128,7 +128,7 @@ async def read_key(call: Call) -> object:
     topic, key = call[TOPIC], call[_KEY]
     layout = await call.identify(topic)
     await call.reserve()
-    records, next_version, _ = await call.client.keyed_calls.read(
+    records, next_version, _ = await call.pages.records_of_key(
         topic, key, call[_FROM_VERSION], call[_REVERSE], call[LIMIT], 0, text_of(layout.id)
     )
     page, partition = Page(call[LIMIT]), partition_of_key(key, layout.partitions)

@@ -2,10 +2,9 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
-from typing import Final, NoReturn, cast
+from typing import Final, NoReturn
 
 from quorumlog.client.documents import change_document, entry_document
-from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination import AsyncTable, Change, Holder
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import NotFound, TopicRecreated, UnknownTopic
@@ -99,7 +98,7 @@ async def _existing_table(
 ) -> tuple[AsyncTable[bytes], TopicId]:
     """For the calls that would create a missing table. Raises UnknownTopic and TopicRecreated."""
     table, layout = _table(call), await call.identify(call[_TABLE], topic_id)
-    cast(ClusterTable, table.port).bind(layout.id)
+    call.pages.bind(table, layout.id)
     return table, layout.id
 
 
@@ -322,10 +321,10 @@ async def list_locks(call: Call) -> object:
     Those of `client.lock` and `quorumlog lock` are in the table `quorumlog-locks`.
     """
     request = pb.ListLocksRequest(prefix=call[_PREFIX], after=call[_AFTER], limit=call[LIMIT])
-    port, page = cast(ClusterTable, _table(call).port), Page(call[LIMIT])
+    page = Page(call[LIMIT])
     await call.reserve()
     try:
-        found = await port.call("ListLocks", request, pb.ListLocksResponse)
+        found = await call.pages.locks(call[_TABLE], request)
     except UnknownTopic:
         found = pb.ListLocksResponse()
     for lock in found.locks:

@@ -1,0 +1,61 @@
+"""What routes need beyond the public methods of a client: single pages, bound to the id of a topic.
+
+The public methods read ahead or collect all pages, so a node could not limit the memory of a
+request. No other module of this package uses the routing of the client.
+"""
+
+from typing import cast
+
+from quorumlog.client.admin import topic_messages
+from quorumlog.client.client import AsyncClient
+from quorumlog.client.consuming.fetch_calls import Page as Page
+from quorumlog.client.consuming.fetch_calls import fetch_request
+from quorumlog.client.routing.routes import TopicLayout as TopicLayout
+from quorumlog.client.tables import ClusterTable
+from quorumlog.coordination import AsyncTable
+from quorumlog.http.limits import CALL_TIMEOUT_S
+from quorumlog.protocol._pb import quorumlog_pb2, table_pb2
+from quorumlog.protocol.topic_id import TopicId
+from quorumlog.types import Start
+
+
+class PagedCalls:
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+        self._routing = client.reader_services
+        self._fetches = client.fetch_calls
+        self.wait_at = self._fetches.wait_at
+        self.keys = client.keyed_calls.key_page
+        self.records_of_key = client.keyed_calls.read
+
+    async def identify(self, topic: str, topic_id: TopicId) -> TopicLayout:
+        layout = await self._routing.leader_calls.identify(topic, CALL_TIMEOUT_S)
+        self._routing.routes.check(topic, topic_id)
+        return TopicLayout(topic_id or layout.id, layout.partitions)
+
+    async def known_id(self, topic: str) -> TopicId:
+        """Asks the cluster only if the client does not know the topic yet."""
+        return await self._routing.leader_calls.topic_id(topic, CALL_TIMEOUT_S)
+
+    async def topics(self) -> list[quorumlog_pb2.Topic]:
+        return await topic_messages(self._routing.nodes, CALL_TIMEOUT_S)
+
+    async def list_offsets(
+        self, topic: str, partition: int, start: Start, topic_id: TopicId
+    ) -> quorumlog_pb2.ListOffsetsResponse:
+        return await self._fetches.list_offsets(topic, partition, start, topic_id)
+
+    async def batches(
+        self, topic: str, partition: int, offset: int, max_bytes: int, topic_id: TopicId
+    ) -> Page:
+        request = fetch_request(topic, partition, offset, max_bytes, 0)
+        return await self._fetches.page(request, topic_id)
+
+    def bind(self, table: AsyncTable[bytes], topic_id: TopicId) -> None:
+        cast(ClusterTable, table.port).bind(topic_id)
+
+    async def locks(
+        self, table: str, request: table_pb2.ListLocksRequest
+    ) -> table_pb2.ListLocksResponse:
+        port = cast(ClusterTable, self._client.table(table).port)
+        return await port.call("ListLocks", request, table_pb2.ListLocksResponse)
