@@ -320,7 +320,7 @@ def _condition_before_retries(append_at: Any) -> Any:
 
 def _raises_into_caller(write: Any) -> Any:
     def mutant(self: Logger, method: str, event: str, values: dict[str, Any]) -> None:
-        getattr(self._target, method)(event, **values)
+        self._process(method, {**values, "event": event})
 
     return mutant
 
