@@ -116,7 +116,7 @@ class _Run:
             own = (
                 await stack.enter_async_context(AsyncClient(address)) if self._is_apart else client
             )
-            subscription = own.reader_services.tails.subscribe(
+            subscription = own._reader_services.tails.subscribe(
                 address,
                 pb.ConsumeRequest(topic=_TOPIC, partition=partition, start=start, follow=True),
             )

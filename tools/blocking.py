@@ -126,6 +126,7 @@ _NAMES: Final = {
 _IMPORTS: Final = {
     "Any": "typing",
     "Iterator": "collections.abc",
+    "check_running": "quorumlog.runtime.affinity",
     "partial": "functools",
     **dict.fromkeys(["kept", *LEASES.values()], "quorumlog.coordination.blocking.locks"),
     **{_NAMES[name]: "quorumlog." + copy.rpartition(".")[0] for name, copy in _COPIES.items()},
@@ -218,14 +219,16 @@ def _body(function: Function, target: str, module: str) -> Iterator[str]:
     elif names[0] == "AsyncGenerator":
         yield f"return self._background.iterate({call})"
     elif wrapped := [name for name in names if name in _COPIES]:
+        # An original with its result in quotes imports that class with the first call.
+        if is_late := isinstance(function.returns, ast.Constant):
+            yield 'check_running("this client")'
         if len(wrapped) > 1:
             yield f"make: Any = {target}  # no overload has all arguments"
             call = f"make({arguments})"
         if isinstance(function, ast.AsyncFunctionDef):
             call = f"self._background.run({call})"
         yield f"made = {call}"
-        # An original with its result in quotes imports that class with the first call.
-        yield from _wrapping(wrapped, module, is_late=isinstance(function.returns, ast.Constant))
+        yield from _wrapping(wrapped, module, is_late=is_late)
     elif isinstance(function, ast.AsyncFunctionDef):
         yield f"{returned}self._background.run({call})"
     else:

@@ -7,7 +7,7 @@ import pytest
 
 from quorumlog.client.consuming.consumer import LAYOUT_CHECK_S
 from quorumlog.client.producing.partitioner import partition_of_key
-from quorumlog.client.producing.producer import LAYOUT_AGE_S
+from quorumlog.client.routing.routes import LAYOUT_AGE_S
 from quorumlog.types import RecordData
 from support.fake_cluster import FakeCluster, client_of
 from support.virtual_time import run, simulated

@@ -15,7 +15,7 @@ from quorumlog import (
     partition_of_key,
 )
 from quorumlog.client.producing.deduplication import table_of_ids
-from quorumlog.client.producing.producer import LAYOUT_AGE_S
+from quorumlog.client.routing.routes import LAYOUT_AGE_S
 from quorumlog.protocol.names import check_topic_name
 from quorumlog.testing import memory_client
 from sim.process import Process

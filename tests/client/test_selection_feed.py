@@ -143,7 +143,7 @@ async def test_a_subscription_leaves_a_follower_that_is_cut_off(cluster, client)
     await asyncio.sleep(1)
     task = await waiting(store, stream="a", allow_follower=True)
     await asyncio.sleep(1)
-    (feed,) = client.feeds._feeds.values()
+    (feed,) = client._feeds._feeds.values()
     (follower,) = (
         node for name, node in cluster.nodes.items() if feed._followers.follower.startswith(name)
     )
@@ -163,7 +163,7 @@ async def test_a_subscription_that_is_behind_gets_deleted_and_truncated_events(c
     await store.append("a", noted(0), noted(1))
     await store.truncate("a", 1)
     await asyncio.sleep(2 * selection_feed.LINGER_S)
-    assert not client.feeds._feeds, "the feed does not wait for a reader that may be gone"
+    assert not client._feeds._feeds, "the feed does not wait for a reader that may be gone"
     await store.delete("a")
     await store.append("a", noted(2))
     types = [(await anext(subscription)).type for _ in range(4)]

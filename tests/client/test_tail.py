@@ -82,7 +82,7 @@ def test_a_consumer_that_does_not_read_leaves_the_stream_and_returns(streams, mo
         values = [b"value %d" % number for number in range(20)]
         for value in values:
             await deliver(client, [fast], value)
-        (link,) = client.reader_services.tails._links.values()
+        (link,) = client._reader_services.tails._links.values()
         assert len(link._subscriptions) == 1
         assert [(await anext(slow)).value for _ in values] == values
         await cluster.until(lambda: len(link._subscriptions) == 2)
@@ -178,7 +178,7 @@ def test_heartbeats_do_not_pile_up_for_a_consumer_that_does_not_read():
         async with client.producer(TOPIC) as producer:
             await producer.send(b"a", partition=0)
         await asyncio.sleep(21)
-        (link,) = client.reader_services.tails._links.values()
+        (link,) = client._reader_services.tails._links.values()
         (subscription,) = link._subscriptions.values()
         assert len(subscription._unread) == 1
         assert (await anext(consumers[0])).value == b"a"

@@ -5,7 +5,6 @@ from graphlib import TopologicalSorter
 import grimp
 
 FOR_ANNOTATIONS = {
-    "quorumlog.client.client",
     "quorumlog.replication.driver",
     "quorumlog.replication.replica",
 }

@@ -13,7 +13,8 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.producing.partitioner import partition_of_key
-from quorumlog.client.producing.producer import LAYOUT_AGE_S, Producer
+from quorumlog.client.producing.producer import Producer
+from quorumlog.client.routing.routes import LAYOUT_AGE_S
 from quorumlog.errors import (
     NotFound,
     OutcomeUnknown,

@@ -5,7 +5,9 @@ PYTHONPATH=../release/src python tests/upgrade/surface.py >tests/upgrade/surface
 It runs with every release, so it leaves out what a release does not have.
 """
 
+import ast
 import dataclasses
+import functools
 import importlib
 import inspect
 import json
@@ -127,8 +129,23 @@ def _results(owner: Any, path: str, member: Any) -> Iterator[type]:
     for name in re.findall(r"[\w.]+", str(annotation)):
         module, _, last = name.rpartition(".")
         found = getattr(sys.modules.get(module or getattr(owner, "__module__", "")), last, None)
+        if found is None and inspect.isfunction(function):
+            found = _imported_later(function.__module__).get(last)
         if isinstance(found, type) and not _is_foreign(found):
             yield found
+
+
+@functools.cache
+def _imported_later(module: str) -> dict[str, Any]:
+    """The names that a module of the client imports only for type checkers."""
+    return {
+        alias.name: getattr(importlib.import_module(each.module), alias.name)
+        for block in ast.parse(inspect.getsource(sys.modules[module])).body
+        if isinstance(block, ast.If) and module.startswith("quorumlog.client")
+        for each in block.body
+        if isinstance(each, ast.ImportFrom) and each.module
+        for alias in each.names
+    }
 
 
 def _parameters(function: Any) -> list[str] | None:

@@ -66,8 +66,7 @@ def produce(
     tally = Tally()
 
     async def work(client: "AsyncClient") -> None:
-        from quorumlog.client.producing.accumulator import DEFAULT_BATCH_BYTES
-        from quorumlog.client.producing.producer import DEFAULT_BUFFER_BYTES
+        from quorumlog.client.defaults import DEFAULT_BATCH_BYTES, DEFAULT_BUFFER_BYTES
 
         producer = client.producer(
             topic,

@@ -8,79 +8,31 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
-from quorumlog.client.admin import AdminClient
 from quorumlog.client.arguments import checks_arguments, start_message
-from quorumlog.client.client_state import ClientStateCalls
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.consumer import (
-    DEFAULT_FETCH_BYTES,
-    DEFAULT_PREFETCH_BYTES,
-    DEFAULT_RETRY_TIMEOUT_S,
-    Consumer,
-    ConsumerOptions,
-)
-from quorumlog.client.consuming.fetch_calls import FetchCalls
-from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
-from quorumlog.client.consuming.reader import ReaderOptions, ReaderServices
-from quorumlog.client.consuming.record_source import Wakeup
-from quorumlog.client.consuming.selection_feed import Feeds
-from quorumlog.client.consuming.tail import TailLinks
-from quorumlog.client.groups.admin import Group, Kind, list_groups
-from quorumlog.client.groups.consumer import Callback, Callbacks, GroupConsumer
-from quorumlog.client.groups.joining import (
-    DEFAULT_TTL_S,
-    GroupServices,
-    checked_name,
-    checked_topics,
-    checked_ttl,
-)
-from quorumlog.client.groups.member import (
+from quorumlog.client.defaults import (
     DEFAULT_AUTO_COMMIT_S,
-    DEFAULT_REJOIN_S,
-    Member,
-    MemberOptions,
-)
-from quorumlog.client.groups.queue import Queue, QueueOptions
-from quorumlog.client.grpc_transport import GrpcConnector
-from quorumlog.client.keyed import KeyedCalls
-from quorumlog.client.metrics import ClientMetrics, recorder_of
-from quorumlog.client.models import OffsetRange, RecordMetadata
-from quorumlog.client.permissions import Permissions, whoami
-from quorumlog.client.producing.accumulator import DEFAULT_BATCH_BYTES, ProducerIdentity
-from quorumlog.client.producing.conditional import ConditionalAppends
-from quorumlog.client.producing.deduplication import AppendedOnce, append_once
-from quorumlog.client.producing.link import ProduceLinks
-from quorumlog.client.producing.partition_sender import SenderServices
-from quorumlog.client.producing.producer import (
+    DEFAULT_BATCH_BYTES,
     DEFAULT_BUFFER_BYTES,
     DEFAULT_DELIVERY_TIMEOUT_S,
-    Producer,
-    ProducerOptions,
+    DEFAULT_FETCH_BYTES,
+    DEFAULT_PREFETCH_BYTES,
+    DEFAULT_REJOIN_S,
+    DEFAULT_RETRY_TIMEOUT_S,
+    DEFAULT_TTL_S,
 )
-from quorumlog.client.producing.traced_producer import TracedProducer
-from quorumlog.client.producing.unacknowledged import warn_of
+from quorumlog.client.metrics import ClientMetrics, recorder_of
+from quorumlog.client.models import OffsetRange, RecordMetadata
+from quorumlog.client.parts import ClientParts, part
 from quorumlog.client.renewer import Renewer
-from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import Nodes, server_address
-from quorumlog.client.routing.routes import Routes
-from quorumlog.client.tables import ClusterTable, TableCalls
-from quorumlog.client.transport import LOG_SERVICE, AddressedConnector, Connector
+from quorumlog.client.transport import AddressedConnector, Connector
 from quorumlog.codec import Codec
-from quorumlog.coordination.arguments import number
 from quorumlog.coordination.coordinator import AsyncCoordinator
-from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.compression import DEFAULT_LEVEL
-from quorumlog.net.tls.settings import Tls
-from quorumlog.permissions.answers import Decision, Identity
-from quorumlog.permissions.tokens import bearer, chosen_token
 from quorumlog.ports import Clock
-from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol.group_keys import QueueSettings
-from quorumlog.protocol.job_headers import delay_ms
-from quorumlog.protocol.pending_jobs import MAX_ATTEMPTS
 from quorumlog.runtime.system import PathArgument, SystemClock
-from quorumlog.runtime.tasks import Tasks
 from quorumlog.tracing import hooks
 from quorumlog.types import (
     Appended,
@@ -93,9 +45,21 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.client.consuming.consumer import Consumer, ConsumerOptions
+    from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
+    from quorumlog.client.consuming.record_source import Wakeup
+    from quorumlog.client.groups.admin import Group, Kind
+    from quorumlog.client.groups.consumer import Callback, GroupConsumer
+    from quorumlog.client.groups.queue import Queue
+    from quorumlog.client.permissions import Permissions
+    from quorumlog.client.producing.deduplication import AppendedOnce
+    from quorumlog.client.producing.producer import Producer
+    from quorumlog.coordination.ports import TablePort
     from quorumlog.eventstore.aio import AsyncEventStore
     from quorumlog.eventstore.event_types import EventTypes
     from quorumlog.eventstore.subject_keys import SubjectKeys
+    from quorumlog.net.tls.settings import Tls
+    from quorumlog.permissions.answers import Decision, Identity
 
 DEFAULT_SERVER: Final = "127.0.0.1:7400"
 DEFAULT_REQUEST_TIMEOUT_S: Final = 30.0
@@ -103,7 +67,7 @@ DEFAULT_CONNECT_TIMEOUT_S: Final = 5.0
 
 
 @checks_arguments
-class AsyncClient(AdminClient, AsyncCoordinator):
+class AsyncClient(ClientParts, AsyncCoordinator):
     """A client of one cluster. Use it in an ``async with`` statement.
 
     The client, its producers and its consumers belong to the process and event loop in which the
@@ -131,7 +95,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
     def __init__(
         self,
         *servers: str,
-        tls: Tls | None = None,
+        tls: "Tls | None" = None,
         token: str | None = None,
         connector: Connector | None = None,
         request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
@@ -145,74 +109,31 @@ class AsyncClient(AdminClient, AsyncCoordinator):
                 "request_timeout_s and connect_timeout_s must be greater than 0, not "
                 f"{request_timeout_s} and {connect_timeout_s}"
             )
-        if tls is not None and not isinstance(tls, Tls):
-            raise InvalidArgument(f"tls must be a quorumlog.Tls or None, not {type(tls).__name__}")
+        if tls is not None:
+            from quorumlog.net.tls.settings import Tls
+
+            if not isinstance(tls, Tls):
+                raise InvalidArgument(
+                    f"tls must be a quorumlog.Tls or None, not {type(tls).__name__}"
+                )
         # Another process has neither the connector nor the clock of this one.
         place = connector.address if isinstance(connector, AddressedConnector) else ""
         has_renewer = (connector is None or place.startswith("file:")) and clock is None
         if connector is None:
+            from quorumlog.client.grpc_transport import GrpcConnector
+            from quorumlog.permissions.tokens import bearer, chosen_token
+
             token = chosen_token(token)
             connector = GrpcConnector(tls, partial(bearer, token))
         elif tls is not None or token:
             name = "token" if tls is None else "tls"
             raise InvalidArgument(f"{name} has no effect on a connector: pass only one of them")
         addresses = [place] if place else [*map(server_address, servers or (DEFAULT_SERVER,))]
-        self._request_timeout_s = request_timeout_s
         rng = rng or random.Random()
         recorder = recorder_of(metrics)
-        self._tasks = Tasks()
-        self._nodes = Nodes(addresses, connector, rng, connect_timeout_s, recorder)
-        self._routes = Routes(self._nodes, self._tasks)
-        self._leader_calls = LeaderCalls(self._nodes, self._routes, rng)
-        super().__init__(self._nodes, self._routes, self._leader_calls, request_timeout_s)
-        self.permissions = Permissions(self._nodes, request_timeout_s)
-        """The tokens and rules of the cluster."""
-        self.fetch_calls = FetchCalls(self._leader_calls, request_timeout_s, recorder)
-        self._client_state = ClientStateCalls(self._leader_calls, request_timeout_s)
-        self._conditional = ConditionalAppends(
-            self._routes,
-            self._leader_calls,
-            self.fetch_calls,
-            self._new_identity,
-            request_timeout_s,
-        )
-        self.keyed_calls = KeyedCalls(self._leader_calls, self._routes, request_timeout_s)
-        self._table_calls = TableCalls(
-            self._nodes,
-            self._routes,
-            self._leader_calls,
-            self._tasks,
-            clock or SystemClock(),
-            rng,
-            partial(self.create_topic, exist_ok=True, config={"table": True}),
-            request_timeout_s,
-            Renewer(self._nodes, tls, token or "") if has_renewer else None,
-        )
-        self._links = ProduceLinks(self._nodes, self._tasks)
-        self._sender_services = SenderServices(
-            self._links,
-            self._routes,
-            self._leader_calls,
-            self._tasks,
-            rng,
-            self._new_identity,
-            request_timeout_s,
-            self._nodes.affinity,
-            recorder,
-        )
-        self.reader_services = ReaderServices(
-            self._nodes, self._routes, self._leader_calls, TailLinks(self._nodes, self._tasks), rng
-        )
-        self.feeds = Feeds(self.reader_services, self.fetch_calls, self._tasks)
-        self._groups = GroupServices(
-            self._table_calls,
-            self.reader_services,
-            self.fetch_calls,
-            partial(self.create_topic, exist_ok=True),
-            self.delete_topic,
-            self.list_topics,
-            {},
-        )
+        nodes = Nodes(addresses, connector, rng, connect_timeout_s, recorder)
+        renewer = Renewer(nodes, tls, token or "") if has_renewer else None
+        super().__init__(nodes, rng, clock or SystemClock(), recorder, renewer, request_timeout_s)
         self._producers: dict[Producer[Any], None] = {}
         self._consumers: dict[Consumer[Any], None] = {}
 
@@ -244,22 +165,27 @@ class AsyncClient(AdminClient, AsyncCoordinator):
             producer.abort()
         for consumer in list(self._consumers):
             await consumer.close()
-        await self._groups.close()
-        if self._table_calls.renewer is not None:
-            self._table_calls.renewer.close()
-        await self._tasks.clean_up()
-        self._links.close()
-        await self._tasks.close()
-        await self._nodes.close()
+        await self._close_parts()
         for producer, count in unacknowledged.items():
             if count:
+                from quorumlog.client.producing.unacknowledged import warn_of
+
                 warn_of(producer.topic, count, "the client is closed")
 
-    async def whoami(self) -> Identity:
+    @part
+    def permissions(self) -> "Permissions":
+        """The tokens and rules of the cluster."""
+        from quorumlog.client.permissions import Permissions
+
+        return Permissions(self._nodes, self._request_timeout_s)
+
+    async def whoami(self) -> "Identity":
         """Return the principal of this client. Raises Unauthenticated for an invalid token."""
+        from quorumlog.client.permissions import whoami
+
         return await whoami(self._nodes, self._request_timeout_s)
 
-    async def can_i(self, operation: str, resource: str) -> Decision:
+    async def can_i(self, operation: str, resource: str) -> "Decision":
         """Return whether this client may do ``operation``, such as ``read``, on ``resource``, such
         as ``topic:orders``."""
         return (await self.permissions.decide([(operation, resource)]))[0]
@@ -278,7 +204,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
-    ) -> Producer[V]:
+    ) -> "Producer[V]":
         """Return a producer for one topic.
 
         Args:
@@ -296,6 +222,9 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         Raises:
             CodecUnavailable: the library for ``compression`` is not installed.
         """
+        from quorumlog.client.producing.producer import Producer, ProducerOptions
+        from quorumlog.client.producing.traced_producer import TracedProducer
+
         kind = Producer if hooks.tracer is hooks.NO_TRACER else TracedProducer
         producer = kind(
             topic,
@@ -382,23 +311,20 @@ class AsyncClient(AdminClient, AsyncCoordinator):
             OutcomeUnknown: no answer within the time limit. The records may have been appended.
                 Repeat the call with the same record ids to find out.
         """
-        with hooks.tracer.send(topic) as span:
-            appended = await self.keyed_calls.append(
-                topic,
-                span.stamp_all(records),
-                expected or {},
-                expected_end,
-                partition,
-                fencing_token,
-                topic_id,
-                checkpoint,
-            )
-            span.set_position(partition, appended.offset)
-        return appended
+        return await self.keyed_calls.append(
+            topic,
+            records,
+            expected or {},
+            expected_end,
+            partition,
+            fencing_token,
+            topic_id,
+            checkpoint,
+        )
 
     async def append_once(
         self, topic: str, records: Mapping[str, RecordLike], *, window_s: float
-    ) -> AppendedOnce:
+    ) -> "AppendedOnce":
         """Append the records whose message ids the topic has not had within their window.
 
         This holds for all partitions, clients and leaders. Up to 500 records and 1 MiB are appended
@@ -413,6 +339,8 @@ class AsyncClient(AdminClient, AsyncCoordinator):
             TableFull: the topic has too many ids in their window.
             OutcomeUnknown: no answer within the time limit. The records may have been appended.
         """
+        from quorumlog.client.producing.deduplication import append_once
+
         return await append_once(self._table_calls, topic, records, window_s)
 
     async def newest(
@@ -518,7 +446,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
-    ) -> Consumer[V]: ...
+    ) -> "Consumer[V]": ...
 
     @overload
     def consumer(
@@ -531,7 +459,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
-    ) -> GroupConsumer[V]: ...
+    ) -> "GroupConsumer[V]": ...
 
     def consumer(
         self,
@@ -549,7 +477,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         group: str | None = None,
-    ) -> Consumer[V] | GroupConsumer[V]:
+    ) -> "Consumer[V] | GroupConsumer[V]":
         """Return a consumer of all partitions of a topic, or of some.
 
         Args:
@@ -572,6 +500,9 @@ class AsyncClient(AdminClient, AsyncCoordinator):
             group: share the partitions with the other consumers of this group, and commit
                 automatically. :meth:`group_consumer` has the further options of groups.
         """
+        from quorumlog.client.consuming.consumer import ConsumerOptions
+        from quorumlog.client.consuming.record_source import Wakeup
+
         if group is not None:
             own = (partitions, end, checkpoint, fencing_token, topic_id)
             if not follow or isinstance(start, Mapping) or any(each is not None for each in own):
@@ -610,9 +541,9 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         *,
         start: Start = "earliest",
         auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
-        on_assigned: Callback | None = None,
-        on_revoked: Callback | None = None,
-        on_lost: Callback | None = None,
+        on_assigned: "Callback | None" = None,
+        on_revoked: "Callback | None" = None,
+        on_lost: "Callback | None" = None,
         ttl_s: float = DEFAULT_TTL_S,
         instance: str | None = None,
         rejoin_s: float = DEFAULT_REJOIN_S,
@@ -620,7 +551,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
-    ) -> GroupConsumer[V]:
+    ) -> "GroupConsumer[V]":
         """Return a member of a consumer group. Each partition is read by one member at a time.
 
         Args:
@@ -637,6 +568,13 @@ class AsyncClient(AdminClient, AsyncCoordinator):
                 ``rejoin_s`` for the next member with this name.
             max_bytes, prefetch_bytes, retry_timeout_s, codec: as in :meth:`consumer`.
         """
+        from quorumlog.client.consuming.consumer import ConsumerOptions
+        from quorumlog.client.consuming.reader import ReaderOptions
+        from quorumlog.client.groups.consumer import Callbacks, GroupConsumer
+        from quorumlog.client.groups.joining import checked_name, checked_topics, checked_ttl
+        from quorumlog.client.groups.member import Member, MemberOptions
+        from quorumlog.protocol.job_headers import delay_ms
+
         start_message(start)
         plain: ConsumerOptions[V] = ConsumerOptions(
             True, max_bytes, prefetch_bytes, retry_timeout_s
@@ -663,7 +601,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
         codec: Codec[V] | None = None,
-    ) -> Queue[V]:
+    ) -> "Queue[V]":
         """Return a work queue: each record goes to one worker of the group, until it is accepted.
 
         The worker that has joined last decides ``max_attempts`` and ``ordered`` for the group.
@@ -676,17 +614,28 @@ class AsyncClient(AdminClient, AsyncCoordinator):
                 is cut off. While it runs, it keeps them without a limit.
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
         """
+        from quorumlog.client.groups.joining import checked_name, checked_ttl
+        from quorumlog.client.groups.queue import Queue, QueueOptions
+        from quorumlog.coordination.arguments import number
+        from quorumlog.protocol.group_keys import QueueSettings
+        from quorumlog.protocol.pending_jobs import MAX_ATTEMPTS
+
         start_message(start)
         settings = QueueSettings(number("max_attempts", max_attempts, 1, MAX_ATTEMPTS), ordered)
         options = QueueOptions(start, settings, checked_ttl(ttl_s), codec)
         return Queue(self._groups, topic, checked_name("group", group), options)
 
-    def group(self, name: str) -> Group:
+    def group(self, name: str) -> "Group":
         """Return a consumer group or a queue, to describe, reset or delete it."""
+        from quorumlog.client.groups.admin import Group
+        from quorumlog.client.groups.joining import checked_name
+
         return Group(self._groups, checked_name("group", name))
 
-    async def list_groups(self) -> dict[str, Kind]:
+    async def list_groups(self) -> "dict[str, Kind]":
         """Return the names of all groups, each with its kind: ``consumer`` or ``queue``."""
+        from quorumlog.client.groups.admin import list_groups
+
         return await list_groups(self._groups)
 
     def multi_topic_consumer(
@@ -702,11 +651,15 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         checkpoint: str | None = None,
         fencing_token: int | None = None,
         codec: Codec[V] | None = None,
-    ) -> MultiTopicConsumer[V]:
+    ) -> "MultiTopicConsumer[V]":
         """Return one consumer of all partitions of several topics, which take turns.
 
         The arguments are those of :meth:`consumer`. ``checkpoint`` names one in each topic.
         """
+        from quorumlog.client.consuming.consumer import ConsumerOptions
+        from quorumlog.client.consuming.multi_topic import MultiTopicConsumer
+        from quorumlog.client.consuming.record_source import Wakeup
+
         if not topics:
             raise InvalidArgument("topics must name at least one topic")
         if not isinstance(start, str | datetime) or not isinstance(end, str | datetime | None):
@@ -734,14 +687,16 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         topic: str,
         partitions: Sequence[int] | None,
         start: Start | Mapping[int, Start],
-        options: ConsumerOptions[V],
-        wakeup: Wakeup,
-    ) -> Consumer[V]:
+        options: "ConsumerOptions[V]",
+        wakeup: "Wakeup",
+    ) -> "Consumer[V]":
+        from quorumlog.client.consuming.consumer import Consumer
+
         consumer = Consumer(
             topic,
             partitions,
             start,
-            self.reader_services,
+            self._reader_services,
             options,
             lambda closed: self._consumers.pop(closed, None),
             wakeup,
@@ -856,14 +811,7 @@ class AsyncClient(AdminClient, AsyncCoordinator):
         """
         await self._client_state.forget(topic, name)
 
-    def _port_of(self, name: str) -> TablePort:
-        return ClusterTable(self._table_calls, name)
+    def _port_of(self, name: str) -> "TablePort":
+        from quorumlog.client.tables import ClusterTable
 
-    async def _new_identity(self) -> ProducerIdentity:
-        response = await self._nodes.call(
-            LOG_SERVICE + "InitProducer",
-            pb.InitProducerRequest(),
-            pb.InitProducerResponse,
-            self._request_timeout_s,
-        )
-        return ProducerIdentity(response.producer_id, response.producer_epoch)
+        return ClusterTable(self._table_calls, name)

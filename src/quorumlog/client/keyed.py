@@ -12,9 +12,8 @@ from typing import Final, NamedTuple, TypeVar
 from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.client_state import token_field
 from quorumlog.client.producing.encoding import encode_within_limit
-from quorumlog.client.producing.producer import LAYOUT_AGE_S
 from quorumlog.client.routing.leader_calls import LeaderCalls
-from quorumlog.client.routing.routes import Routes, TopicLayout
+from quorumlog.client.routing.routes import LAYOUT_AGE_S, Routes, TopicLayout
 from quorumlog.client.shared_writes import SharedWrites
 from quorumlog.client.transport import LOG_SERVICE, MessageT
 from quorumlog.errors import (
@@ -41,6 +40,7 @@ from quorumlog.protocol.leader_epochs import forgotten_outcome
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.scalars import as_bytes
+from quorumlog.tracing import hooks
 from quorumlog.types import (
     MAX_GROUPED_APPENDS,
     PAGE_BYTES,
@@ -54,6 +54,9 @@ from quorumlog.types import (
     RecordLike,
     VersionedRecord,
 )
+
+EVENT_PARTITION: Final = 0
+"""The partition of a topic that holds its event store."""
 
 T = TypeVar("T")
 
@@ -108,33 +111,35 @@ class KeyedCalls:
         checkpoint: CheckpointMove | None,
     ) -> Appended:
         """Implement ``AsyncClient.append_keyed``."""
-        if expected_end is not None:
-            checked_offset(expected_end, "expected_end")
-        data = [record_data(record) for record in records]
-        if not data:
-            raise InvalidArgument("records must have at least one record")
-        record_id = _add_id(data)
-        body = await encode_within_limit(self._routes, topic, partial(encode_body, data))
-        request = pb.AppendKeyedRequest(
-            topic=topic,
-            batch=pb.Batch(
-                body=body,
-                record_count=len(data),
-                body_crc=Draft.of(body, len(data)).body_crc,
-                fencing_token=token_field(fencing_token),
-            ),
-            conditions=starmap(_condition, conditions.items()),
-            expected_end=expected_end,
-            checkpoint=None if checkpoint is None else _move_message(checkpoint),
-        )
-        keys = {each.key for each in data if each.key is not None}
-        send = partial(self._send, request, record_id)
-        if partition is None:
-            response = await self._at_keys(topic, {*conditions, *keys}, topic_id, send)
-        else:
-            response = await send(count_of(partition, "partition"), parse_topic_id(topic_id))
-        if _is_refusal(response):
-            raise _refusal(request, response, conditions)
+        with hooks.tracer.send(topic) as span:
+            if expected_end is not None:
+                checked_offset(expected_end, "expected_end")
+            data = [record_data(record) for record in span.stamp_all(records)]
+            if not data:
+                raise InvalidArgument("records must have at least one record")
+            record_id = _add_id(data)
+            body = await encode_within_limit(self._routes, topic, partial(encode_body, data))
+            request = pb.AppendKeyedRequest(
+                topic=topic,
+                batch=pb.Batch(
+                    body=body,
+                    record_count=len(data),
+                    body_crc=Draft.of(body, len(data)).body_crc,
+                    fencing_token=token_field(fencing_token),
+                ),
+                conditions=starmap(_condition, conditions.items()),
+                expected_end=expected_end,
+                checkpoint=None if checkpoint is None else _move_message(checkpoint),
+            )
+            keys = {each.key for each in data if each.key is not None}
+            send = partial(self._send, request, record_id)
+            if partition is None:
+                response = await self._at_keys(topic, {*conditions, *keys}, topic_id, send)
+            else:
+                response = await send(count_of(partition, "partition"), parse_topic_id(topic_id))
+            if _is_refusal(response):
+                raise _refusal(request, response, conditions)
+            span.set_position(partition, response.base_offset)
         return Appended(
             Offset(response.base_offset), tuple(response.versions), response.is_duplicate
         )

@@ -21,14 +21,17 @@ import sys
 import threading
 from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass
-from typing import ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from quorumlog.client.routing.nodes import Nodes
-from quorumlog.net.tls.settings import Tls
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.interpreter import module_command, module_environment
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import file_in_memory
+
+if TYPE_CHECKING:
+    from quorumlog.net.tls.settings import Tls
+
 
 _log = get_logger(__name__)
 
@@ -77,7 +80,7 @@ class Renewer:
     """Gives the leases of one client to the process, once they need it. The client continues to
     renew them too."""
 
-    def __init__(self, nodes: Nodes, tls: Tls | None, token: str) -> None:
+    def __init__(self, nodes: Nodes, tls: "Tls | None", token: str) -> None:
         self.process: _Process | None = None
         self._nodes = nodes
         self._credentials = tls and asdict(tls), token

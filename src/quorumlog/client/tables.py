@@ -7,11 +7,10 @@ from copy import copy
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar, cast
 
-from quorumlog.client.producing.producer import LAYOUT_AGE_S
 from quorumlog.client.renewer import Renewals, Renewer
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
-from quorumlog.client.routing.routes import Routes
+from quorumlog.client.routing.routes import LAYOUT_AGE_S, Routes
 from quorumlog.client.shared_writes import SharedWrites
 from quorumlog.client.transport import TABLES_SERVICE, MessageT
 from quorumlog.errors import (

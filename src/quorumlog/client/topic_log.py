@@ -9,12 +9,13 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog.client.client_state import checked_token
-from quorumlog.client.consuming.consumer import DEFAULT_FETCH_BYTES
 from quorumlog.client.consuming.fetch_calls import Page, fetch_request
-from quorumlog.client.consuming.follower_reads import FollowerReads
-from quorumlog.client.consuming.selection_feed import PARTITION, Slot
+from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
+from quorumlog.client.keyed import EVENT_PARTITION
 from quorumlog.client.models import TopicInfo
+from quorumlog.client.parts import ClientParts
 from quorumlog.errors import Closed, InvalidArgument, UnknownTopic
+from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -30,7 +31,8 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
-    from quorumlog.client.client import AsyncClient
+    from quorumlog.client.consuming.selection_feed import Slot
+
 
 _WAIT_S: Final = 10.0
 """A node holds a request for new records for at most this time. Then the client sends another
@@ -45,9 +47,9 @@ class AsyncTopicLog:
     The topic is created with its first use, unless it exists. All writes carry ``fencing_token``.
     """
 
-    def __init__(self, client: "AsyncClient", topic: str, fencing_token: int | None = None) -> None:
+    def __init__(self, client: ClientParts, topic: str, fencing_token: int | None = None) -> None:
         self._client = client
-        self._keyed = client.keyed_calls.in_partition(PARTITION)
+        self._keyed = client.keyed_calls.in_partition(EVENT_PARTITION)
         self._topic = topic
         self._fencing_token = None if fencing_token is None else checked_token(fencing_token)
         self._topic_id: str | None = None
@@ -57,13 +59,16 @@ class AsyncTopicLog:
     async def append_keyed(
         self, records: Sequence[RecordData], *, expected: ExpectedVersions | None = None
     ) -> Appended:
-        return await self._client.append_keyed(
+        topic_id, conditions = await self._open(), checked_versions(expected)
+        return await self._client.keyed_calls.append(
             self._topic,
             records,
-            expected=expected,
-            partition=PARTITION,
-            fencing_token=self._fencing_token,
-            topic_id=await self._open(),
+            conditions,
+            None,
+            EVENT_PARTITION,
+            self._fencing_token,
+            topic_id,
+            None,
         )
 
     async def read_key(
@@ -86,7 +91,7 @@ class AsyncTopicLog:
         return page.records[0] if page.records else None
 
     async def list_keys(self, prefix: bytes = b"") -> AsyncGenerator[bytes, None]:
-        async for key in self._client.list_keys(self._topic, prefix, topic_id=await self._open()):
+        async for key in self._client.keyed_calls.keys(self._topic, prefix, await self._open()):
             yield key
 
     async def truncate_key(self, key: bytes, before_version: int) -> None:
@@ -96,23 +101,31 @@ class AsyncTopicLog:
     async def offset_for_time(self, timestamp_ms: int) -> Offset:
         topic_id = await self._open()
         start = datetime.fromtimestamp(timestamp_ms / 1000, UTC)
-        return Offset(await self._client.offset(self._topic, PARTITION, start, topic_id=topic_id))
+        return Offset(
+            await self._client.fetch_calls.offset(
+                self._topic, EVENT_PARTITION, start, topic_id=topic_id
+            )
+        )
 
     async def open_reader(
         self, start: Start, key: bytes | None = None, *, allow_follower: bool = False
     ) -> "TopicReader":
         """With ``allow_follower`` too, the leader is asked for the start and the end: only it knows
         all that is committed."""
+        from quorumlog.client.consuming.follower_reads import FollowerReads
+
         topic_id = await self._open()
         client, topic = self._client, self._topic
         calls, parsed_id = client.fetch_calls, parse_topic_id(topic_id)
-        turns = client.feeds.turns(parsed_id)
-        found = await turns.run(partial(calls.list_offsets, topic, PARTITION, start, parsed_id))
+        turns = client._feeds.turns(parsed_id)
+        found = await turns.run(
+            partial(calls.list_offsets, topic, EVENT_PARTITION, start, parsed_id)
+        )
         end_offset = found.high_watermark
         fetch_page: _FetchPage = partial(calls.page, topic_id=parsed_id)
         if allow_follower:
-            fetch_page = FollowerReads(client.reader_services, calls, parsed_id, end_offset).page
-        join = partial(client.feeds.join, topic, parsed_id, allow_follower)
+            fetch_page = FollowerReads(client._reader_services, calls, parsed_id, end_offset).page
+        join = partial(client._feeds.join, topic, parsed_id, allow_follower)
         return TopicReader(
             client, topic, topic_id, key, found.offset, end_offset, fetch_page, join, self._closed
         )
@@ -157,8 +170,10 @@ class AsyncTopicLog:
         if len(topic.partitions) == 1:
             return True
         for partition in range(len(topic.partitions)):
-            end = await self._client.offset(self._topic, partition, "latest", topic_id=topic.id)
-            if (end > 0) != (partition == PARTITION):
+            end = await self._client.fetch_calls.offset(
+                self._topic, partition, "latest", topic_id=topic.id
+            )
+            if (end > 0) != (partition == EVENT_PARTITION):
                 return False
         return True
 
@@ -180,14 +195,14 @@ class TopicReader:
 
     def __init__(
         self,
-        client: "AsyncClient",
+        client: ClientParts,
         topic: str,
         topic_id: str,
         key: bytes | None,
         start: int,
         end_offset: int,
         fetch_page: _FetchPage,
-        join: Callable[[Collection[Selector]], Slot],
+        join: "Callable[[Collection[Selector]], Slot]",
         closed: asyncio.Event,
     ) -> None:
         self.end_offset = end_offset
@@ -198,7 +213,7 @@ class TopicReader:
         self._key = key
         self._fetch_page = fetch_page
         self._join = join
-        self._turns = client.feeds.turns(parse_topic_id(topic_id))
+        self._turns = client._feeds.turns(parse_topic_id(topic_id))
         self._closed = closed
         self._selectors: Collection[Selector] = () if key is None else (Selector(key),)
         self._slot: Slot | None = None
@@ -280,7 +295,7 @@ class TopicReader:
                 return records, place
 
     async def _read_slot(
-        self, slot: Slot, place: _Place, deadline_s: float, question: int
+        self, slot: "Slot", place: _Place, deadline_s: float, question: int
     ) -> tuple[Sequence[VersionedRecord], _Place]:
         """No records: the slot has ended, or it is too late and ``question`` is answered."""
         feed, now_s = slot.feed, asyncio.get_running_loop().time
@@ -322,7 +337,7 @@ class TopicReader:
     async def _read_key(
         self, key: bytes, place: _Place
     ) -> tuple[Sequence[VersionedRecord], _Place]:
-        page = await self._client.keyed_calls.in_partition(PARTITION).read(
+        page = await self._client.keyed_calls.in_partition(EVENT_PARTITION).read(
             self._topic, key, place.version, False, place.max_records, place.offset, self._topic_id
         )
         records = [record for record in page.records if record.offset < self.end_offset]
@@ -334,7 +349,9 @@ class TopicReader:
         self, place: _Place, max_wait_s: float
     ) -> tuple[Sequence[VersionedRecord], _Place]:
         offset = place.offset
-        request = fetch_request(self._topic, PARTITION, offset, DEFAULT_FETCH_BYTES, max_wait_s)
+        request = fetch_request(
+            self._topic, EVENT_PARTITION, offset, DEFAULT_FETCH_BYTES, max_wait_s
+        )
         batches, next_offset = (await self._fetch_page(request)).to_decode()
         records: list[VersionedRecord] = []
         for batch in batches:

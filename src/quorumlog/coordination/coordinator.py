@@ -1,14 +1,16 @@
 """The methods with which a program with asyncio gets tables."""
 
 from abc import abstractmethod
+from typing import TYPE_CHECKING
 
 from quorumlog.codec import Codec
-from quorumlog.coordination import arguments
 from quorumlog.coordination.locking import AsyncLocks
 from quorumlog.coordination.models import V
-from quorumlog.coordination.ports import TablePort
-from quorumlog.coordination.table import AsyncTable
 from quorumlog.protocol.names import LOCKS_TABLE, check_topic_name
+
+if TYPE_CHECKING:
+    from quorumlog.coordination.ports import TablePort
+    from quorumlog.coordination.table import AsyncTable
 
 
 class AsyncCoordinator(AsyncLocks):
@@ -16,16 +18,19 @@ class AsyncCoordinator(AsyncLocks):
     table ``quorumlog-locks``."""
 
     @abstractmethod
-    def _port_of(self, name: str) -> TablePort: ...
+    def _port_of(self, name: str) -> "TablePort": ...
 
-    def _port_of_locks(self) -> TablePort:
+    def _port_of_locks(self) -> "TablePort":
         return self._port_of(LOCKS_TABLE)
 
-    def table(self, name: str, *, codec: Codec[V] | None = None) -> AsyncTable[V]:
+    def table(self, name: str, *, codec: Codec[V] | None = None) -> "AsyncTable[V]":
         """Return a table. Its first write or watch creates it, unless it exists.
 
         Args:
             codec: encodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
         """
+        from quorumlog.coordination import arguments
+        from quorumlog.coordination.table import AsyncTable
+
         check_topic_name(arguments.text("name", name))
         return AsyncTable(self._port_of(name), codec)

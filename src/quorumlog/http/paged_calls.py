@@ -22,7 +22,7 @@ from quorumlog.types import Start
 class PagedCalls:
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
-        self._routing = client.reader_services
+        self._routing = client._reader_services
         self._fetches = client.fetch_calls
         self.wait_at = self._fetches.wait_at
         self.keys = client.keyed_calls.key_page

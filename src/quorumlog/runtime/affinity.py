@@ -115,13 +115,18 @@ class Affinity:
             )
 
 
-def check_threads(subject: str) -> None:
-    """Raise WrongContext if threads do not run, as during shutdown or with gevent."""
+def check_running(subject: str) -> None:
+    """Raise WrongContext during shutdown, when neither threads nor imports work."""
     if sys.is_finalizing():
         raise WrongContext(
             f"{subject} cannot be used while the interpreter shuts down, as its threads do not run "
             "any more: use and close it before the program ends, not in __del__"
         )
+
+
+def check_threads(subject: str) -> None:
+    """Raise WrongContext if threads do not run, as during shutdown or with gevent."""
+    check_running(subject)
     for library, module, name, threads in (
         ("gevent", "gevent.monkey", "is_module_patched", "threading"),
         ("eventlet", "eventlet.patcher", "is_monkey_patched", "thread"),

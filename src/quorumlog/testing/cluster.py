@@ -87,7 +87,8 @@ class Cluster:
         with ExitStack() as stack:
             self._launch(stack)
             # The time until the nodes are ready is enough for this, which `client` needs.
-            import quorumlog.client.blocking.client  # noqa: F401
+            import quorumlog.client.blocking.client
+            import quorumlog.client.grpc_transport  # noqa: F401
 
             for node in self.nodes:
                 node.wait_ready()

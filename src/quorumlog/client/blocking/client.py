@@ -11,25 +11,23 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, overload
 
 from quorumlog.client.admin import Config
-from quorumlog.client.blocking.consumer import SyncConsumer, SyncMultiTopicConsumer
-from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
-from quorumlog.client.blocking.producer import SyncProducer
-from quorumlog.client.blocking.queue import SyncQueue
 from quorumlog.client.client import (
     DEFAULT_CONNECT_TIMEOUT_S,
     DEFAULT_REQUEST_TIMEOUT_S,
     AsyncClient,
 )
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.consuming.consumer import (
+from quorumlog.client.defaults import (
+    DEFAULT_AUTO_COMMIT_S,
+    DEFAULT_BATCH_BYTES,
+    DEFAULT_BUFFER_BYTES,
+    DEFAULT_DELIVERY_TIMEOUT_S,
     DEFAULT_FETCH_BYTES,
     DEFAULT_PREFETCH_BYTES,
+    DEFAULT_REJOIN_S,
     DEFAULT_RETRY_TIMEOUT_S,
+    DEFAULT_TTL_S,
 )
-from quorumlog.client.groups.admin import Kind, SyncGroup
-from quorumlog.client.groups.consumer import Callback
-from quorumlog.client.groups.joining import DEFAULT_TTL_S
-from quorumlog.client.groups.member import DEFAULT_AUTO_COMMIT_S, DEFAULT_REJOIN_S
 from quorumlog.client.metrics import ClientMetrics
 from quorumlog.client.models import (
     ClusterInfo,
@@ -39,16 +37,12 @@ from quorumlog.client.models import (
     StopInfo,
     TopicInfo,
 )
-from quorumlog.client.permissions import SyncPermissions
-from quorumlog.client.producing.accumulator import DEFAULT_BATCH_BYTES
-from quorumlog.client.producing.deduplication import AppendedOnce
-from quorumlog.client.producing.producer import DEFAULT_BUFFER_BYTES, DEFAULT_DELIVERY_TIMEOUT_S
+from quorumlog.client.parts import part
 from quorumlog.client.transport import Connector
 from quorumlog.codec import Codec
 from quorumlog.coordination.blocking.coordinator import Coordinator
 from quorumlog.log.compression import DEFAULT_LEVEL
-from quorumlog.net.tls.settings import Tls
-from quorumlog.permissions.answers import Decision, Identity
+from quorumlog.runtime.affinity import check_running
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.system import PathArgument
 from quorumlog.types import (
@@ -62,9 +56,19 @@ from quorumlog.types import (
 )
 
 if TYPE_CHECKING:
+    from quorumlog.client.blocking.consumer import SyncConsumer, SyncMultiTopicConsumer
+    from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
+    from quorumlog.client.blocking.producer import SyncProducer
+    from quorumlog.client.blocking.queue import SyncQueue
+    from quorumlog.client.groups.admin import Kind, SyncGroup
+    from quorumlog.client.groups.consumer import Callback
+    from quorumlog.client.permissions import SyncPermissions
+    from quorumlog.client.producing.deduplication import AppendedOnce
     from quorumlog.eventstore.event_types import EventTypes
     from quorumlog.eventstore.store import EventStore
     from quorumlog.eventstore.subject_keys import SubjectKeys
+    from quorumlog.net.tls.settings import Tls
+    from quorumlog.permissions.answers import Decision, Identity
 
 
 class Client(Coordinator):
@@ -76,7 +80,7 @@ class Client(Coordinator):
     def __init__(
         self,
         *servers: str,
-        tls: Tls | None = None,
+        tls: "Tls | None" = None,
         token: str | None = None,
         connector: Connector | None = None,
         request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
@@ -94,8 +98,13 @@ class Client(Coordinator):
         )
         self._client = client
         self._background = BackgroundLoop()
-        self.permissions = SyncPermissions(client.permissions, self._background)
+
+    @part
+    def permissions(self) -> "SyncPermissions":
         """The tokens and rules of the cluster."""
+        from quorumlog.client.permissions import SyncPermissions
+
+        return SyncPermissions(self._client.permissions, self._background)
 
     def _async_locks(self) -> AsyncClient:
         return self._client
@@ -138,6 +147,7 @@ class Client(Coordinator):
             fencing_token: token of the lock under which this store appends, deletes and truncates.
                 Once the topic has a newer token, these calls raise ``StaleFencingToken``.
         """
+        check_running("this client")
         from quorumlog.client.blocking.topic_log import TopicLog
         from quorumlog.client.topic_log import AsyncTopicLog
         from quorumlog.eventstore.store import EventStore
@@ -393,11 +403,11 @@ class Client(Coordinator):
         """
         return self._background.run(self._client.transfer_leadership(topic, partition, target))
 
-    def whoami(self) -> Identity:
+    def whoami(self) -> "Identity":
         """Return the principal of this client. Raises Unauthenticated for an invalid token."""
         return self._background.run(self._client.whoami())
 
-    def can_i(self, operation: str, resource: str) -> Decision:
+    def can_i(self, operation: str, resource: str) -> "Decision":
         """Return whether this client may do ``operation``, such as ``read``, on ``resource``, such
         as ``topic:orders``.
         """
@@ -415,7 +425,7 @@ class Client(Coordinator):
         fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
-    ) -> SyncProducer[V]:
+    ) -> "SyncProducer[V]":
         """Return a producer for one topic.
 
         Args:
@@ -433,6 +443,7 @@ class Client(Coordinator):
         Raises:
             CodecUnavailable: the library for ``compression`` is not installed.
         """
+        check_running("this client")
         made = self._client.producer(
             topic,
             batch_bytes=batch_bytes,
@@ -444,6 +455,8 @@ class Client(Coordinator):
             topic_id=topic_id,
             codec=codec,
         )
+        from quorumlog.client.blocking.producer import SyncProducer
+
         return SyncProducer(made, self._background)
 
     def append_at(
@@ -527,7 +540,7 @@ class Client(Coordinator):
 
     def append_once(
         self, topic: str, records: Mapping[str, RecordLike], *, window_s: float
-    ) -> AppendedOnce:
+    ) -> "AppendedOnce":
         """Append the records whose message ids the topic has not had within their window.
 
         This holds for all partitions, clients and leaders. Up to 500 records and 1 MiB are appended
@@ -626,7 +639,7 @@ class Client(Coordinator):
         fencing_token: int | None = None,
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
-    ) -> SyncConsumer[V]: ...
+    ) -> "SyncConsumer[V]": ...
 
     @overload
     def consumer(
@@ -639,7 +652,7 @@ class Client(Coordinator):
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
-    ) -> SyncGroupConsumer[V]: ...
+    ) -> "SyncGroupConsumer[V]": ...
 
     def consumer(
         self,
@@ -657,7 +670,7 @@ class Client(Coordinator):
         topic_id: str | None = None,
         codec: Codec[V] | None = None,
         group: str | None = None,
-    ) -> SyncConsumer[V] | SyncGroupConsumer[V]:
+    ) -> "SyncConsumer[V] | SyncGroupConsumer[V]":
         """Return a consumer of all partitions of a topic, or of some.
 
         Args:
@@ -680,6 +693,7 @@ class Client(Coordinator):
             group: share the partitions with the other consumers of this group, and commit
                 automatically. :meth:`group_consumer` has the further options of groups.
         """
+        check_running("this client")
         make: Any = self._client.consumer  # no overload has all arguments
         made = make(
             topic,
@@ -696,10 +710,13 @@ class Client(Coordinator):
             codec=codec,
             group=group,
         )
+        from quorumlog.client.blocking.consumer import SyncConsumer
         from quorumlog.client.consuming.consumer import Consumer
 
         if isinstance(made, Consumer):
             return SyncConsumer(made, self._background)
+        from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
+
         return SyncGroupConsumer(made, self._background)
 
     def group_consumer(
@@ -709,9 +726,9 @@ class Client(Coordinator):
         *,
         start: Start = "earliest",
         auto_commit_s: float | None = DEFAULT_AUTO_COMMIT_S,
-        on_assigned: Callback | None = None,
-        on_revoked: Callback | None = None,
-        on_lost: Callback | None = None,
+        on_assigned: "Callback | None" = None,
+        on_revoked: "Callback | None" = None,
+        on_lost: "Callback | None" = None,
         ttl_s: float = DEFAULT_TTL_S,
         instance: str | None = None,
         rejoin_s: float = DEFAULT_REJOIN_S,
@@ -719,7 +736,7 @@ class Client(Coordinator):
         prefetch_bytes: int = DEFAULT_PREFETCH_BYTES,
         retry_timeout_s: float = DEFAULT_RETRY_TIMEOUT_S,
         codec: Codec[V] | None = None,
-    ) -> SyncGroupConsumer[V]:
+    ) -> "SyncGroupConsumer[V]":
         """Return a member of a consumer group. Each partition is read by one member at a time.
 
         Args:
@@ -736,6 +753,7 @@ class Client(Coordinator):
                 ``rejoin_s`` for the next member with this name.
             max_bytes, prefetch_bytes, retry_timeout_s, codec: as in :meth:`consumer`.
         """
+        check_running("this client")
         made = self._client.group_consumer(
             topics,
             group,
@@ -752,6 +770,8 @@ class Client(Coordinator):
             retry_timeout_s=retry_timeout_s,
             codec=codec,
         )
+        from quorumlog.client.blocking.group_consumer import SyncGroupConsumer
+
         return SyncGroupConsumer(made, self._background)
 
     def queue(
@@ -764,7 +784,7 @@ class Client(Coordinator):
         start: Start = "earliest",
         ttl_s: float = DEFAULT_TTL_S,
         codec: Codec[V] | None = None,
-    ) -> SyncQueue[V]:
+    ) -> "SyncQueue[V]":
         """Return a work queue: each record goes to one worker of the group, until it is accepted.
 
         The worker that has joined last decides ``max_attempts`` and ``ordered`` for the group.
@@ -777,6 +797,7 @@ class Client(Coordinator):
                 is cut off. While it runs, it keeps them without a limit.
             codec: decodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
         """
+        check_running("this client")
         made = self._client.queue(
             topic,
             group,
@@ -786,14 +807,19 @@ class Client(Coordinator):
             ttl_s=ttl_s,
             codec=codec,
         )
+        from quorumlog.client.blocking.queue import SyncQueue
+
         return SyncQueue(made, self._background)
 
-    def group(self, name: str) -> SyncGroup:
+    def group(self, name: str) -> "SyncGroup":
         """Return a consumer group or a queue, to describe, reset or delete it."""
+        check_running("this client")
         made = self._client.group(name)
+        from quorumlog.client.groups.admin import SyncGroup
+
         return SyncGroup(made, self._background)
 
-    def list_groups(self) -> dict[str, Kind]:
+    def list_groups(self) -> "dict[str, Kind]":
         """Return the names of all groups, each with its kind: ``consumer`` or ``queue``."""
         return self._background.run(self._client.list_groups())
 
@@ -810,11 +836,12 @@ class Client(Coordinator):
         checkpoint: str | None = None,
         fencing_token: int | None = None,
         codec: Codec[V] | None = None,
-    ) -> SyncMultiTopicConsumer[V]:
+    ) -> "SyncMultiTopicConsumer[V]":
         """Return one consumer of all partitions of several topics, which take turns.
 
         The arguments are those of :meth:`consumer`. ``checkpoint`` names one in each topic.
         """
+        check_running("this client")
         made = self._client.multi_topic_consumer(
             topics,
             start=start,
@@ -827,6 +854,8 @@ class Client(Coordinator):
             fencing_token=fencing_token,
             codec=codec,
         )
+        from quorumlog.client.blocking.consumer import SyncMultiTopicConsumer
+
         return SyncMultiTopicConsumer(made, self._background)
 
     def fetch(

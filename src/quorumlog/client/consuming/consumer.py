@@ -12,6 +12,11 @@ from quorumlog.client.client_state import ClientStateCalls, Committer, checked_t
 from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions, ReaderServices
 from quorumlog.client.consuming.record_source import RecordSource, Wakeup
+from quorumlog.client.defaults import (
+    DEFAULT_FETCH_BYTES,
+    DEFAULT_PREFETCH_BYTES,
+    DEFAULT_RETRY_TIMEOUT_S,
+)
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
@@ -30,9 +35,6 @@ from quorumlog.runtime.tasks import Tasks
 from quorumlog.tracing import hooks
 from quorumlog.types import MAX_MESSAGE_BYTES, Start, V
 
-DEFAULT_FETCH_BYTES: Final = 1024 * 1024
-DEFAULT_PREFETCH_BYTES: Final = 4 * 1024 * 1024
-DEFAULT_RETRY_TIMEOUT_S: Final = 120.0
 LAYOUT_CHECK_S: Final = 30.0
 """How often a consumer asks for the id and partitions of its topic, if responses do not contain
 them."""

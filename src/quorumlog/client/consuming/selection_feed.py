@@ -14,11 +14,12 @@ from itertools import islice, takewhile
 from typing import Final
 from weakref import WeakValueDictionary
 
-from quorumlog.client.consuming.consumer import DEFAULT_FETCH_BYTES
 from quorumlog.client.consuming.fetch_calls import FetchCalls, Page, fetch_request
 from quorumlog.client.consuming.follower_reads import FollowerReads
 from quorumlog.client.consuming.reader import SILENCE_LIMIT_S, ReaderServices
 from quorumlog.client.consuming.turns import Turns
+from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
+from quorumlog.client.keyed import EVENT_PARTITION
 from quorumlog.client.routing.retry import Backoff
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError
@@ -29,8 +30,6 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.tasks import Tasks, Wakeup
 from quorumlog.types import VersionedRecord
-
-PARTITION: Final = 0
 
 MAX_UNREAD_BYTES: Final = 256 * 1024
 """A slot ends if records arrive while this much is not read. Its reader then fetches them itself,
@@ -203,7 +202,7 @@ class Feed:
             self.end(error)
 
     async def _read(self) -> None:
-        self.offset = await self._fetches.end(self._topic, PARTITION, self._topic_id)
+        self.offset = await self._fetches.end(self._topic, EVENT_PARTITION, self._topic_id)
         if self._allow_follower:
             self._followers = FollowerReads(
                 self._services, self._fetches, self._topic_id, self.offset
@@ -242,14 +241,16 @@ class Feed:
         return page
 
     def _request(self, wait_s: float) -> pb.FetchRequest:
-        return fetch_request(self._topic, PARTITION, self.offset, DEFAULT_FETCH_BYTES, wait_s)
+        return fetch_request(self._topic, EVENT_PARTITION, self.offset, DEFAULT_FETCH_BYTES, wait_s)
 
     async def _stream(self) -> bool:
         """Read from one node while that works, and return whether it has responded."""
         routes, has_responded = self._services.routes, False
         address = self._followers.follower if self._followers else None
         try:
-            address = address or await routes.leader(self._topic, PARTITION, None, self._topic_id)
+            address = address or await routes.leader(
+                self._topic, EVENT_PARTITION, None, self._topic_id
+            )
             connection = self._services.nodes.connection(address)
             stream = connection.stream(LOG_SERVICE + "ConsumeSelected", pb.ConsumeSelectedResponse)
             sending = asyncio.create_task(self._send(stream))
@@ -265,7 +266,7 @@ class Feed:
         except QuorumlogError as error:
             # The next fetch finds out whether it is final.
             if address is not None:
-                routes.failed(self._topic, PARTITION, address, error)
+                routes.failed(self._topic, EVENT_PARTITION, address, error)
         return has_responded
 
     async def _receive(self, stream: Stream[pb.ConsumeSelectedResponse]) -> bool:
@@ -304,7 +305,7 @@ class Feed:
     def _changes(self) -> pb.ConsumeSelectedRequest:
         request = pb.ConsumeSelectedRequest(
             topic=self._topic,
-            partition=PARTITION,
+            partition=EVENT_PARTITION,
             topic_id=self._topic_id,
             allow_follower=self._allow_follower,
         )

@@ -39,7 +39,6 @@ from quorumlog.types import Start
 
 _log = get_logger(__name__)
 
-DEFAULT_TTL_S: Final = 10.0
 MAX_NAME_CHARACTERS: Final = 100
 MAX_TOPICS: Final = 1000
 

@@ -51,9 +51,6 @@ from quorumlog.runtime.tasks import Tasks
 from quorumlog.tracing import hooks
 from quorumlog.types import Start, V
 
-DEFAULT_AUTO_COMMIT_S: Final = 5.0
-DEFAULT_REJOIN_S: Final = 60.0
-
 _STEP_S: Final = 0.05
 """The longest interval of ``step``, which checks the lease, and lets the client renew it even if
 the program only computes."""

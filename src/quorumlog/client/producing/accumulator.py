@@ -3,7 +3,6 @@ acknowledgement."""
 
 import asyncio
 from dataclasses import dataclass, field
-from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -13,9 +12,6 @@ from quorumlog.log.batch import CODEC_NONE, MAX_RECORDS_PER_BATCH
 from quorumlog.log.compression import decompress, shrink
 from quorumlog.log.records import position_of_record
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-
-DEFAULT_BATCH_BYTES: Final = 1024 * 1024
-"""Maximum size of a batch, unless a single record is larger."""
 
 
 @dataclass(frozen=True, slots=True)

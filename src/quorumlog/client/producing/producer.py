@@ -12,8 +12,12 @@ from typing import Final, Generic
 
 from quorumlog.client.arguments import whole_number
 from quorumlog.client.client_state import checked_token
+from quorumlog.client.defaults import (
+    DEFAULT_BATCH_BYTES,
+    DEFAULT_BUFFER_BYTES,
+    DEFAULT_DELIVERY_TIMEOUT_S,
+)
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
-from quorumlog.client.producing.accumulator import DEFAULT_BATCH_BYTES
 from quorumlog.client.producing.encoding import (
     Chunk,
     ValueItem,
@@ -26,7 +30,7 @@ from quorumlog.client.producing.encoding import (
 from quorumlog.client.producing.partition_sender import PartitionSender, SenderServices
 from quorumlog.client.producing.partitioner import StickyPartitioner, partition_of_key
 from quorumlog.client.producing.unacknowledged import watch
-from quorumlog.client.routing.routes import TopicLayout
+from quorumlog.client.routing.routes import LAYOUT_AGE_S, TopicLayout
 from quorumlog.codec import Codec, encoded
 from quorumlog.errors import (
     Closed,
@@ -42,12 +46,6 @@ from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.tasks import shielded
 from quorumlog.scalars import argument
 from quorumlog.types import MAX_BATCH_BYTES, RecordLike, V
-
-DEFAULT_BUFFER_BYTES: Final = 32 * 1024 * 1024
-DEFAULT_DELIVERY_TIMEOUT_S: Final = 120.0
-LAYOUT_AGE_S: Final = 5.0
-"""A producer chooses the partition of a key by a number of partitions that a node has confirmed
-within twice this time."""
 
 LAYOUT_WAIT_S: Final = 1.0
 """A record waits at most this long for the number of partitions, if no node responds."""

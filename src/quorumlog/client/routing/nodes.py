@@ -22,7 +22,6 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.net.addresses import parse_address
-from quorumlog.net.tls.diagnosis import tls_failure
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.runtime.affinity import Affinity
 
@@ -241,6 +240,8 @@ class Nodes:
         if self._answered or isinstance(self._connector, AddressedConnector):
             return gave_up(last_error, timeout_s) if timeout_s else last_error
         if self._tls_cause:
+            from quorumlog.net.tls.diagnosis import tls_failure
+
             # The last attempt may have been at a node that is down.
             return tls_failure(self._tls_cause)
         advice = "check that one runs there (`quorumlog serve`) and that the address is right"

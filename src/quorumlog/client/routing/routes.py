@@ -42,6 +42,10 @@ from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Tasks, shielded
 from quorumlog.types import MAX_RECORD_BYTES
 
+LAYOUT_AGE_S: Final = 5.0
+"""A producer chooses the partition of a key by a number of partitions that a node has confirmed
+within twice this time."""
+
 _log = get_logger(__name__)
 
 METADATA_TIMEOUT_S: Final = 2.0

@@ -1,12 +1,16 @@
 """The methods with which a program without asyncio gets tables."""
 
 from abc import abstractmethod
+from typing import TYPE_CHECKING
 
 from quorumlog.codec import Codec
 from quorumlog.coordination.blocking.locking import Locks
-from quorumlog.coordination.blocking.table import Table
 from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.coordination.models import V
+from quorumlog.runtime.affinity import check_running
+
+if TYPE_CHECKING:
+    from quorumlog.coordination.blocking.table import Table
 
 
 class Coordinator(Locks):
@@ -18,11 +22,14 @@ class Coordinator(Locks):
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
-    def table(self, name: str, *, codec: Codec[V] | None = None) -> Table[V]:
+    def table(self, name: str, *, codec: Codec[V] | None = None) -> "Table[V]":
         """Return a table. Its first write or watch creates it, unless it exists.
 
         Args:
             codec: encodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
         """
+        check_running("this client")
         made = self._async_locks().table(name, codec=codec)
+        from quorumlog.coordination.blocking.table import Table
+
         return Table(made, self._background)

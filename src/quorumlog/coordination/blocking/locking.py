@@ -1,10 +1,14 @@
 """The methods with which a program without asyncio gets locks and elections."""
 
 from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING
 
-from quorumlog.coordination.blocking.locks import Election, Lock
 from quorumlog.coordination.locking import DEFAULT_TTL_S, AsyncLocks
+from quorumlog.runtime.affinity import check_running
 from quorumlog.runtime.background_loop import BackgroundLoop
+
+if TYPE_CHECKING:
+    from quorumlog.coordination.blocking.locks import Election, Lock
 
 
 class Locks(ABC):
@@ -25,7 +29,7 @@ class Locks(ABC):
         timeout_s: float | None = None,
         shared: bool = False,
         value: str = "",
-    ) -> Lock:
+    ) -> "Lock":
         """Return a lock, for ``with``. Waiters get it in the order of their arrival.
 
         Args:
@@ -34,9 +38,12 @@ class Locks(ABC):
             shared: hold it as a reader, together with other readers.
             value: what ``holders`` shows for this holder, up to 4,096 bytes.
         """
+        check_running("this client")
         made = self._async_locks().lock(
             name, ttl_s=ttl_s, timeout_s=timeout_s, shared=shared, value=value
         )
+        from quorumlog.coordination.blocking.locks import Lock
+
         return Lock(made, self._background)
 
     def semaphore(
@@ -47,18 +54,24 @@ class Locks(ABC):
         ttl_s: float = DEFAULT_TTL_S,
         timeout_s: float | None = None,
         value: str = "",
-    ) -> Lock:
+    ) -> "Lock":
         """Return a lock with up to ``permits`` holders. Other arguments are as in ``lock``."""
+        check_running("this client")
         made = self._async_locks().semaphore(
             name, permits, ttl_s=ttl_s, timeout_s=timeout_s, value=value
         )
+        from quorumlog.coordination.blocking.locks import Lock
+
         return Lock(made, self._background)
 
-    def election(self, name: str, *, ttl_s: float = DEFAULT_TTL_S) -> Election:
+    def election(self, name: str, *, ttl_s: float = DEFAULT_TTL_S) -> "Election":
         """Return an election.
 
         Args:
             ttl_s: the next candidate leads this long after the leader has stopped renewing.
         """
+        check_running("this client")
         made = self._async_locks().election(name, ttl_s=ttl_s)
+        from quorumlog.coordination.blocking.locks import Election
+
         return Election(made, self._background)

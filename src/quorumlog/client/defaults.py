@@ -1,0 +1,18 @@
+"""The defaults of the client's arguments. A client imports the code that uses them only later."""
+
+from typing import Final
+
+DEFAULT_BATCH_BYTES: Final = 1024 * 1024
+"""Maximum size of a batch, unless a single record is larger."""
+
+DEFAULT_BUFFER_BYTES: Final = 32 * 1024 * 1024
+DEFAULT_DELIVERY_TIMEOUT_S: Final = 120.0
+
+DEFAULT_FETCH_BYTES: Final = 1024 * 1024
+DEFAULT_PREFETCH_BYTES: Final = 4 * 1024 * 1024
+DEFAULT_RETRY_TIMEOUT_S: Final = 120.0
+
+DEFAULT_AUTO_COMMIT_S: Final = 5.0
+DEFAULT_REJOIN_S: Final = 60.0
+
+DEFAULT_TTL_S: Final = 10.0

@@ -1,0 +1,170 @@
+"""Wires the parts of a client.
+
+Most programs use few of them. So a client imports and creates a part with its first use.
+"""
+
+import random
+from collections.abc import Callable
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from quorumlog.client.admin import AdminClient
+from quorumlog.client.client_state import ClientStateCalls
+from quorumlog.client.consuming.fetch_calls import FetchCalls
+from quorumlog.client.keyed import KeyedCalls
+from quorumlog.client.metrics import Recorder
+from quorumlog.client.renewer import Renewer
+from quorumlog.client.routing.leader_calls import LeaderCalls
+from quorumlog.client.routing.nodes import Nodes
+from quorumlog.client.routing.routes import Routes
+from quorumlog.client.transport import LOG_SERVICE
+from quorumlog.ports import Clock
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.runtime.affinity import check_running
+from quorumlog.runtime.tasks import Tasks
+
+if TYPE_CHECKING:
+    from quorumlog.client.consuming.reader import ReaderServices
+    from quorumlog.client.consuming.selection_feed import Feeds
+    from quorumlog.client.groups.joining import GroupServices
+    from quorumlog.client.producing.accumulator import ProducerIdentity
+    from quorumlog.client.producing.conditional import ConditionalAppends
+    from quorumlog.client.producing.partition_sender import SenderServices
+    from quorumlog.client.tables import TableCalls
+
+
+T = TypeVar("T")
+
+
+def part(make: Callable[[Any], T]) -> "cached_property[T]":
+    """As ``cached_property``, but threads that race get the same object. ``make`` may run twice."""
+    return _Part(make)
+
+
+class _Part(cached_property[T]):
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        if instance is None:
+            return self
+        check_running("this client")
+        # Without a lock, which a fork could leave locked.
+        return vars(instance).setdefault(self.func.__name__, self.func(instance))
+
+
+class ClientParts(AdminClient):
+    """What the calls, producers, consumers and event stores of one ``AsyncClient`` share."""
+
+    def __init__(
+        self,
+        nodes: Nodes,
+        rng: random.Random,
+        clock: Clock,
+        recorder: Recorder | None,
+        renewer: Renewer | None,
+        request_timeout_s: float,
+    ) -> None:
+        self._rng = rng
+        self._clock = clock
+        self._recorder = recorder
+        self._renewer = renewer
+        self._tasks = Tasks()
+        routes = Routes(nodes, self._tasks)
+        leader_calls = LeaderCalls(nodes, routes, rng)
+        super().__init__(nodes, routes, leader_calls, request_timeout_s)
+        self.fetch_calls = FetchCalls(leader_calls, request_timeout_s, recorder)
+        self.keyed_calls = KeyedCalls(leader_calls, routes, request_timeout_s)
+        self._client_state = ClientStateCalls(leader_calls, request_timeout_s)
+
+    @part
+    def _conditional(self) -> "ConditionalAppends":
+        from quorumlog.client.producing.conditional import ConditionalAppends
+
+        return ConditionalAppends(
+            self._routes,
+            self._leader_calls,
+            self.fetch_calls,
+            self._new_identity,
+            self._request_timeout_s,
+        )
+
+    @part
+    def _table_calls(self) -> "TableCalls":
+        from quorumlog.client.tables import TableCalls
+
+        return TableCalls(
+            self._nodes,
+            self._routes,
+            self._leader_calls,
+            self._tasks,
+            self._clock,
+            self._rng,
+            partial(self.create_topic, exist_ok=True, config={"table": True}),
+            self._request_timeout_s,
+            self._renewer,
+        )
+
+    @part
+    def _sender_services(self) -> "SenderServices":
+        from quorumlog.client.producing.link import ProduceLinks
+        from quorumlog.client.producing.partition_sender import SenderServices
+
+        return SenderServices(
+            ProduceLinks(self._nodes, self._tasks),
+            self._routes,
+            self._leader_calls,
+            self._tasks,
+            self._rng,
+            self._new_identity,
+            self._request_timeout_s,
+            self._nodes.affinity,
+            self._recorder,
+        )
+
+    @part
+    def _reader_services(self) -> "ReaderServices":
+        from quorumlog.client.consuming.reader import ReaderServices
+        from quorumlog.client.consuming.tail import TailLinks
+
+        tails = TailLinks(self._nodes, self._tasks)
+        return ReaderServices(self._nodes, self._routes, self._leader_calls, tails, self._rng)
+
+    @part
+    def _feeds(self) -> "Feeds":
+        from quorumlog.client.consuming.selection_feed import Feeds
+
+        return Feeds(self._reader_services, self.fetch_calls, self._tasks)
+
+    @part
+    def _groups(self) -> "GroupServices":
+        from quorumlog.client.groups.joining import GroupServices
+
+        return GroupServices(
+            self._table_calls,
+            self._reader_services,
+            self.fetch_calls,
+            partial(self.create_topic, exist_ok=True),
+            self.delete_topic,
+            self.list_topics,
+            {},
+        )
+
+    async def _close_parts(self) -> None:
+        if "_groups" in vars(self):
+            await self._groups.close()
+        if self._renewer is not None:
+            self._renewer.close()
+        await self._tasks.clean_up()
+        if "_sender_services" in vars(self):
+            self._sender_services.links.close()
+        await self._tasks.close()
+        await self._nodes.close()
+
+    async def _new_identity(self) -> "ProducerIdentity":
+        from quorumlog.client.producing.accumulator import ProducerIdentity
+
+        response = await self._nodes.call(
+            LOG_SERVICE + "InitProducer",
+            pb.InitProducerRequest(),
+            pb.InitProducerResponse,
+            self._request_timeout_s,
+        )
+        return ProducerIdentity(response.producer_id, response.producer_epoch)

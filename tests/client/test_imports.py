@@ -1,0 +1,26 @@
+"""A program imports only the parts of the client that it uses."""
+
+import subprocess
+import sys
+
+PROGRAM = """
+import sys
+from quorumlog import Client
+print(*sys.modules)
+
+import quorumlog
+from quorumlog.eventstore import NewEvent
+with quorumlog.connect("memory:") as client:
+    client.event_store("e").append("s", NewEvent(type="A", data={}), expected=quorumlog.ABSENT)
+    client.create_topic("t")
+    with client.producer("t") as producer:
+        producer.send(b"value")
+print(*sys.modules)
+"""
+
+
+def test_a_client_imports_little():
+    output = subprocess.check_output([sys.executable, "-c", PROGRAM], text=True, timeout=60)
+    imported, used = (set(line.split()) for line in output.splitlines())
+    assert sum(name.startswith("quorumlog") for name in imported) <= 100
+    assert not used & {"grpc", "structlog", "quorumlog.net.tls.contexts", "quorumlog.client.groups"}
