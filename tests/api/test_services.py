@@ -1,12 +1,16 @@
 """The layer beneath all connections."""
 
+import asyncio
 import subprocess
 import sys
 
 import pytest
+from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 
+from quorumlog.api.health_service import HealthService
 from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.errors import InvalidArgument
+from support.handler_calls import settle
 
 
 def test_the_services_load_neither_grpc_nor_tls_nor_gossip():
@@ -32,3 +36,18 @@ async def test_produce_requests_have_their_own_decoder(cluster, name):
     )
     with pytest.raises(InvalidArgument, match="not a valid produce request"):
         await call
+
+
+async def test_a_watcher_of_the_health_gets_only_changes_and_a_shutdown_is_final(caller):
+    health, request = HealthService(), HealthCheckRequest()
+    watch = health.Watch(request, caller)
+    assert (await anext(watch)).status == HealthCheckResponse.SERVICE_UNKNOWN
+    health.set({"": True})
+    assert (await anext(watch)).status == HealthCheckResponse.SERVING
+    coming = asyncio.ensure_future(anext(watch))
+    await settle()
+    health.set({"": True, "liveness": False})
+    await settle()
+    health.shut_down()
+    health.set({"": True})
+    assert (await coming).status == HealthCheckResponse.NOT_SERVING

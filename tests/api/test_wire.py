@@ -36,6 +36,14 @@ from support.requests import produce, values_of
 
 
 @pytest.fixture
+async def cluster():
+    """One node, because in real time a busy machine could cause elections."""
+    async with Brokers("a") as cluster:
+        await cluster.create("t", partitions=2)
+        yield cluster
+
+
+@pytest.fixture
 async def channel(cluster: Brokers) -> AsyncIterator[grpc.aio.Channel]:
     server = grpc.aio.server(options=SERVER_OPTIONS)
     server.add_generic_rpc_handlers([GrpcHandlers(cluster.services)])
@@ -65,7 +73,7 @@ async def test_typed_errors_survive_the_wire(cluster: Brokers, channel: grpc.aio
     outside = await rpc_failure(log.Fetch(request))
     assert isinstance(outside, OffsetOutOfRange)
     assert (outside.offset, outside.start, outside.end) == (5, 0, 0)
-    await cluster.lead("t", "b")
+    cluster.refuse_next_batch(NotLeader(leader="b:7400"))
     moved = await rpc_failure(log.Produce(produce(b"a")))
     assert isinstance(moved, NotLeader)
     assert moved.leader == "b:7400"
@@ -163,14 +171,11 @@ async def test_batches_of_one_mebibyte_are_read_back(
     assert sum(len(values_of(each)) for each in read) == 20
 
 
-async def test_a_proglog_client_works_unchanged(
-    cluster: Brokers, channel: grpc.aio.Channel
-) -> None:
+async def test_a_proglog_client_works_unchanged(channel: grpc.aio.Channel) -> None:
     log: Any = proglog_pb2_grpc.LogStub(channel)
     record = proglog_pb2.Record(value=b"hello world")
     produced = await log.Produce(proglog_pb2.ProduceRequest(record=record))
     assert produced.offset == 0
-    await cluster.lead("default", "a")  # a follower learns of the commit later
     consumed = await log.Consume(proglog_pb2.ConsumeRequest(offset=produced.offset))
     assert consumed.record.value == b"hello world"
     error = await rpc_failure(log.Consume(proglog_pb2.ConsumeRequest(offset=1)))
