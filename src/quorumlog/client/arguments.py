@@ -4,15 +4,15 @@ import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import wraps
-from operator import index
 from typing import Any, Final, TypeVar, get_args
 
 from quorumlog.codec import Codec
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.scalars import argument, real_number, time_in_ms
-from quorumlog.types import ExpectedVersions, RecordLike, Start, V
+from quorumlog.runtime import checks
+from quorumlog.scalars import argument, time_in_ms
+from quorumlog.types import Conditions, RecordLike, Start, V
 
 Class = TypeVar("Class", bound=type)
 Check = Callable[[str, Any], Any]
@@ -55,16 +55,6 @@ def checked_offset(offset: int, name: str = "offset") -> int:
     return offset
 
 
-def whole_number(name: str, value: object) -> int:
-    """Return ``value`` as an int. It may be an integer of numpy. Raises InvalidArgument."""
-    try:
-        if not isinstance(value, bool):
-            return index(value)  # type: ignore[arg-type]
-    except TypeError:
-        pass
-    raise _wrong(name, "a whole number", value)
-
-
 def count_of(number: int, name: str) -> int:
     """Return ``number`` if it fits into its 32-bit field on the wire; raises InvalidArgument."""
     if not isinstance(number, int) or not 0 <= number < 1 << 32:
@@ -72,52 +62,38 @@ def count_of(number: int, name: str) -> int:
     return number
 
 
-def _text(name: str, value: object) -> str:
-    if not isinstance(value, str):
-        raise _wrong(name, "a str", value)
-    try:
-        value.encode()
-    except UnicodeEncodeError:
-        # Python represents invalid UTF-8 of the system, as in a command line, as surrogates.
-        raise InvalidArgument(f"{name} must be text in Unicode, not {value!a:.80}") from None
-    return value
-
-
-def _flag(name: str, value: object) -> bool:
-    if value not in (False, True):  # of numpy, too
-        raise _wrong(name, "a bool", value)
-    return bool(value)
-
-
 def _numbers(name: str, value: object) -> Sequence[int]:
     if isinstance(value, str) or not hasattr(value, "__iter__"):
-        raise _wrong(name, "a list of whole numbers", value)
-    return tuple(whole_number(f"each of {name}", each) for each in value)
+        raise checks.wrong_type(name, "a list of whole numbers", value)
+    return tuple(checks.whole_number(f"each of {name}", each) for each in value)
 
 
 def _texts(name: str, value: object) -> Sequence[str]:
     if isinstance(value, str) or not hasattr(value, "__iter__"):
-        raise _wrong(name, "a list of str", value)
-    return tuple(_text(f"each of {name}", each) for each in value)
+        raise checks.wrong_type(name, "a list of str", value)
+    return tuple(checks.text(f"each of {name}", each) for each in value)
 
 
 def _records(name: str, value: object) -> object:
     if isinstance(value, str | bytes) or not hasattr(value, "__iter__"):
-        raise _wrong(name, "a list of records", value)
+        raise checks.wrong_type(name, "a list of records", value)
     return value
 
 
-def _key(name: str, value: object) -> bytes:
+def _bytes(name: str, value: object) -> bytes:
     if not isinstance(value, bytes | bytearray | memoryview):
-        raise _wrong(name, "bytes", value)
+        raise checks.wrong_type(name, "bytes", value)
     return bytes(value)
 
 
 def _positions(name: str, value: object) -> Mapping[int, int]:
     if not isinstance(value, Mapping):
-        raise _wrong(name, "a dict from partition to offset", value)
+        raise checks.wrong_type(name, "a dict from partition to offset", value)
     partition, offset = f"each partition in {name}", f"each offset in {name}"
-    return {whole_number(partition, key): whole_number(offset, each) for key, each in value.items()}
+    return {
+        checks.whole_number(partition, key): checks.whole_number(offset, each)
+        for key, each in value.items()
+    }
 
 
 def _converted(name: str, value: Any) -> Any:
@@ -130,48 +106,29 @@ def _converted(name: str, value: Any) -> Any:
 def _starts(name: str, value: Any) -> Any:
     if isinstance(value, Mapping):
         partition = f"each partition in {name}"
-        value = {whole_number(partition, key): each for key, each in value.items()}
+        value = {checks.whole_number(partition, key): each for key, each in value.items()}
     return _converted(name, value)
 
 
-def number_of_seconds(name: str, value: float) -> float:
-    """Return ``value`` if it is a number, also a negative one; raises InvalidArgument."""
-    if (seconds := real_number(value)) is None:
-        raise _wrong(name, "a number of seconds", value)
-    return seconds
-
-
 def _seconds(name: str, value: Any) -> Any:
-    if not (seconds := number_of_seconds(name, value)) >= 0:  # nor NaN
-        raise InvalidArgument(f"{name} must be 0 or more seconds, not {value}")
-    return seconds
-
-
-def _codec(name: str, value: Any) -> Any:
-    if not (callable(getattr(value, "encode", None)) and callable(getattr(value, "decode", None))):
-        raise _wrong(name, "a Codec, for example quorumlog.JSON", value)
-    return value
-
-
-def _wrong(name: str, wanted: str, value: object) -> InvalidArgument:
-    # Without the value: it may be a record.
-    return InvalidArgument(f"{name} must be {wanted}, not {type(value).__name__}")
+    # The sign makes a number of a bool, which these calls have always accepted.
+    return checks.seconds(name, +checks.number_of_seconds(name, value))
 
 
 _CHECKS: Final[dict[Any, Check]] = {
-    str: _text,
-    bytes: _key,
-    bool: _flag,
-    int: whole_number,
+    str: checks.text,
+    bytes: _bytes,
+    bool: checks.flag,
+    int: checks.whole_number,
     float: _seconds,
     Sequence[int]: _numbers,
     Sequence[str]: _texts,
     Sequence[RecordLike]: _records,
     Iterable[RecordLike]: _records,
-    ExpectedVersions: lambda name, value: checked_versions(value),
+    Conditions: lambda name, value: checked_versions(value),
     Mapping[int, int]: _positions,
     Start | Mapping[int, Start]: _starts,
-    Codec[V]: _codec,  # type: ignore[valid-type]
+    Codec[V]: checks.codec,  # type: ignore[valid-type]
 }
 _OPTIONAL: Final = {kind | None: check for kind, check in _CHECKS.items()}
 
@@ -186,25 +143,25 @@ def checks_arguments(kind: Class) -> Class:
 
 def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
     signature = inspect.signature(method)
-    checks: dict[str, Check] = {}
+    by_name: dict[str, Check] = {}
     for name, parameter in signature.parameters.items():
         if parameter.kind is inspect.Parameter.VAR_POSITIONAL:
             if parameter.annotation is str:
-                checks[name] = _texts
+                by_name[name] = _texts
         elif parameter.annotation in _CHECKS:
-            checks[name] = _CHECKS[parameter.annotation]
+            by_name[name] = _CHECKS[parameter.annotation]
         elif parameter.annotation in _OPTIONAL:
-            checks[name] = _unless_none(_OPTIONAL[parameter.annotation])
+            by_name[name] = _unless_none(_OPTIONAL[parameter.annotation])
         elif _has_number_or_time(parameter.annotation):
-            checks[name] = _converted
-    if not checks:
+            by_name[name] = _converted
+    if not by_name:
         return method
 
     def check(arguments: tuple[Any, ...], named: dict[str, Any]) -> inspect.BoundArguments:
         bound = signature.bind(*arguments, **named)
         for name, value in bound.arguments.items():
-            if name in checks:
-                bound.arguments[name] = checks[name](name, value)
+            if name in by_name:
+                bound.arguments[name] = by_name[name](name, value)
         return bound
 
     if inspect.iscoroutinefunction(method):

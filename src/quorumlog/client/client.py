@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Literal, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, cast, overload
 
 from quorumlog.client.arguments import checks_arguments, start_message
 from quorumlog.client.consuming.consumed import ConsumedBatch
@@ -32,11 +32,14 @@ from quorumlog.coordination.coordinator import AsyncCoordinator
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.ports import Clock
+from quorumlog.runtime import checks
 from quorumlog.runtime.system import PathArgument, SystemClock
+from quorumlog.scalars import as_bytes
 from quorumlog.tracing import hooks
 from quorumlog.types import (
     Appended,
     CheckpointMove,
+    Conditions,
     ExpectedVersions,
     RecordLike,
     Start,
@@ -277,7 +280,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         topic: str,
         records: Iterable[RecordLike],
         *,
-        expected: ExpectedVersions | None = None,
+        expected: Conditions | None = None,
         expected_end: int | None = None,
         partition: int | None = None,
         fencing_token: int | None = None,
@@ -314,7 +317,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         return await self.keyed_calls.append(
             topic,
             records,
-            expected or {},
+            cast(ExpectedVersions, expected or {}),
             expected_end,
             partition,
             fencing_token,
@@ -344,16 +347,16 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         return await append_once(self._table_calls, topic, records, window_s)
 
     async def newest(
-        self, topic: str, key: bytes, *, topic_id: str | None = None
+        self, topic: str, key: bytes | str, *, topic_id: str | None = None
     ) -> VersionedRecord | None:
         """Return the newest record of ``key``, or None. Needs the topic setting ``key_index``."""
-        page = await self.keyed_calls.read(topic, key, None, True, 1, 0, topic_id)
+        page = await self.keyed_calls.read(topic, as_bytes("key", key), None, True, 1, 0, topic_id)
         return page.records[0] if page.records else None
 
     def read_key(
         self,
         topic: str,
-        key: bytes,
+        key: bytes | str,
         start_version: int | None = None,
         *,
         reverse: bool = False,
@@ -369,19 +372,21 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 newest.
             reverse: return the newest record first.
         """
-        return self.keyed_calls.records(topic, key, start_version, reverse, topic_id)
+        return self.keyed_calls.records(
+            topic, as_bytes("key", key), start_version, reverse, topic_id
+        )
 
     def list_keys(
-        self, topic: str, prefix: bytes = b"", *, topic_id: str | None = None
+        self, topic: str, prefix: bytes | str = b"", *, topic_id: str | None = None
     ) -> AsyncGenerator[bytes, None]:
         """Return the keys that have records and begin with ``prefix``, sorted by partition and key.
         Needs the topic setting ``key_index``."""
-        return self.keyed_calls.keys(topic, prefix, topic_id)
+        return self.keyed_calls.keys(topic, as_bytes("prefix", prefix), topic_id)
 
     async def truncate_key(
         self,
         topic: str,
-        key: bytes,
+        key: bytes | str,
         before_version: int,
         *,
         fencing_token: int | None = None,
@@ -401,7 +406,9 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             UnknownTopic, TopicRecreated, InvalidArgument.
             OutcomeUnknown: no answer within the time limit. The records may still be deleted.
         """
-        await self.keyed_calls.truncate(topic, key, before_version, fencing_token, topic_id)
+        await self.keyed_calls.truncate(
+            topic, as_bytes("key", key), before_version, fencing_token, topic_id
+        )
 
     def event_store(
         self,
@@ -616,12 +623,13 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         """
         from quorumlog.client.groups.joining import checked_name, checked_ttl
         from quorumlog.client.groups.queue import Queue, QueueOptions
-        from quorumlog.coordination.arguments import number
         from quorumlog.protocol.group_keys import QueueSettings
         from quorumlog.protocol.pending_jobs import MAX_ATTEMPTS
 
         start_message(start)
-        settings = QueueSettings(number("max_attempts", max_attempts, 1, MAX_ATTEMPTS), ordered)
+        settings = QueueSettings(
+            checks.number("max_attempts", max_attempts, 1, MAX_ATTEMPTS), ordered
+        )
         options = QueueOptions(start, settings, checked_ttl(ttl_s), codec)
         return Queue(self._groups, topic, checked_name("group", group), options)
 

@@ -14,7 +14,7 @@ from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
 from quorumlog.client.keyed import EVENT_PARTITION
 from quorumlog.client.models import TopicInfo
 from quorumlog.client.parts import ClientParts
-from quorumlog.errors import Closed, InvalidArgument, UnknownTopic
+from quorumlog.errors import Closed, InvalidArgument, TimedOut, UnknownTopic
 from quorumlog.log.key_index.conditions import checked_versions
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.selectors import Selector, selected
@@ -252,7 +252,7 @@ class TopicReader:
         if not reading.cancelled():
             records, self._place = reading.result()
             if wait and not records:
-                raise TimeoutError(f"the topic had no new records for {timeout_s} s")
+                raise TimedOut(f"the topic had no new records for {timeout_s} s")
             return records
         if wait:
             return ()

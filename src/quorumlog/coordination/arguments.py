@@ -4,16 +4,14 @@ The checks raise InvalidArgument. They name types instead of values, which may b
 """
 
 import math
-import sys
-from operator import index
-from typing import Any, Generic, NamedTuple, Protocol
+from typing import Generic, NamedTuple, Protocol
 
 from quorumlog.codec import Codec, encoded
 from quorumlog.coordination.models import Change, Entry, V
 from quorumlog.errors import InvalidArgument, UndecodableValue
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.scalars import real_number
+from quorumlog.runtime import checks
 
 
 class HasId(Protocol):
@@ -23,56 +21,14 @@ class HasId(Protocol):
     def id(self) -> int: ...
 
 
-def text(name: str, value: object) -> str:
-    if not isinstance(value, str):
-        raise InvalidArgument(f"{name} must be a str, not {type(value).__name__}")
-    if not value.isascii():
-        try:
-            value.encode()
-        except UnicodeEncodeError:
-            raise InvalidArgument(f"{name} must be text in Unicode, not {value!a:.80}") from None
-    return value
-
-
 def checked_key(key: object, name: str = "a key") -> str:
-    checked = text(name, key)
+    checked = checks.text(name, key)
     limits.check_key(checked, name)
     return checked
 
 
-def number(name: str, value: Any, lowest: int = 1, highest: int = limits.MAX_TOKEN) -> int:
-    try:
-        # Also the integers of numpy, but not True.
-        found = None if isinstance(value, bool) else index(value)
-    except TypeError:
-        found = None
-    if found is None or not lowest <= found <= highest:
-        limit = "2^63 - 1" if highest == limits.MAX_TOKEN else highest
-        raise InvalidArgument(
-            f"{name} must be a number from {lowest} to {limit}, not {value!r:.80}"
-        )
-    return found
-
-
-def flag(name: str, value: object) -> bool:
-    if value not in (False, True):  # of numpy, too
-        raise InvalidArgument(f"{name} must be a bool, not {type(value).__name__}")
-    return bool(value)
-
-
-def time_limit(timeout_s: object) -> float | None:
-    return None if timeout_s is None else seconds("timeout_s", timeout_s)
-
-
-def seconds(name: str, value: Any) -> float:
-    found = real_number(value)
-    if found is None or isinstance(found, bool) or not found >= 0:
-        raise InvalidArgument(f"{name} must be 0 or more seconds, not {value!r:.80}")
-    return math.inf if found > sys.float_info.max else float(found)
-
-
 def ttl_ms(ttl_s: object, lowest_ms: int = 1) -> int:
-    found_ms = seconds("ttl_s", ttl_s) * 1000
+    found_ms = checks.seconds("ttl_s", ttl_s) * 1000
     if not lowest_ms <= found_ms <= limits.MAX_TTL_MS:
         raise InvalidArgument(f"ttl_s must be {lowest_ms / 1000:g} s to ten years, not {ttl_s}")
     return math.ceil(found_ms)
@@ -85,7 +41,7 @@ def lease_id(lease: HasId | int, table: str) -> int:
             f"the lease or lock belongs to table {port.name!r}, not to {table!r}: create it with "
             "`lease` or `lock` of this table, or pass its token as fencing_token"
         )
-    return number("a lease", getattr(lease, "id", lease))
+    return checks.number("a lease", getattr(lease, "id", lease))
 
 
 def raw(name: str, value: object) -> bytes:
@@ -108,12 +64,8 @@ class Values(Generic[V]):
     """The values of one table: bytes, or those of a codec."""
 
     def __init__(self, table: str, codec: Codec[V] | None) -> None:
-        if codec is not None and not all(
-            callable(getattr(codec, each, None)) for each in ("encode", "decode")
-        ):
-            raise InvalidArgument(
-                f"codec must be a Codec, for example quorumlog.JSON, not {type(codec).__name__}"
-            )
+        if codec is not None:
+            checks.codec("codec", codec)
         self._table = table
         self._codec = codec
 

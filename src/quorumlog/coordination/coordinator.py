@@ -7,6 +7,7 @@ from quorumlog.codec import Codec
 from quorumlog.coordination.locking import AsyncLocks
 from quorumlog.coordination.models import V
 from quorumlog.protocol.names import LOCKS_TABLE, check_topic_name
+from quorumlog.runtime import checks
 
 if TYPE_CHECKING:
     from quorumlog.coordination.ports import TablePort
@@ -29,8 +30,7 @@ class AsyncCoordinator(AsyncLocks):
         Args:
             codec: encodes values, for example ``quorumlog.JSON``. Without it, values are bytes.
         """
-        from quorumlog.coordination import arguments
         from quorumlog.coordination.table import AsyncTable
 
-        check_topic_name(arguments.text("name", name))
+        check_topic_name(checks.text("name", name))
         return AsyncTable(self._port_of(name), codec)

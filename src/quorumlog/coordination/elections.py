@@ -6,7 +6,6 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from functools import partial
 from typing import Final, TypeVar, cast
 
-from quorumlog.coordination import arguments
 from quorumlog.coordination.leases import Granting
 from quorumlog.coordination.locks import AsyncHeldLock, acquired, grant_of, holders_of
 from quorumlog.coordination.models import Holder
@@ -14,7 +13,7 @@ from quorumlog.coordination.ports import TablePort
 from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import LockLost, OutcomeUnknown, Unavailable
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.runtime import callables
+from quorumlog.runtime import callables, checks
 from quorumlog.runtime.logger import get_logger
 
 T = TypeVar("T")
@@ -33,7 +32,7 @@ class AsyncLeadership(AsyncHeldLock):
         Raises:
             LockLost: this program no longer leads.
         """
-        announce = pb.Announce(lease=self.id, value=arguments.text("value", value))
+        announce = pb.Announce(lease=self.id, value=checks.text("value", value))
         await self.port.write(pb.Command(request_id=uuid.uuid4().bytes, announce=announce))
 
     async def resign(self) -> None:
@@ -62,8 +61,8 @@ class AsyncElection:
             cancel_on_loss: cancel the ``async with`` block when the leadership is lost.
         """
         grant = self._grant(value)
-        limit_s = arguments.time_limit(timeout_s)
-        cancel_on_loss = arguments.flag("cancel_on_loss", cancel_on_loss)
+        limit_s = checks.time_limit(timeout_s)
+        cancel_on_loss = checks.flag("cancel_on_loss", cancel_on_loss)
 
         async def elected() -> AsyncLeadership:
             leadership = await acquired(AsyncLeadership, self._port, grant, limit_s)

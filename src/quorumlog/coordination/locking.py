@@ -4,6 +4,7 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.protocol import table_limits as limits
+from quorumlog.runtime import checks
 
 if TYPE_CHECKING:
     from quorumlog.coordination.elections import AsyncElection
@@ -39,10 +40,9 @@ class AsyncLocks(ABC):
             value: what ``holders`` shows for this holder, up to 4,096 bytes.
             cancel_on_loss: cancel the ``async with`` block when the lock is lost.
         """
-        from quorumlog.coordination import arguments
         from quorumlog.coordination.locks import AsyncLock, grant_of
 
-        grant = grant_of(name, ttl_s, 0 if arguments.flag("shared", shared) else 1, value)
+        grant = grant_of(name, ttl_s, 0 if checks.flag("shared", shared) else 1, value)
         return AsyncLock(self._port_of_locks(), grant, timeout_s, cancel_on_loss)
 
     def semaphore(
@@ -56,10 +56,9 @@ class AsyncLocks(ABC):
         cancel_on_loss: bool = False,
     ) -> "AsyncLock":
         """Return a lock with up to ``permits`` holders. Other arguments are as in ``lock``."""
-        from quorumlog.coordination import arguments
         from quorumlog.coordination.locks import AsyncLock, grant_of
 
-        permits = arguments.number("permits", permits, 1, limits.MAX_LOCK_QUEUE)
+        permits = checks.number("permits", permits, 1, limits.MAX_LOCK_QUEUE)
         grant = grant_of(name, ttl_s, permits, value)
         return AsyncLock(self._port_of_locks(), grant, timeout_s, cancel_on_loss)
 

@@ -13,6 +13,7 @@ from quorumlog.coordination.watches import HOLD_S
 from quorumlog.errors import LeaseEnded, LockBusy, LockLost, WrongContext
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.runtime import checks
 
 
 class AsyncHeldLock(AsyncLease):
@@ -52,7 +53,7 @@ def grant_of(name: str, ttl_s: float, max_holders: int, value: str) -> pb.Grant:
         lock=arguments.checked_key(name, "the name of a lock"),
         ttl_ms=arguments.ttl_ms(ttl_s, limits.MIN_LEASE_TTL_MS),
         max_holders=max_holders,
-        value=arguments.text("value", value),
+        value=checks.text("value", value),
     )
     limits.check_command(pb.Command(grant=grant))
     return grant
@@ -115,8 +116,8 @@ class AsyncLock:
         self.name = grant.lock
         self._port = port
         self._grant = grant
-        self._timeout_s = arguments.time_limit(timeout_s)
-        self._cancel_on_loss = arguments.flag("cancel_on_loss", cancel_on_loss)
+        self._timeout_s = checks.time_limit(timeout_s)
+        self._cancel_on_loss = checks.flag("cancel_on_loss", cancel_on_loss)
         self._entered: dict[asyncio.Task[Any] | None, AsyncHeldLock] = {}
 
     async def acquire(self) -> AsyncHeldLock:
@@ -138,7 +139,7 @@ class AsyncLock:
 
     async def acquire_within(self, timeout_s: float | None) -> AsyncHeldLock:
         """As ``acquire``, with another time limit than that of the lock."""
-        timeout_s = arguments.time_limit(timeout_s)
+        timeout_s = checks.time_limit(timeout_s)
         held = await acquired(AsyncHeldLock, self._port, self._grant, timeout_s)
         held.cancels_on_loss = self._cancel_on_loss
         return held

@@ -16,6 +16,7 @@ from quorumlog.coordination.watches import AsyncWatch
 from quorumlog.errors import ComparisonFailed, InvalidArgument, InvariantViolation
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.runtime import checks
 
 
 class AsyncTable(AsyncLocks, Generic[V]):
@@ -40,7 +41,7 @@ class AsyncTable(AsyncLocks, Generic[V]):
         Args:
             local: let any replica answer, also without a majority. The entry may be out of date.
         """
-        found = await self.port.get(arguments.checked_key(key), arguments.flag("local", local))
+        found = await self.port.get(arguments.checked_key(key), checks.flag("local", local))
         return None if found is None else self.values.entry(found)
 
     async def get_many(self, keys: Iterable[str], *, local: bool = False) -> dict[str, Entry[V]]:
@@ -50,7 +51,7 @@ class AsyncTable(AsyncLocks, Generic[V]):
         wanted = dict.fromkeys(map(arguments.checked_key, keys))
         limits.check_count(len(wanted), "keys in one read")
         response = await self.port.get_many(
-            pb.GetRequest(keys=wanted, local=arguments.flag("local", local))
+            pb.GetRequest(keys=wanted, local=checks.flag("local", local))
         )
         found = {message.key: message for message in response.entries}
         return {key: self.values.entry(found[key]) for key in wanted if key in found}
@@ -69,11 +70,11 @@ class AsyncTable(AsyncLocks, Generic[V]):
             local: as in ``get``.
         """
         request = pb.ListRequest(
-            prefix=arguments.text("prefix", prefix),
-            after=arguments.text("after", after),
-            local=arguments.flag("local", local),
+            prefix=checks.text("prefix", prefix),
+            after=checks.text("after", after),
+            local=checks.flag("local", local),
         )
-        remaining = limits.MAX_TOKEN if limit is None else arguments.number("limit", limit)
+        remaining = limits.MAX_TOKEN if limit is None else checks.number("limit", limit)
         entries: list[Entry[V]] = []
         revisions = []
         while remaining:
@@ -108,11 +109,11 @@ class AsyncTable(AsyncLocks, Generic[V]):
         """
         if prefix and key is not None:
             raise InvalidArgument("a watch must have a prefix or a key, not both")
-        request = pb.WatchRequest(prefix=arguments.text("prefix", prefix))
+        request = pb.WatchRequest(prefix=checks.text("prefix", prefix))
         if key is not None:
             request.prefix, request.exact = arguments.checked_key(key), True
         if start_revision is not None:
-            request.start_revision = max(arguments.number("start_revision", start_revision, 0), 1)
+            request.start_revision = max(checks.number("start_revision", start_revision, 0), 1)
         return AsyncWatch(self.port, self.values, request)
 
     async def put(
@@ -143,7 +144,7 @@ class AsyncTable(AsyncLocks, Generic[V]):
         transaction = self.transaction(fencing_token=fencing_token)
         if if_revision is not None:
             transaction.if_revision(key, if_revision)
-        if arguments.flag("if_absent", if_absent):
+        if checks.flag("if_absent", if_absent):
             transaction.if_absent(key)
         return (await transaction.put(key, value, ttl_s=ttl_s, lease=lease).commit()).revision
 

@@ -20,6 +20,7 @@ from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.partitioning import partition_of_key
+from quorumlog.runtime import checks
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.scalars import as_bytes
 from quorumlog.tracing import hooks
@@ -50,7 +51,7 @@ class TransactionBuilder(Generic[V]):
         self._own = self._command.transaction
         self._own.SetInParent()
         if fencing_token is not None:
-            self._own.fencing_token = arguments.number("fencing_token", fencing_token)
+            self._own.fencing_token = checks.number("fencing_token", fencing_token)
         self._tables: dict[str, tuple[TablePort, list[pb.Change]]] = {}
         self._records: dict[str, list[tuple[int | None, bytes | None, bytes]]] = {}
         """By topic: partition, key, and the encoded record without its tag."""
@@ -68,7 +69,7 @@ class TransactionBuilder(Generic[V]):
 
     def if_revision(self, key: str, revision: int) -> Self:
         """Require that the last change of ``key`` has this revision. 0: the key does not exist."""
-        return self._compare(key, revision=arguments.number("a revision", revision, 0))
+        return self._compare(key, revision=checks.number("a revision", revision, 0))
 
     def if_absent(self, key: str) -> Self:
         """Require that ``key`` does not exist."""
@@ -157,8 +158,8 @@ class TransactionBuilder(Generic[V]):
         if value is not None and type(value) is not bytes:
             value = arguments.raw("the value of a record", value)
         if partition is not None:
-            partition = arguments.number("partition", partition, 0, (1 << 32) - 1)
-        topic = arguments.text("topic", topic)
+            partition = checks.number("partition", partition, 0, (1 << 32) - 1)
+        topic = checks.text("topic", topic)
         headers = self._outgoing.create(topic, headers)
         encoded = encode_fields(value, key, headers, limits.MAX_COMMAND_BYTES)
         self._records.setdefault(topic, []).append((partition, key, encoded[1:]))

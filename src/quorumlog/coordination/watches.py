@@ -4,12 +4,12 @@ import math
 from collections import deque
 from typing import Final, Generic, Self
 
-from quorumlog.coordination import arguments
 from quorumlog.coordination.arguments import Values
 from quorumlog.coordination.models import Change, V
 from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import UndecodableValue, WrongContext
 from quorumlog.protocol._pb import table_pb2 as pb
+from quorumlog.runtime import checks
 
 HOLD_S: Final = 5.0
 """The leader holds a call that waits for at most this time. Then the client sends another one."""
@@ -63,7 +63,7 @@ class AsyncWatch(Generic[V]):
             UndecodableValue: the codec cannot decode a value. The next call continues after it.
             Unavailable: the table had no leader within the time limit of the client.
         """
-        deadline_s = self._port.now_s() + arguments.seconds("timeout_s", timeout_s)
+        deadline_s = self._port.now_s() + checks.seconds("timeout_s", timeout_s)
         last_revision = None
         while not self._events:
             remaining_s = max(deadline_s - self._port.now_s(), 0.0)

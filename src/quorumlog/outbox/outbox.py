@@ -16,6 +16,7 @@ from quorumlog.log.records import encode_record
 from quorumlog.outbox import by_id
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS, check_topic_name
 from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES
+from quorumlog.runtime import checks
 from quorumlog.scalars import argument, as_bytes
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordData
@@ -249,7 +250,7 @@ def _row(
     headers: Mapping[str, bytes | str] | None,
     codec: Codec[Any] | None,
 ) -> dict[str, object]:
-    check_topic_name(arguments.text("topic", topic))
+    check_topic_name(checks.text("topic", topic))
     if codec is not None:
         value = encoded(codec, value)
     if value is not None:

@@ -20,6 +20,7 @@ from quorumlog.outbox.rows import Rows
 from quorumlog.outbox.work import Work
 from quorumlog.protocol.names import OUTBOX_TABLE
 from quorumlog.protocol.table_limits import MIN_LEASE_TTL_MS
+from quorumlog.runtime import checks
 from quorumlog.runtime.logger import get_logger
 from quorumlog.scalars import argument
 
@@ -67,10 +68,10 @@ class AsyncRelay:
                 f"client must be an AsyncClient, not {type(client).__name__}: for a Client, use "
                 "`Relay`"
             )
-        if not arguments.seconds("poll_s", poll_s) > 0:
+        if not checks.seconds("poll_s", poll_s) > 0:
             raise InvalidArgument(f"poll_s must be greater than 0, not {poll_s}")
         arguments.ttl_ms(ttl_s, MIN_LEASE_TTL_MS)
-        limit_s = arguments.seconds("database_timeout_s", database_timeout_s)
+        limit_s = checks.seconds("database_timeout_s", database_timeout_s)
         if not 0 < limit_s <= _MAX_DATABASE_TIMEOUT_S:
             raise InvalidArgument(
                 f"database_timeout_s must be greater than 0 and at most {_MAX_DATABASE_TIMEOUT_S}, "

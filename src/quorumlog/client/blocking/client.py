@@ -48,7 +48,7 @@ from quorumlog.runtime.system import PathArgument
 from quorumlog.types import (
     Appended,
     CheckpointMove,
-    ExpectedVersions,
+    Conditions,
     RecordLike,
     Start,
     V,
@@ -491,7 +491,7 @@ class Client(Coordinator):
         topic: str,
         records: Iterable[RecordLike],
         *,
-        expected: ExpectedVersions | None = None,
+        expected: Conditions | None = None,
         expected_end: int | None = None,
         partition: int | None = None,
         fencing_token: int | None = None,
@@ -558,7 +558,7 @@ class Client(Coordinator):
         return self._background.run(self._client.append_once(topic, records, window_s=window_s))
 
     def newest(
-        self, topic: str, key: bytes, *, topic_id: str | None = None
+        self, topic: str, key: bytes | str, *, topic_id: str | None = None
     ) -> VersionedRecord | None:
         """Return the newest record of ``key``, or None. Needs the topic setting ``key_index``."""
         return self._background.run(self._client.newest(topic, key, topic_id=topic_id))
@@ -566,7 +566,7 @@ class Client(Coordinator):
     def read_key(
         self,
         topic: str,
-        key: bytes,
+        key: bytes | str,
         start_version: int | None = None,
         *,
         reverse: bool = False,
@@ -587,7 +587,7 @@ class Client(Coordinator):
         )
 
     def list_keys(
-        self, topic: str, prefix: bytes = b"", *, topic_id: str | None = None
+        self, topic: str, prefix: bytes | str = b"", *, topic_id: str | None = None
     ) -> Iterator[bytes]:
         """Return the keys that have records and begin with ``prefix``, sorted by partition and key.
         Needs the topic setting ``key_index``.
@@ -597,7 +597,7 @@ class Client(Coordinator):
     def truncate_key(
         self,
         topic: str,
-        key: bytes,
+        key: bytes | str,
         before_version: int,
         *,
         fencing_token: int | None = None,

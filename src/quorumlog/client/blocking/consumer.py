@@ -6,7 +6,6 @@ from collections.abc import Callable, Coroutine, Iterator
 from types import TracebackType
 from typing import Any, Generic, Self
 
-from quorumlog.client.arguments import number_of_seconds
 from quorumlog.client.blocking.handover import Handover
 from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.consuming.consumer import Consumer
@@ -15,6 +14,7 @@ from quorumlog.client.consuming.record_source import RecordSource
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import Closed, UndecodableValue
 from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.runtime.checks import number_of_seconds
 from quorumlog.types import Start, V
 
 
@@ -66,7 +66,7 @@ class SyncRecordSource(Generic[V]):
         records are lost: the next call returns the same batch.
 
         Raises:
-            TimeoutError: no batch arrived within ``timeout_s``. The next call continues to wait.
+            TimedOut: no batch arrived within ``timeout_s``. The next call continues to wait.
         """
         if timeout_s is not None:
             timeout_s = number_of_seconds("timeout_s", timeout_s)

@@ -9,13 +9,12 @@ from typing import Any, Generic, Self
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.groups.consumer import DEFAULT_MAX_RECORDS, GroupConsumer
-from quorumlog.client.groups.member import Member, Rebalance, WaitOver
+from quorumlog.client.groups.member import Member, Rebalance
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.coordination import arguments
-from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, UndecodableValue
-from quorumlog.runtime import callables
+from quorumlog.errors import Closed, InvalidArgument, QuorumlogError, TimedOut, UndecodableValue
+from quorumlog.runtime import callables, checks
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.types import Start, V
 
@@ -133,10 +132,11 @@ class SyncGroupConsumer(Generic[V]):
         """Return the next batch. A cancelled call loses no records.
 
         Raises:
-            TimeoutError: no batch arrived within ``timeout_s``.
+            TimedOut: no batch arrived within ``timeout_s``.
         """
         while True:
-            self._step(timeout_s)
+            if not self._step(timeout_s):
+                raise TimedOut(f"no record arrived within {timeout_s} s")
             if (current := self._member.current) is not None:
                 return current.take_rest()
 
@@ -146,11 +146,9 @@ class SyncGroupConsumer(Generic[V]):
         """Return the records that have arrived from all partitions, up to about ``max_bytes``. The
         list is empty if there is none within ``timeout_s``.
         """
-        arguments.number("max_records", max_records)
+        checks.number("max_records", max_records)
         member, background = self._member, self._background
-        try:
-            self._step(timeout_s)
-        except WaitOver:
+        if not self._step(timeout_s):
             return []
         try:
             return background.call(member.take_many, max_records)
@@ -160,9 +158,16 @@ class SyncGroupConsumer(Generic[V]):
                 background.call(member.leave, "a read was interrupted")
             raise
 
-    def _step(self, timeout_s: float | None) -> None:
+    def _step(self, timeout_s: float | None) -> bool:
+        """Return whether a record has arrived in time. A time-out in a callback is raised."""
         member, self._thread = self._member, threading.get_ident()
-        while (rebalance := self._background.run(member.step(timeout_s))) is not None:
+        while True:
+            try:
+                rebalance = self._background.run(member.step(timeout_s))
+            except TimedOut:
+                return False
+            if rebalance is None:
+                return True
             self._call(rebalance)
             self._background.run(member.finish(rebalance))
 

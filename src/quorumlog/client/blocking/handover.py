@@ -5,7 +5,7 @@ from typing import Generic
 
 from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.consuming.record_source import RecordSource
-from quorumlog.errors import WrongContext
+from quorumlog.errors import TimedOut, WrongContext
 from quorumlog.types import V
 
 
@@ -31,7 +31,7 @@ class Handover(Generic[V]):
         """Return the batch after ``received``, or None at the end.
 
         Raises:
-            TimeoutError: no batch arrived within ``timeout_s``.
+            TimedOut: no batch arrived within ``timeout_s``.
             WrongContext: another thread waits for the next batch.
         """
         if self._thread not in (None, thread):
@@ -70,7 +70,7 @@ class Handover(Generic[V]):
     async def _receive(self, until_s: float | None) -> bool:
         """Wait for the next batch, continuing the wait of an earlier call.
 
-        Returns False at the end of the log. Raises TimeoutError.
+        Returns False at the end of the log. Raises TimedOut.
         """
         if self._coming is None:
             self._coming = asyncio.ensure_future(self._source.take_batch())
@@ -82,7 +82,7 @@ class Handover(Generic[V]):
         # If this call is cancelled, the next one continues to wait for the same task.
         done, _ = await asyncio.wait([coming], timeout=left_s)
         if not done:
-            raise TimeoutError("no record arrived in time")
+            raise TimedOut("no record arrived in time")
         if self._coming is not coming:
             return True
         self._coming = None

@@ -19,7 +19,6 @@ from quorumlog.client.groups.worker import (
     Worker,
     WorkOptions,
 )
-from quorumlog.coordination import arguments
 from quorumlog.errors import Closed, InvalidArgument
 from quorumlog.runtime import callables
 from quorumlog.runtime.background_loop import BackgroundLoop
@@ -63,8 +62,11 @@ class SyncQueue(Generic[V]):
         self._queue = queue
         self._background = background
 
+    def _job(self, *delivery: Any) -> SyncJob[V]:
+        return SyncJob(self._background, *delivery)
+
     def _take(self) -> Awaitable[SyncJob[V]]:
-        return self._queue.take(lambda *delivery: SyncJob(self._background, *delivery))
+        return self._queue.take(self._job)
 
     def __enter__(self) -> Self:
         self.open()
@@ -90,16 +92,13 @@ class SyncQueue(Generic[V]):
         """Return the next job.
 
         Raises:
-            TimeoutError: there was none within ``timeout_s``.
+            TimedOut: there was none within ``timeout_s``.
             UnknownTopic: the topic or the group was deleted.
         """
-        limit_s = arguments.time_limit(timeout_s)
         taken: list[SyncJob[V]] = []
 
         async def take() -> SyncJob[V]:
-            await self._queue.open()
-            async with asyncio.timeout(limit_s):
-                taken.append(await self._take())
+            taken.append(await self._queue._get(self._job, timeout_s))
             return taken[0]
 
         async def give_back() -> None:

@@ -24,7 +24,6 @@ from quorumlog.client.groups.models import (
 )
 from quorumlog.client.groups.stored import StoredGroup
 from quorumlog.client.routing.routes import TopicLayout
-from quorumlog.coordination import arguments
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import (
     ComparisonFailed,
@@ -42,6 +41,7 @@ from quorumlog.protocol.group_progress import Progress
 from quorumlog.protocol.names import GROUP_TABLE, QUEUE_TABLE, dead_letter_topic
 from quorumlog.protocol.table_limits import ALL_TRANSACTIONS
 from quorumlog.protocol.topic_id import first_group_of, text_of
+from quorumlog.runtime import checks
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.types import Start
 
@@ -340,7 +340,7 @@ class Group:
             count: only this number of the oldest ones. None: all.
         """
         if count is not None:
-            arguments.number("count", count)
+            checks.number("count", count)
         table = await self._queue_table(topic)
         while (found := await self._dead_range(table, topic)) is not None and found.offsets:
             source, _, offsets, revision = found

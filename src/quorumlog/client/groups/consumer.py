@@ -6,13 +6,12 @@ from typing import Final, Generic, NamedTuple, Self
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import ConsumedBatch
-from quorumlog.client.groups.member import Member, Rebalance, WaitOver
+from quorumlog.client.groups.member import Member, Rebalance
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
-from quorumlog.coordination import arguments
-from quorumlog.errors import UndecodableValue
-from quorumlog.runtime import callables
+from quorumlog.errors import TimedOut, UndecodableValue
+from quorumlog.runtime import callables, checks
 from quorumlog.types import Start, V
 
 DEFAULT_MAX_RECORDS: Final = 5000
@@ -159,10 +158,11 @@ class GroupConsumer(Generic[V]):
         """Return the next batch. A cancelled call loses no records.
 
         Raises:
-            TimeoutError: no batch arrived within ``timeout_s``.
+            TimedOut: no batch arrived within ``timeout_s``.
         """
         while True:
-            await self._step(timeout_s)
+            if not await self._step(timeout_s):
+                raise TimedOut(f"no record arrived within {timeout_s} s")
             if (current := self.member.current) is not None:
                 return current.take_rest()
 
@@ -171,16 +171,21 @@ class GroupConsumer(Generic[V]):
     ) -> list[ConsumedRecord[V]]:
         """Return the records that have arrived from all partitions, up to about ``max_bytes``. The
         list is empty if there is none within ``timeout_s``."""
-        arguments.number("max_records", max_records)
-        try:
-            await self._step(timeout_s)
-        except WaitOver:
+        checks.number("max_records", max_records)
+        if not await self._step(timeout_s):
             return []
         return self.member.take_many(max_records)
 
-    async def _step(self, timeout_s: float | None) -> None:
+    async def _step(self, timeout_s: float | None) -> bool:
+        """Return whether a record has arrived in time. A time-out in a callback is raised."""
         member, self._task = self.member, asyncio.current_task()
-        while (rebalance := await member.step(timeout_s)) is not None:
+        while True:
+            try:
+                rebalance = await member.step(timeout_s)
+            except TimedOut:
+                return False
+            if rebalance is None:
+                return True
             await self._call(rebalance)
             await member.finish(rebalance)
 

@@ -8,11 +8,11 @@ from quorumlog.client.consuming.consumed import Decoded
 from quorumlog.client.groups.session import ACCEPTED, Outcome, Session, Settlements
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.codec import Codec
-from quorumlog.coordination import arguments
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES, number_of
+from quorumlog.runtime import checks
 from quorumlog.types import NO_HEADERS, Offset, V
 
 
@@ -155,7 +155,7 @@ def _reason(reason: str) -> str:
     if isinstance(reason, str):
         # The message of an exception may have a file name that is not Unicode.
         return reason[:MAX_REASON_BYTES].encode(errors="replace").decode()
-    return arguments.text("reason", reason)
+    return checks.text("reason", reason)
 
 
 class Job(Delivery[V]):

@@ -34,6 +34,7 @@ from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Member, Source
 from quorumlog.protocol.names import check_name
 from quorumlog.protocol.topic_id import TopicId, first_group_of, text_of
+from quorumlog.runtime import checks
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Start
 
@@ -118,14 +119,14 @@ class GroupServices:
 
 
 def checked_name(what: str, name: object) -> str:
-    checked = arguments.text(what, name)
+    checked = checks.text(what, name)
     check_name(what, checked, MAX_NAME_CHARACTERS)
     return checked
 
 
 def checked_topics(topics: object) -> list[str]:
     names = topics if isinstance(topics, Iterable) and not isinstance(topics, str) else [topics]
-    checked = list(dict.fromkeys(arguments.text("a topic", each) for each in names))
+    checked = list(dict.fromkeys(checks.text("a topic", each) for each in names))
     if not 1 <= len(checked) <= MAX_TOPICS:
         raise InvalidArgument(f"topics must have 1 to {MAX_TOPICS} names, not {len(checked)}")
     return checked

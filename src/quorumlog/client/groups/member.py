@@ -40,6 +40,7 @@ from quorumlog.errors import (
     LeaseEnded,
     OffsetOutOfRange,
     QuorumlogError,
+    TimedOut,
     TopicRecreated,
     UndecodableValue,
 )
@@ -77,10 +78,6 @@ class MemberOptions(Generic[V]):
             raise InvalidArgument(
                 f"auto_commit_s must be 0.01 to {_IDLE_S:g}, or None, not {self.auto_commit_s}"
             )
-
-
-class WaitOver(TimeoutError):
-    """No record has arrived in time. A callback may raise other TimeoutErrors."""
 
 
 class Rebalance(NamedTuple):
@@ -341,7 +338,7 @@ class Member(Generic[V]):
     async def step(self, timeout_s: float | None) -> Rebalance | None:
         """Return the next change of the assignment, or None when ``current`` has a record.
 
-        Call this only when the program has finished all records that it got. Raises TimeoutError.
+        Call this only when the program has finished all records that it got. Raises TimedOut.
         """
         self.mark_processed()
         await self.open()
@@ -357,7 +354,7 @@ class Member(Generic[V]):
                     while (ready := self._ready()) is None:
                         await self._wakeup.wait()
             except TimeoutError:
-                raise WaitOver("no record arrived in time") from None
+                raise TimedOut("no record arrived in time") from None
         return ready if isinstance(ready, Rebalance) else None
 
     def _ready(self) -> Rebalance | BatchCursor[V] | None:

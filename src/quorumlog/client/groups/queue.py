@@ -22,7 +22,6 @@ from quorumlog.client.groups.worker import (
 )
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.codec import Codec
-from quorumlog.coordination import arguments
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import (
     Closed,
@@ -30,6 +29,7 @@ from quorumlog.errors import (
     InvalidArgument,
     PermissionDenied,
     QuorumlogError,
+    TimedOut,
 )
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import QueueSettings
@@ -39,7 +39,7 @@ from quorumlog.protocol.names import (
     QUEUE_TABLE,
     dead_letter_topic,
 )
-from quorumlog.runtime import callables
+from quorumlog.runtime import callables, checks
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Start, V
 
@@ -188,12 +188,19 @@ class Queue(Generic[V]):
         """Return the next job. A cancelled call loses none.
 
         Raises:
-            TimeoutError: there was none within ``timeout_s``.
+            TimedOut: there was none within ``timeout_s``.
             UnknownTopic: the topic or the group was deleted.
         """
+        return await self._get(Job, timeout_s)
+
+    async def _get(self, kind: Callable[..., J], timeout_s: float | None) -> J:
+        limit_s = checks.time_limit(timeout_s)
         await self.open()
-        async with asyncio.timeout(arguments.time_limit(timeout_s)):
-            return await self.take(Job)
+        try:
+            async with asyncio.timeout(limit_s):
+                return await self.take(kind)
+        except TimeoutError:
+            raise TimedOut(f"no job arrived within {timeout_s} s") from None
 
     async def take(self, kind: Callable[..., J]) -> J:
         """As ``get``, for the jobs of both clients."""

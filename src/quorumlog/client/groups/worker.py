@@ -11,10 +11,9 @@ from typing import Any, Final, Generic, cast
 
 from quorumlog.client.groups.jobs import J, Reject, rejected, released
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
-from quorumlog.coordination import arguments
 from quorumlog.errors import ConfigError, UndecodableValue
 from quorumlog.protocol.job_headers import delay_ms
-from quorumlog.runtime import affinity
+from quorumlog.runtime import affinity, checks
 from quorumlog.runtime.logger import error_text, get_logger, text_of
 from quorumlog.runtime.metrics import Histogram
 from quorumlog.scalars import convert_fields
@@ -48,12 +47,12 @@ class WorkOptions:
 
     def __post_init__(self) -> None:
         convert_fields(self)
-        arguments.number("concurrency", self.concurrency, 1, MAX_CONCURRENCY)
+        checks.number("concurrency", self.concurrency, 1, MAX_CONCURRENCY)
         delay_ms("retry_delay_s", self.retry_delay_s)
         delay_ms("max_retry_delay_s", self.max_retry_delay_s)
-        arguments.time_limit(self.timeout_s)
-        arguments.seconds("grace_s", self.grace_s)
-        arguments.flag("log_messages", self.log_messages)
+        checks.time_limit(self.timeout_s)
+        checks.seconds("grace_s", self.grace_s)
+        checks.flag("log_messages", self.log_messages)
 
 
 class Worker(Generic[J]):

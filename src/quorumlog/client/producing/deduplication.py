@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 
 from quorumlog.client.producing.encoding import encode_within_limit
 from quorumlog.client.tables import ClusterTable, TableCalls
-from quorumlog.coordination import arguments
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import ComparisonFailed, InvalidArgument, NotFound, RecordTooLarge
 from quorumlog.log.records import encode_record, record_data
@@ -18,6 +17,7 @@ from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.names import IDS_TABLE, MAX_NAME_CHARACTERS, check_topic_name
 from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES, MAX_OPERATIONS, MAX_TTL_MS
 from quorumlog.protocol.topic_id import TopicId, first_group_of
+from quorumlog.runtime import checks
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordData, RecordLike
 
@@ -91,7 +91,7 @@ async def _append_all(
 
 
 def _checked_id(id: object) -> str:
-    text = arguments.text("a message id", id)
+    text = checks.text("a message id", id)
     if not 1 <= (size_bytes := len(text.encode())) <= MAX_ID_BYTES:
         raise InvalidArgument(f"a message id must have 1 to {MAX_ID_BYTES} bytes, not {size_bytes}")
     return text

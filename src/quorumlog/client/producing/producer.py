@@ -10,7 +10,6 @@ from functools import partial
 from types import TracebackType
 from typing import Final, Generic
 
-from quorumlog.client.arguments import whole_number
 from quorumlog.client.client_state import checked_token
 from quorumlog.client.defaults import (
     DEFAULT_BATCH_BYTES,
@@ -42,6 +41,7 @@ from quorumlog.errors import (
 from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.records import encode_fields
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id
+from quorumlog.runtime.checks import whole_number
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.tasks import shielded
 from quorumlog.scalars import argument
