@@ -14,6 +14,7 @@ from quorumlog.discovery.sockets import reachable_host
 from quorumlog.discovery.wire.messages import Address
 from quorumlog.errors import ConfigError, InvariantViolation
 from quorumlog.net.addresses import parse_address
+from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 
@@ -150,16 +151,14 @@ class SeedFinder:
         if not self._seeds:
             return
         longest_s = self._config.seed_retry_s
-        first_s = longest_s * _FIRST_WAIT_SHARE
-        wait_s = first_s
+        backoff = Backoff(longest_s * _FIRST_WAIT_SHARE, longest_s)
         while True:
             await asyncio.gather(*(self._try(seed) for seed in self._seeds))
             if len(self._running()) > 1:
-                wait_s = first_s
+                backoff.reset()
                 await asyncio.sleep(longest_s)
             else:
-                await asyncio.sleep(wait_s)
-                wait_s = min(longest_s, 2 * wait_s)
+                await asyncio.sleep(backoff.next_s())
 
     async def _try(self, text: str) -> None:
         """Contact the members that one seed refers to, unless they are known to run."""

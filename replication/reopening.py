@@ -8,6 +8,7 @@ from typing import Final
 from quorumlog.errors import Closed, StorageError
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId
 
@@ -59,7 +60,7 @@ class Reopener:
     async def _run(self, replica: Replica, change: Callable[[], Awaitable[None]]) -> None:
         group = replica.group
         attempt = _Attempt(replica, change, self._reopen)
-        delay_s = self._retry_s
+        backoff = Backoff(self._retry_s, _MAX_RETRY_S)
         while not self._closing.is_set():
             async with self._lock_of(group):
                 if self._replicas.get(group) is not replica:
@@ -72,14 +73,13 @@ class Reopener:
                 except (StorageError, OSError) as error:
                     if isinstance(error, StorageError) and not error.retryable:
                         # Only an operator can help, by repairing or restoring the log.
-                        delay_s = _MAX_RETRY_S
+                        backoff.delay_s = _MAX_RETRY_S
                     if self.failed.get(group) != str(error):
-                        is_final = delay_s == _MAX_RETRY_S
+                        is_final = backoff.delay_s == _MAX_RETRY_S
                         event = "group_stays_closed" if is_final else "group_not_reopened"
                         _log.error(event, group=group, error=str(error))
                     self.failed[group] = str(error)
-            await self._pause(delay_s)
-            delay_s = min(2 * delay_s, _MAX_RETRY_S)
+            await self._pause(backoff.next_s())
         self.failed.pop(group, None)
 
     async def _pause(self, delay_s: float) -> None:

@@ -12,6 +12,7 @@ from quorumlog.log.log import Log
 from quorumlog.log.segment_maintenance import SegmentInfo
 from quorumlog.ports import Clock
 from quorumlog.protocol.retention import Retention
+from quorumlog.runtime.backoff import Backoff
 from quorumlog.types import Offset
 
 if TYPE_CHECKING:
@@ -76,7 +77,7 @@ class MaintenanceTask:
         self._removed = 0
         self._delete_again_at_s = 0.0
         self._pass_error: QuorumlogError | None = None
-        self._pause_s = _FIRST_PAUSE_S
+        self._backoff = Backoff(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
         self._retry_at_s = 0.0
 
     def run_once(self) -> MaintenanceReport:
@@ -154,10 +155,10 @@ class MaintenanceTask:
             raise
         except QuorumlogError as error:
             self._pass_error = error
-            self._retry_at_s = self._clock.monotonic_s() + self._pause_s
-            self._pause_s = min(self._pause_s * 2, _LONGEST_PAUSE_S)
+            self._retry_at_s = self._clock.monotonic_s() + self._backoff.next_s()
             return None, error
-        self._pass_error, self._pause_s = None, _FIRST_PAUSE_S
+        self._pass_error = None
+        self._backoff.reset()
         return report, None
 
     def _committed_offset(self, segments: list[SegmentInfo]) -> Offset:

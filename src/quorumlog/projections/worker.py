@@ -22,6 +22,7 @@ from quorumlog.projections.projection import Projection
 from quorumlog.projections.running_lock import LockLost, TransactionRemains, new_owner
 from quorumlog.projections.session import PositionMoved, Session
 from quorumlog.projections.watchdog import MAX_TIMEOUT_S, Watchdog
+from quorumlog.runtime.backoff import delay_after
 from quorumlog.runtime.logger import error_text, get_logger, text_of
 from quorumlog.scalars import convert_fields
 
@@ -278,7 +279,7 @@ class Worker:
         if not self._source.can_reopen and session is not None and not session.is_connected():
             raise error
         self._close_session()
-        self.wakeup.sleep(min(_delay_s(self._failures), _MAX_DATABASE_DELAY_S))
+        self.wakeup.sleep(delay_after(self._failures, _FIRST_DELAY_S, _MAX_DATABASE_DELAY_S))
 
     def close(self, error: BaseException) -> None:
         """End the session. ``error`` is for the callers that wait."""
@@ -369,7 +370,7 @@ class Worker:
         name, at = self._projection.name, {"position": event.position, "type": event.type}
         if attempts < self._options.attempts:
             self._log("warning", "event_failed", error=error_text(error), attempts=attempts, **at)
-            self._sleep_with_lock(session, _delay_s(attempts))
+            self._sleep_with_lock(session, delay_after(attempts, _FIRST_DELAY_S, _MAX_DELAY_S))
             return False
         if not self._options.set_aside:
             cause = f"{type(error).__name__}: {text_of(error)}"
@@ -433,7 +434,3 @@ class Worker:
         getattr(_log, level)(
             event, projection=projection.name, version=projection.version, **values
         )
-
-
-def _delay_s(failures: int) -> float:
-    return float(min(_FIRST_DELAY_S * 2 ** (min(failures, 20) - 1), _MAX_DELAY_S))

@@ -14,6 +14,7 @@ from quorumlog.broker.metadata.model import NodeInfo
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.errors import QuorumlogError
 from quorumlog.ports import Clock
+from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
 
 MAX_CHECKS: Final = 8
@@ -64,7 +65,7 @@ async def objection_to(
 @dataclass(frozen=True, slots=True)
 class _Refusal:
     reason: str
-    wait_s: float
+    backoff: Backoff
     retry_at_s: float
 
 
@@ -106,8 +107,9 @@ class ClaimCheck:
         before = self._refused.pop(claim, None)
         if not reason:
             return
-        shortest, longest = RETRY_DELAYS_S
-        wait_s = shortest if before is None else min(2 * before.wait_s, longest)
-        self._refused[claim] = _Refusal(reason, wait_s, self._clock.monotonic_s() + wait_s)
+        backoff = Backoff(*RETRY_DELAYS_S) if before is None else before.backoff
+        self._refused[claim] = _Refusal(
+            reason, backoff, self._clock.monotonic_s() + backoff.next_s()
+        )
         if before is None or before.reason != reason:
             _log.warning("node_claim_refused", node=claim.id, name=claim.name, reason=reason)

@@ -27,6 +27,7 @@ from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger, text_of
 from quorumlog.types import METADATA_GROUP, GroupId, Index, NodeId
 
@@ -61,7 +62,7 @@ class _Failure:
 
     reason: str
     retry_at: float
-    delay_s: float
+    backoff: Backoff
 
 
 class LocalReplicaReconciler:
@@ -200,15 +201,15 @@ class LocalReplicaReconciler:
     def _record_failure(self, group: GroupId, error: Exception, now: float) -> None:
         before = self._failures.get(group)
         reason = text_of(error)
-        delay_s = FIRST_RETRY_S if before is None else min(2 * before.delay_s, LAST_RETRY_S)
+        backoff = Backoff(FIRST_RETRY_S, LAST_RETRY_S) if before is None else before.backoff
         if isinstance(error, Corrupt):
-            delay_s = DAMAGED_RETRY_S
+            backoff.delay_s = DAMAGED_RETRY_S
         if before is None or before.reason != reason:
             if isinstance(error, Corrupt):
                 _log.error("partition_damaged", group=group, error=reason)
             else:
                 _log.warning("partition_closed", group=group, error=reason)
-        self._failures[group] = _Failure(reason, now + delay_s, delay_s)
+        self._failures[group] = _Failure(reason, now + backoff.next_s(), backoff)
 
     def metadata_opened(self, metadata_replica: Replica) -> None:
         """Call this in the turn of the event loop in which group 0 was opened."""

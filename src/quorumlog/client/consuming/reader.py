@@ -16,7 +16,7 @@ from quorumlog.client.consuming.consumed import batches_from, has_records
 from quorumlog.client.consuming.tail import Subscription, TailLinks
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import Nodes
-from quorumlog.client.routing.retry import Backoff, can_retry, unserved
+from quorumlog.client.routing.retry import BACKOFF_S, can_retry, unserved
 from quorumlog.client.routing.routes import Routes
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import (
@@ -30,6 +30,7 @@ from quorumlog.errors import (
 from quorumlog.log.batch import Batch
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.types import MAX_PACKED_BYTES
@@ -161,7 +162,7 @@ class PartitionReader:
             self._on_ready()
 
     async def _read(self) -> None:
-        backoff = Backoff(self._services.rng)
+        backoff = Backoff(*BACKOFF_S, self._services.rng)
         avoid: str | None = None
         self._progress_s = self._clock.time()
         while not self.ended:

@@ -20,7 +20,6 @@ from quorumlog.client.consuming.reader import SILENCE_LIMIT_S, ReaderServices
 from quorumlog.client.consuming.turns import Turns
 from quorumlog.client.defaults import DEFAULT_FETCH_BYTES
 from quorumlog.client.keyed import EVENT_PARTITION
-from quorumlog.client.routing.retry import Backoff
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, QuorumlogError
 from quorumlog.log.batch import Batch, Kind, iterate_batches
@@ -28,6 +27,7 @@ from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.log.key_index.selectors import Selector, SelectorIndex
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.tasks import Tasks, Wakeup
 from quorumlog.types import VersionedRecord
 
@@ -207,7 +207,7 @@ class Feed:
             self._followers = FollowerReads(
                 self._services, self._fetches, self._topic_id, self.offset
             )
-        backoff = Backoff(self._services.rng, *_RETRY_S)
+        backoff = Backoff(*_RETRY_S, self._services.rng)
         await self._poll(0.0)
         while True:
             if await self._stream():

@@ -19,6 +19,7 @@ from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.transport import LOG_SERVICE, Stream
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.tasks import Tasks, Wakeup
 from quorumlog.types import MAX_SUBSCRIPTIONS
 
@@ -147,15 +148,14 @@ class TailLink:
 
     async def _receive(self) -> None:
         now_s = asyncio.get_running_loop().time
-        interval_s, longest_s = _EMPTY_REQUESTS_S
-        empty_at_s = now_s() + interval_s
+        intervals = Backoff(*_EMPTY_REQUESTS_S)
+        empty_at_s = now_s() + intervals.next_s()
         with self._noting_failure():
             while (message := await self._stream.receive()) is not None:
                 for delivery in message.deliveries:
                     self._deliver(delivery.ids, delivery.response)
                 if now_s() >= empty_at_s:
-                    interval_s = min(2 * interval_s, longest_s)
-                    empty_at_s = now_s() + interval_s
+                    empty_at_s = now_s() + intervals.next_s()
                     self._queue(pb.TailRequest())
 
     def _deliver(self, numbers: Iterable[int], encoded: bytes) -> None:

@@ -14,6 +14,7 @@ from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.errors import ConfigError, UndecodableValue
 from quorumlog.protocol.job_headers import delay_ms
 from quorumlog.runtime import affinity, checks
+from quorumlog.runtime.backoff import delay_after
 from quorumlog.runtime.logger import error_text, get_logger, text_of
 from quorumlog.runtime.metrics import Histogram
 from quorumlog.scalars import convert_fields
@@ -208,8 +209,8 @@ class Worker(Generic[J]):
     def _delay_s(self, attempt: int) -> float:
         options = self._options
         # The jitter keeps jobs that have failed together from coming back together.
-        delay_s = options.retry_delay_s * 2 ** min(attempt - 1, 40) * self._rng.uniform(1.0, 1.2)
-        return float(min(delay_s, options.max_retry_delay_s))
+        first_s = options.retry_delay_s * self._rng.uniform(1.0, 1.2)
+        return delay_after(attempt, first_s, options.max_retry_delay_s)
 
 
 def _with_message(error: BaseException) -> str:

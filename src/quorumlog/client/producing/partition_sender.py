@@ -17,7 +17,7 @@ from quorumlog.client.producing.accumulator import OpenBatch, ProducerIdentity, 
 from quorumlog.client.producing.batch_queue import BatchQueue
 from quorumlog.client.producing.link import Answer, ProduceLink, ProduceLinks
 from quorumlog.client.routing.leader_calls import LeaderCalls
-from quorumlog.client.routing.retry import Backoff, can_retry
+from quorumlog.client.routing.retry import BACKOFF_S, can_retry
 from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.errors import (
@@ -38,6 +38,7 @@ from quorumlog.protocol.doubt import had_no_effect
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.protocol.wire_errors import error_from
 from quorumlog.runtime.affinity import Affinity
+from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.tasks import Tasks
 
 _METHOD: Final = LOG_SERVICE + "ProduceStream"
@@ -122,7 +123,7 @@ class PartitionSender:
         self._link: ProduceLink | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._stall_check: asyncio.Task[None] | None = None
-        self._backoff = Backoff(services.rng)
+        self._backoff = Backoff(*BACKOFF_S, services.rng)
         self._drain_due = False
         self._progress_s = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None

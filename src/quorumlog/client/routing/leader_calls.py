@@ -11,12 +11,13 @@ from google.protobuf.message import Message
 
 from quorumlog.client.routing.loop_clock import LoopClock
 from quorumlog.client.routing.nodes import Nodes, attempt_limit_s
-from quorumlog.client.routing.retry import Backoff, can_retry, gave_up, unserved
+from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up, unserved
 from quorumlog.client.routing.routes import Routes, TopicLayout
 from quorumlog.client.transport import MessageT
 from quorumlog.errors import NotFound, NotLeader, QuorumlogError, TopicRecreated, UnknownTopic
 from quorumlog.protocol.doubt import Doubt, KnownEpochs
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
+from quorumlog.runtime.backoff import Backoff
 
 T = TypeVar("T")
 
@@ -120,7 +121,7 @@ class LeaderCalls:
         addressed: Any = request
         start_s = clock.time()
         deadline_s = start_s + timeout_s
-        backoff = Backoff(self._rng)
+        backoff = Backoff(*BACKOFF_S, self._rng)
         avoid: str | None = None
         followed: str | None = None
         failures = 0
@@ -196,7 +197,7 @@ class LeaderCalls:
             Unavailable: too few nodes responded within ``timeout_s``.
         """
         self._nodes.affinity.check_loop(asyncio.get_running_loop())
-        backoff = Backoff(self._rng)
+        backoff = Backoff(*BACKOFF_S, self._rng)
         with self._nodes.clock as clock:
             start_s = clock.time()
             while True:

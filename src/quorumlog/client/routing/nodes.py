@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from quorumlog.client.metrics import Recorder
 from quorumlog.client.routing.kept_streams import STREAMS, KeptStreams
 from quorumlog.client.routing.loop_clock import LoopClock
-from quorumlog.client.routing.retry import Backoff, can_retry, gave_up
+from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up
 from quorumlog.client.transport import AddressedConnector, Connection, Connector, MessageT
 from quorumlog.errors import (
     Closed,
@@ -24,6 +24,7 @@ from quorumlog.errors import (
 from quorumlog.net.addresses import parse_address
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.runtime.affinity import Affinity
+from quorumlog.runtime.backoff import Backoff
 
 FIRST_ATTEMPT_TIMEOUT_S: Final = 2.5
 """Time limit of the first attempt. If the node hangs, another one usually responds."""
@@ -204,7 +205,7 @@ class Nodes:
     ) -> MessageT:
         start_s = clock.time()
         deadline_s = start_s + timeout_s
-        backoff = Backoff(self._rng)
+        backoff = Backoff(*BACKOFF_S, self._rng)
         rounds = 0
         too_old: NodeTooOld | None = None
         while True:

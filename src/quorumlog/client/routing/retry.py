@@ -1,6 +1,5 @@
 """Delays between attempts, and which errors can be retried."""
 
-import random
 from copy import copy
 from typing import Final
 
@@ -15,38 +14,9 @@ from quorumlog.errors import (
     Unavailable,
 )
 
-BACKOFF_INITIAL_S: Final = 0.02
-BACKOFF_LIMIT_S: Final = 0.1
+BACKOFF_S: Final = (0.02, 0.1)
 """Short, because an election takes about half a second, and clients should continue soon after
 it."""
-
-
-class Backoff:
-    """Exponential backoff with jitter: 50 to 100 % of 20 ms, 40 ms, 80 ms, then 0.1 s."""
-
-    def __init__(
-        self,
-        rng: random.Random,
-        initial_s: float = BACKOFF_INITIAL_S,
-        limit_s: float = BACKOFF_LIMIT_S,
-    ) -> None:
-        self._rng = rng
-        self._initial_s = initial_s
-        self._limit_s = limit_s
-        self._delay_s = initial_s
-
-    @property
-    def fresh(self) -> bool:
-        """Whether there was no delay since the last success."""
-        return self._delay_s == self._initial_s
-
-    def next_s(self) -> float:
-        delay_s = self._delay_s * self._rng.uniform(0.5, 1.0)
-        self._delay_s = min(self._delay_s * 2, self._limit_s)
-        return delay_s
-
-    def reset(self) -> None:
-        self._delay_s = self._initial_s
 
 
 def can_retry(error: QuorumlogError) -> bool:
