@@ -46,7 +46,7 @@ class Brokers:
     """
 
     def __init__(self, names="abc", level=NEWEST):
-        self._names, self._level = names, level
+        self.names, self._level = names, level
         self.now_ms = 1001
         self.states, self.tags, self.strangers = {}, defaultdict(dict), []
         self.down, self.forwarded = set(), []
@@ -57,10 +57,10 @@ class Brokers:
 
     async def __aenter__(self):
         self._failures = []
-        self.nodes = {name: _Node(self, name, self._failures.append) for name in self._names}
+        self.nodes = {name: _Node(self, name, self._failures.append) for name in self.names}
         for node in self.nodes.values():
             self._stack.push_async_callback(node.close)
-            await node.controller.start(CLUSTER_ID, Members(tuple(self._names)), self._level)
+            await node.controller.start(CLUSTER_ID, Members(tuple(self.names)), self._level)
         self.broker, self.services = self.nodes["a"].broker, self.nodes["a"].services
         self.metadata = self.broker.known_metadata
         await _until(lambda: len(self.metadata.nodes()) == len(self.nodes))
@@ -224,7 +224,7 @@ class _Node:
             worker=self,
             transport=self,
             rng=rng,
-            config=ReplicationConfig(reserve_bytes=0),
+            config=ReplicationConfig(reserve_bytes=0, is_alone=len(cluster.names) == 1),
             events=lambda replica, event: self.controller.replica_event(replica, event),
         )
         self.controller = Controller(
