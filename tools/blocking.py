@@ -96,14 +96,7 @@ LEASES: Final = {
 ASYNCIO_PARAMETER: Final = "cancel_on_loss"
 """A thread cannot be cancelled."""
 
-LEFT_OUT: Final = {
-    "Leadership": "abandon on_loss",
-    "SyncConsumer": "commit_positions confirm has_ended position_with ready_batch take_batch",
-    "SyncMultiTopicConsumer": "commit_positions confirm position_with take_batch",
-    "SyncProducer": "acknowledged buffered_bytes failed released sealed submit_runs "
-    "unacknowledged_records update_layout waiting",
-    "SyncQueue": "take",
-}
+LEFT_OUT: Final = {"Leadership": "on_loss", "SyncProducer": "buffered_bytes", "SyncQueue": "take"}
 """Methods of the original that only code in the event loop uses."""
 
 DIFFERENT: Final = {

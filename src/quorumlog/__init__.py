@@ -113,7 +113,7 @@ if TYPE_CHECKING:
     from quorumlog.client.blocking.client import Client
     from quorumlog.client.blocking.consumer import SyncConsumer, SyncMultiTopicConsumer
     from quorumlog.client.blocking.group_consumer import SyncGroupConsumer, SyncGroupTransaction
-    from quorumlog.client.blocking.producer import SyncProducer
+    from quorumlog.client.blocking.producer import SyncProducer, SyncSubmittedRun
     from quorumlog.client.blocking.queue import SyncJob, SyncQueue
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.consuming.consumed import ConsumedBatch
@@ -357,6 +357,7 @@ __all__ = [
     "SyncPermissions",
     "SyncProducer",
     "SyncQueue",
+    "SyncSubmittedRun",
     "TableFull",
     "TimedOut",
     "Tls",
@@ -490,6 +491,7 @@ _LAZY = {
     "SyncPermissions": "quorumlog.client.permissions",
     "SyncProducer": "quorumlog.client.blocking.producer",
     "SyncQueue": "quorumlog.client.blocking.queue",
+    "SyncSubmittedRun": "quorumlog.client.blocking.producer",
     "Tls": "quorumlog.net.tls.settings",
     "Token": "quorumlog.permissions.tokens",
     "TopicConfig": "quorumlog.protocol.topic_config",

@@ -377,12 +377,9 @@ Progress SyncJob Transaction ClosedReplicaInfo ClusterInfo ClusterSettings Compa
 CopiedLog Finding GroupInfo GroupMember GroupPartition Identity MaintenanceReport NodeBackup
 NodeInfo OffsetRange PartitionInfo Permissions RecordMetadata RecoveryReport ReplacementInfo
 ReplicaInfo RestoreInfo RestoredNode RunMetadata SendSummary StopInfo SubmittedRun Token TopicInfo
-Totals"""
+SyncSubmittedRun Totals"""
 """Programs get instances of these classes, and do not create them."""
-_INTERNAL = """Consumer.commit_positions Consumer.position_with MultiTopicConsumer.commit_positions
-MultiTopicConsumer.position_with EmbeddedLog.offset_of_start EventTypes.decoder Group.propose
-Group.read KeyRing.random_bytes Producer.released Producer.sealed Producer.submit_runs
-Producer.update_layout ReplicatedConfig.replication Resolver.addresses"""
+_INTERNAL = "Group.propose Group.read KeyRing.random_bytes Resolver.addresses"
 """Methods that quorumlog calls, and those of protocols."""
 
 
@@ -394,7 +391,7 @@ def _public_parameters(returned: set[type]) -> set[str]:
         member
         for cls in classes
         for name, member in inspect.getmembers(cls, inspect.isroutine)
-        if not name.startswith("_")
+        if callable(member) and not name.startswith("_")
     ]
     return {
         f"{function.__qualname__}({name})"

@@ -191,7 +191,7 @@ async def _print(consumer: "Consumer", output: str, count: int | None, commits: 
                 unprinted[batch.partition] = rest[0].offset
     if commits:
         positions = {partition: consumer.position(partition) for partition in consumer.partitions}
-        await consumer.commit_positions(positions | unprinted)
+        await consumer._commit_positions(positions | unprinted)
 
 
 def _consume_in_group(

@@ -113,7 +113,7 @@ async def _produce(
                 records = _records(lines, separator, tally.lines_read)
                 tally.begin(len(lines))
                 try:
-                    async for chunk in producer.submit_runs(records, partition=partition):
+                    async for chunk in producer._submit_runs(records, partition=partition):
                         tally.queued(chunk.positions, chunk.acknowledged)
                 except RecordTooLarge as error:
                     raise _with_line(error, lines, separator, tally.lines_read) from error

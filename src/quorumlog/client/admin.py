@@ -128,7 +128,7 @@ class AdminClient:
                 existing = await self.describe_topic(name)
                 # If the response to an earlier attempt was lost, that attempt may have created it.
                 is_as_requested = (
-                    TopicConfig.of_new_topic(settings) == existing.config
+                    TopicConfig._of_new_topic(settings) == existing.config
                     and len(existing.partitions) == partitions
                     and replicas in (0, existing.replicas)
                 )

@@ -314,7 +314,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             OutcomeUnknown: no answer within the time limit. The records may have been appended.
                 Repeat the call with the same record ids to find out.
         """
-        return await self.keyed_calls.append(
+        return await self._keyed_calls.append(
             topic,
             records,
             cast(ExpectedVersions, expected or {}),
@@ -350,7 +350,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         self, topic: str, key: bytes | str, *, topic_id: str | None = None
     ) -> VersionedRecord | None:
         """Return the newest record of ``key``, or None. Needs the topic setting ``key_index``."""
-        page = await self.keyed_calls.read(topic, as_bytes("key", key), None, True, 1, 0, topic_id)
+        page = await self._keyed_calls.read(topic, as_bytes("key", key), None, True, 1, 0, topic_id)
         return page.records[0] if page.records else None
 
     def read_key(
@@ -372,7 +372,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 newest.
             reverse: return the newest record first.
         """
-        return self.keyed_calls.records(
+        return self._keyed_calls.records(
             topic, as_bytes("key", key), start_version, reverse, topic_id
         )
 
@@ -381,7 +381,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
     ) -> AsyncGenerator[bytes, None]:
         """Return the keys that have records and begin with ``prefix``, sorted by partition and key.
         Needs the topic setting ``key_index``."""
-        return self.keyed_calls.keys(topic, as_bytes("prefix", prefix), topic_id)
+        return self._keyed_calls.keys(topic, as_bytes("prefix", prefix), topic_id)
 
     async def truncate_key(
         self,
@@ -406,7 +406,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             UnknownTopic, TopicRecreated, InvalidArgument.
             OutcomeUnknown: no answer within the time limit. The records may still be deleted.
         """
-        await self.keyed_calls.truncate(
+        await self._keyed_calls.truncate(
             topic, as_bytes("key", key), before_version, fencing_token, topic_id
         )
 
@@ -434,7 +434,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         from quorumlog.eventstore.subjects import opened_keys
 
         log = AsyncTopicLog(self, topic, fencing_token)
-        open_at_follower = partial(log.open_reader, allow_follower=True)
+        open_at_follower = partial(log._open_reader, allow_follower=True)
         return AsyncEventStore(log, types, opened_keys(subject_keys), open_at_follower)
 
     @overload
@@ -734,7 +734,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             ProtocolError: the records arrived damaged.
         """
         with hooks.tracer.receive(topic, partition) as span:
-            batches = await self.fetch_calls.fetch(
+            batches = await self._fetch_calls.fetch(
                 topic, partition, start, max_bytes, max_wait_s, topic_id
             )
             span.received(batches)
@@ -744,11 +744,11 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         self, topic: str, partition: int, start: Start, *, topic_id: str | None = None
     ) -> int:
         """Return the present offset of ``start`` in a partition."""
-        return await self.fetch_calls.offset(topic, partition, start, topic_id)
+        return await self._fetch_calls.offset(topic, partition, start, topic_id)
 
     async def offsets(self, topic: str) -> dict[int, OffsetRange]:
         """Return the first offset and the end of each partition, as their leaders know them."""
-        return await self.fetch_calls.offsets(topic)
+        return await self._fetch_calls.offsets(topic)
 
     # ------------------------------------------------------------------------------ client state
 

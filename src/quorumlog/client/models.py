@@ -355,7 +355,7 @@ def partition_info(message: pb.Partition) -> PartitionInfo:
 
 
 def topic_info(message: pb.Topic) -> TopicInfo:
-    config = TopicConfig().changed_by(message.config)
+    config = TopicConfig()._changed_by(message.config)
     return TopicInfo(
         message.name,
         message.replicas,

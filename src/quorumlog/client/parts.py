@@ -21,6 +21,7 @@ from quorumlog.client.transport import LOG_SERVICE
 from quorumlog.ports import Clock
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.affinity import check_running
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.tasks import Tasks
 
 if TYPE_CHECKING:
@@ -50,8 +51,10 @@ class _Part(cached_property[T]):
         return vars(instance).setdefault(self.func.__name__, self.func(instance))
 
 
-class ClientParts(AdminClient):
+class ClientParts(KeepsFormerNames, AdminClient):
     """What the calls, producers, consumers and event stores of one ``AsyncClient`` share."""
+
+    _former_names = ("fetch_calls", "keyed_calls", "reader_services", "feeds")
 
     def __init__(
         self,
@@ -70,8 +73,8 @@ class ClientParts(AdminClient):
         routes = Routes(nodes, self._tasks)
         leader_calls = LeaderCalls(nodes, routes, rng)
         super().__init__(nodes, routes, leader_calls, request_timeout_s)
-        self.fetch_calls = FetchCalls(leader_calls, request_timeout_s, recorder)
-        self.keyed_calls = KeyedCalls(leader_calls, routes, request_timeout_s)
+        self._fetch_calls = FetchCalls(leader_calls, request_timeout_s, recorder)
+        self._keyed_calls = KeyedCalls(leader_calls, routes, request_timeout_s)
         self._client_state = ClientStateCalls(leader_calls, request_timeout_s)
 
     @part
@@ -81,7 +84,7 @@ class ClientParts(AdminClient):
         return ConditionalAppends(
             self._routes,
             self._leader_calls,
-            self.fetch_calls,
+            self._fetch_calls,
             self._new_identity,
             self._request_timeout_s,
         )
@@ -131,7 +134,7 @@ class ClientParts(AdminClient):
     def _feeds(self) -> "Feeds":
         from quorumlog.client.consuming.selection_feed import Feeds
 
-        return Feeds(self._reader_services, self.fetch_calls, self._tasks)
+        return Feeds(self._reader_services, self._fetch_calls, self._tasks)
 
     @part
     def _groups(self) -> "GroupServices":
@@ -140,7 +143,7 @@ class ClientParts(AdminClient):
         return GroupServices(
             self._table_calls,
             self._reader_services,
-            self.fetch_calls,
+            self._fetch_calls,
             partial(self.create_topic, exist_ok=True),
             self.delete_topic,
             self.list_topics,

@@ -49,7 +49,7 @@ class AsyncTopicLog:
 
     def __init__(self, client: ClientParts, topic: str, fencing_token: int | None = None) -> None:
         self._client = client
-        self._keyed = client.keyed_calls.in_partition(EVENT_PARTITION)
+        self._keyed = client._keyed_calls.in_partition(EVENT_PARTITION)
         self._topic = topic
         self._fencing_token = None if fencing_token is None else checked_token(fencing_token)
         self._topic_id: str | None = None
@@ -60,7 +60,7 @@ class AsyncTopicLog:
         self, records: Sequence[RecordData], *, expected: ExpectedVersions | None = None
     ) -> Appended:
         topic_id, conditions = await self._open(), checked_versions(expected)
-        return await self._client.keyed_calls.append(
+        return await self._client._keyed_calls.append(
             self._topic,
             records,
             conditions,
@@ -91,7 +91,7 @@ class AsyncTopicLog:
         return page.records[0] if page.records else None
 
     async def list_keys(self, prefix: bytes = b"") -> AsyncGenerator[bytes, None]:
-        async for key in self._client.keyed_calls.keys(self._topic, prefix, await self._open()):
+        async for key in self._client._keyed_calls.keys(self._topic, prefix, await self._open()):
             yield key
 
     async def truncate_key(self, key: bytes, before_version: int) -> None:
@@ -102,12 +102,12 @@ class AsyncTopicLog:
         topic_id = await self._open()
         start = datetime.fromtimestamp(timestamp_ms / 1000, UTC)
         return Offset(
-            await self._client.fetch_calls.offset(
+            await self._client._fetch_calls.offset(
                 self._topic, EVENT_PARTITION, start, topic_id=topic_id
             )
         )
 
-    async def open_reader(
+    async def _open_reader(
         self, start: Start, key: bytes | None = None, *, allow_follower: bool = False
     ) -> "TopicReader":
         """With ``allow_follower`` too, the leader is asked for the start and the end: only it knows
@@ -116,7 +116,7 @@ class AsyncTopicLog:
 
         topic_id = await self._open()
         client, topic = self._client, self._topic
-        calls, parsed_id = client.fetch_calls, parse_topic_id(topic_id)
+        calls, parsed_id = client._fetch_calls, parse_topic_id(topic_id)
         turns = client._feeds.turns(parsed_id)
         found = await turns.run(
             partial(calls.list_offsets, topic, EVENT_PARTITION, start, parsed_id)
@@ -170,7 +170,7 @@ class AsyncTopicLog:
         if len(topic.partitions) == 1:
             return True
         for partition in range(len(topic.partitions)):
-            end = await self._client.fetch_calls.offset(
+            end = await self._client._fetch_calls.offset(
                 self._topic, partition, "latest", topic_id=topic.id
             )
             if (end > 0) != (partition == EVENT_PARTITION):
@@ -337,7 +337,7 @@ class TopicReader:
     async def _read_key(
         self, key: bytes, place: _Place
     ) -> tuple[Sequence[VersionedRecord], _Place]:
-        page = await self._client.keyed_calls.in_partition(EVENT_PARTITION).read(
+        page = await self._client._keyed_calls.in_partition(EVENT_PARTITION).read(
             self._topic, key, place.version, False, place.max_records, place.offset, self._topic_id
         )
         records = [record for record in page.records if record.offset < self.end_offset]

@@ -35,7 +35,7 @@ def ttl_ms(ttl_s: object, lowest_ms: int = 1) -> int:
 
 
 def lease_id(lease: HasId | int, table: str) -> int:
-    port = getattr(lease, "port", None)
+    port = getattr(lease, "_port", None)
     if port is not None and port.name != table:
         raise InvalidArgument(
             f"the lease or lock belongs to table {port.name!r}, not to {table!r}: create it with "

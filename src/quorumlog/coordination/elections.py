@@ -33,7 +33,7 @@ class AsyncLeadership(AsyncHeldLock):
             LockLost: this program no longer leads.
         """
         announce = pb.Announce(lease=self.id, value=checks.text("value", value))
-        await self.port.write(pb.Command(request_id=uuid.uuid4().bytes, announce=announce))
+        await self._port.write(pb.Command(request_id=uuid.uuid4().bytes, announce=announce))
 
     async def resign(self) -> None:
         """Hand the leadership to the next candidate. Can be called again."""
@@ -66,7 +66,7 @@ class AsyncElection:
 
         async def elected() -> AsyncLeadership:
             leadership = await acquired(AsyncLeadership, self._port, grant, limit_s)
-            leadership.cancels_on_loss = cancel_on_loss
+            leadership._cancels_on_loss = cancel_on_loss
             return leadership
 
         return Granting(elected())
@@ -89,7 +89,7 @@ class AsyncElection:
         callables.check_function("work", work)
         while True:
             leadership = await self.campaign_until_elected(value)
-            leadership.cancels_on_loss = True
+            leadership._cancels_on_loss = True
             try:
                 async with leadership:
                     return cast(T, await callables.completed("work", work(leadership)))

@@ -10,6 +10,7 @@ from quorumlog.coordination.ports import TablePort
 from quorumlog.errors import Closed, LeaseEnded, NotFound, QuorumlogError, Unavailable, WrongContext
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.runtime import callables
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.logger import get_logger
 
 _log = get_logger(__name__)
@@ -24,7 +25,7 @@ _GRANT_ATTEMPTS: Final = 3
 _CALLBACK: Final = "the callback of on_loss"
 
 
-class AsyncLease:
+class AsyncLease(KeepsFormerNames):
     """A lease that is renewed in the background until it is revoked or lost.
 
     ``async with`` revokes it at the end of the block. If it was lost in the block, that raises
@@ -36,7 +37,9 @@ class AsyncLease:
             lease is known to have ended. A lost lease is not renewed again.
     """
 
-    ENDED: ClassVar[type[LeaseEnded]] = LeaseEnded
+    _former_names = ("ENDED", "abandon", "cancels_on_loss", "port")
+
+    _ENDED: ClassVar[type[LeaseEnded]] = LeaseEnded
     """The error that reports the loss."""
 
     def __init__(self, port: TablePort, grant: pb.Grant, id: int, sent_s: float) -> None:
@@ -44,9 +47,9 @@ class AsyncLease:
         self.id = id
         self.ttl_s = grant.ttl_ms / 1000
         self.lost = asyncio.Event()
-        self.cancels_on_loss = False
+        self._cancels_on_loss = False
         """Whether a loss cancels the ``async with`` block."""
-        self.port = port
+        self._port = port
         self._renewed_s = sent_s
         self._external = port.renew_externally(id, self.ttl_s)
         self._is_revoked = self._has_lapsed = False
@@ -63,7 +66,7 @@ class AsyncLease:
         directly after a pause of the process, when ``lost`` is not set yet."""
         if self._is_revoked or self._has_lapsed or self.lost.is_set():
             return False
-        if self._renewed_s + LOST_AFTER * self.ttl_s > self.port.now_s():
+        if self._renewed_s + LOST_AFTER * self.ttl_s > self._port.now_s():
             return True
         if self._until_s(LOST_AFTER) <= 0:
             self._has_lapsed = True  # for good, even if an external renewal is confirmed later
@@ -77,7 +80,7 @@ class AsyncLease:
     def _until_s(self, fraction: float) -> float:
         external = self._external
         renewed_s = self._renewed_s if external is None else max(self._renewed_s, external.sent_s())
-        return renewed_s + fraction * self.ttl_s - self.port.now_s()
+        return renewed_s + fraction * self.ttl_s - self._port.now_s()
 
     def _end_external(self) -> None:
         if (external := self._external) is not None:
@@ -98,12 +101,12 @@ class AsyncLease:
     async def _keep(self) -> None:
         while True:
             await asyncio.sleep(max(self._until_s(RENEW_AFTER), 0.0))
-            sent_s = self.port.now_s()
+            sent_s = self._port.now_s()
             if not self.is_valid:
                 return
             try:
                 async with asyncio.timeout(self._until_s(LOST_AFTER)):
-                    await self.port.write(pb.Command(renew=self.id))
+                    await self._port.write(pb.Command(renew=self.id))
             except LeaseEnded:
                 self._end_external()
                 self._renewed_s = min(self._renewed_s, sent_s - self.ttl_s)
@@ -127,7 +130,7 @@ class AsyncLease:
         if self._is_revoked:
             return
         self.lost.set()
-        if self._block is not None and self.cancels_on_loss:
+        if self._block is not None and self._cancels_on_loss:
             self._block.cancel()
         for callback in self._on_loss:
             # Each by itself, so that one that fails does not keep the loss from the others.
@@ -142,7 +145,7 @@ class AsyncLease:
     def _call(self, callback: Callable[[], object]) -> None:
         result = callback()
         if inspect.isawaitable(result) and not asyncio.isfuture(result):
-            self.port.start(callables.completed(_CALLBACK, result), is_cleanup=True)
+            self._port.start(callables.completed(_CALLBACK, result), is_cleanup=True)
         else:
             callables.refuse_generator(_CALLBACK, result)
 
@@ -152,10 +155,10 @@ class AsyncLease:
         If the table cannot be reached, this returns after the time to live at the latest, and the
         lease expires.
         """
-        if (revoking := self.abandon()) is not None:
+        if (revoking := self._abandon()) is not None:
             await asyncio.wait([revoking])
 
-    def abandon(self) -> "asyncio.Task[None] | None":
+    def _abandon(self) -> "asyncio.Task[None] | None":
         """Revoke the lease in the background. Returns the task, unless this was done before."""
         loop = self._keeper.get_loop()
         if self._is_revoked or loop.is_closed():
@@ -166,12 +169,12 @@ class AsyncLease:
             )
         self._is_revoked = True
         self._keeper.cancel()
-        return self.port.start(_revoke(self.port, self.id, self.ttl_s), is_cleanup=True)
+        return self._port.start(_revoke(self._port, self.id, self.ttl_s), is_cleanup=True)
 
     async def __aenter__(self) -> Self:
         if not self.is_valid:
             await self.revoke()
-            raise self.ENDED(self.id)
+            raise self._ENDED(self.id)
         self._block = asyncio.current_task()
         self._cancelling = self._block.cancelling() if self._block else 0
         return self
@@ -180,11 +183,11 @@ class AsyncLease:
         block, self._block = self._block, None
         is_lost = not (self._is_revoked or self.is_valid)
         is_own_cancellation = False
-        if block is not None and self.cancels_on_loss and self.lost.is_set():
+        if block is not None and self._cancels_on_loss and self.lost.is_set():
             is_own_cancellation = block.uncancel() <= self._cancelling
         await self.revoke()
         if (is_lost and kind is None) or (is_own_cancellation and kind is asyncio.CancelledError):
-            raise self.ENDED(self.id) from None
+            raise self._ENDED(self.id) from None
 
 
 async def _revoke(port: TablePort, lease: int, ttl_s: float) -> None:

@@ -23,7 +23,7 @@ class AsyncHeldLock(AsyncLease):
     raises ``LockLost``.
     """
 
-    ENDED = LockLost
+    _ENDED = LockLost
 
     @property
     def token(self) -> int:
@@ -40,8 +40,8 @@ class AsyncHeldLock(AsyncLease):
 
     def transaction(self) -> AsyncTransaction[bytes]:
         """Begin a transaction in the lock's table that is committed only while the lock is held."""
-        values: Values[bytes] = Values(self.port.name, None)
-        return AsyncTransaction(self.port, values, None).if_held(self)
+        values: Values[bytes] = Values(self._port.name, None)
+        return AsyncTransaction(self._port, values, None).if_held(self)
 
 
 H = TypeVar("H", bound=AsyncHeldLock)
@@ -77,10 +77,10 @@ async def acquired(kind: type[H], port: TablePort, grant: pb.Grant, timeout_s: f
             await held.release()
             break
         except BaseException:
-            held.abandon()
+            held._abandon()
             raise
         # The place in the queue is lost, because the table could not be reached.
-        held.abandon()
+        held._abandon()
     raise LockBusy(
         f"lock {grant.lock!r} is held by another process"
         + (f", and was not released within {timeout_s:g} s" if timeout_s else "")
@@ -141,7 +141,7 @@ class AsyncLock:
         """As ``acquire``, with another time limit than that of the lock."""
         timeout_s = checks.time_limit(timeout_s)
         held = await acquired(AsyncHeldLock, self._port, self._grant, timeout_s)
-        held.cancels_on_loss = self._cancel_on_loss
+        held._cancels_on_loss = self._cancel_on_loss
         return held
 
     async def holders(self) -> list[Holder]:

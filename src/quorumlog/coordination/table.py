@@ -17,23 +17,26 @@ from quorumlog.errors import ComparisonFailed, InvalidArgument, InvariantViolati
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.runtime import checks
+from quorumlog.runtime.former_names import KeepsFormerNames
 
 
-class AsyncTable(AsyncLocks, Generic[V]):
+class AsyncTable(KeepsFormerNames, AsyncLocks, Generic[V]):
     """Keys with values. Each change has a revision, which is greater than all before it.
 
     Reads are linearizable. The object belongs to the table that it has used first: if that is
     deleted, its calls raise ``UnknownTopic`` or ``TopicRecreated``.
     """
 
+    _former_names = ("port", "values")
+
     def __init__(self, port: TablePort, codec: Codec[V] | None) -> None:
         """Use ``client.table``."""
         self.name = port.name
-        self.port = port
-        self.values = Values(port.name, codec)
+        self._port = port
+        self._values = Values(port.name, codec)
 
     def _port_of_locks(self) -> TablePort:
-        return self.port
+        return self._port
 
     async def get(self, key: str, *, local: bool = False) -> Entry[V] | None:
         """Return the entry of ``key``, or None.
@@ -41,8 +44,8 @@ class AsyncTable(AsyncLocks, Generic[V]):
         Args:
             local: let any replica answer, also without a majority. The entry may be out of date.
         """
-        found = await self.port.get(arguments.checked_key(key), checks.flag("local", local))
-        return None if found is None else self.values.entry(found)
+        found = await self._port.get(arguments.checked_key(key), checks.flag("local", local))
+        return None if found is None else self._values.entry(found)
 
     async def get_many(self, keys: Iterable[str], *, local: bool = False) -> dict[str, Entry[V]]:
         """Return the entries of up to 1,000 keys, at one revision. Missing keys are left out."""
@@ -50,11 +53,11 @@ class AsyncTable(AsyncLocks, Generic[V]):
             raise InvalidArgument(f"keys must be a list of str, not {type(keys).__name__}")
         wanted = dict.fromkeys(map(arguments.checked_key, keys))
         limits.check_count(len(wanted), "keys in one read")
-        response = await self.port.get_many(
+        response = await self._port.get_many(
             pb.GetRequest(keys=wanted, local=checks.flag("local", local))
         )
         found = {message.key: message for message in response.entries}
-        return {key: self.values.entry(found[key]) for key in wanted if key in found}
+        return {key: self._values.entry(found[key]) for key in wanted if key in found}
 
     async def list(
         self, prefix: str = "", *, after: str = "", limit: int | None = None, local: bool = False
@@ -79,9 +82,9 @@ class AsyncTable(AsyncLocks, Generic[V]):
         revisions = []
         while remaining:
             request.limit = min(remaining, (1 << 32) - 1)
-            response = await self.port.list(request)
+            response = await self._port.list(request)
             revisions.append(response.revision)
-            entries.extend(map(self.values.entry, response.entries))
+            entries.extend(map(self._values.entry, response.entries))
             if not response.has_more:
                 break
             remaining -= len(response.entries)
@@ -92,9 +95,9 @@ class AsyncTable(AsyncLocks, Generic[V]):
         """Return the changes of ``key``, newest first, as far as compaction has kept them."""
         request = pb.HistoryRequest(key=arguments.checked_key(key))
         while True:
-            response = await self.port.history(request)
+            response = await self._port.history(request)
             for event in response.events:
-                yield self.values.change(event)
+                yield self._values.change(event)
             if not response.cursor:
                 return
             request.cursor = response.cursor
@@ -114,7 +117,7 @@ class AsyncTable(AsyncLocks, Generic[V]):
             request.prefix, request.exact = arguments.checked_key(key), True
         if start_revision is not None:
             request.start_revision = max(checks.number("start_revision", start_revision, 0), 1)
-        return AsyncWatch(self.port, self.values, request)
+        return AsyncWatch(self._port, self._values, request)
 
     async def put(
         self,
@@ -174,7 +177,7 @@ class AsyncTable(AsyncLocks, Generic[V]):
         Args:
             fencing_token: as in ``put``, for all keys that it changes in this table.
         """
-        return AsyncTransaction(self.port, self.values, fencing_token)
+        return AsyncTransaction(self._port, self._values, fencing_token)
 
     def lease(self, ttl_s: float = DEFAULT_TTL_S) -> Granting[AsyncLease]:
         """Create a lease, which is renewed in the background. Its keys are deleted when it ends.
@@ -185,7 +188,7 @@ class AsyncTable(AsyncLocks, Generic[V]):
         grant = pb.Grant(ttl_ms=arguments.ttl_ms(ttl_s, limits.MIN_LEASE_TTL_MS))
 
         async def create() -> AsyncLease:
-            found = await granted(AsyncLease, self.port, grant)
+            found = await granted(AsyncLease, self._port, grant)
             if found is None:
                 raise InvariantViolation("the table has refused a lease without a reason")
             return found[0]
@@ -200,4 +203,4 @@ class AsyncTable(AsyncLocks, Generic[V]):
         command = pb.Command(
             request_id=uuid.uuid4().bytes, revoke=arguments.lease_id(lease, self.name)
         )
-        return bool((await self.port.write(command)).revision)
+        return bool((await self._port.write(command)).revision)

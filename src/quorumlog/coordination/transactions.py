@@ -22,6 +22,7 @@ from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.runtime import checks
 from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.scalars import as_bytes
 from quorumlog.tracing import hooks
 
@@ -35,14 +36,16 @@ class AnyTable(Protocol[W]):
     """A table for asyncio or for threads."""
 
     @property
-    def port(self) -> TablePort: ...
+    def _port(self) -> TablePort: ...
 
     @property
-    def values(self) -> Values[W]: ...
+    def _values(self) -> Values[W]: ...
 
 
-class TransactionBuilder(Generic[V]):
+class TransactionBuilder(KeepsFormerNames, Generic[V]):
     """Collects conditions and writes. The methods return the transaction, for chaining."""
+
+    _former_names = ("untraced",)
 
     def __init__(self, port: TablePort, values: Values[V], fencing_token: int | None) -> None:
         self._port = port
@@ -61,7 +64,7 @@ class TransactionBuilder(Generic[V]):
         """Of all calls of ``commit``."""
         self._committed: pb.Result | None = None
 
-    def untraced(self) -> Self:
+    def _untraced(self) -> Self:
         # For other parts of quorumlog that have spans of their own for the records. The
         # documentation lists only methods with a docstring.
         self._outgoing = hooks.NO_OUTGOING
@@ -110,23 +113,23 @@ class TransactionBuilder(Generic[V]):
     def put_in(self, table: AnyTable[W], key: str, value: W, *, ttl_s: float | None = None) -> Self:
         """Set ``key`` in another table of the same client."""
         port = self._port_of(table)
-        return self._change(port, _put(key, table.values.encode(value), ttl_s))
+        return self._change(port, _put(key, table._values.encode(value), ttl_s))
 
     def delete_in(self, table: AnyTable[Any], key: str) -> Self:
         """Delete ``key`` from another table of the same client, if it exists."""
         return self._change(self._port_of(table), pb.Change(key=arguments.checked_key(key)))
 
     def _port_of(self, table: AnyTable[Any]) -> TablePort:
-        if not (hasattr(table, "port") and hasattr(table, "values")):
+        if not (hasattr(table, "_port") and hasattr(table, "_values")):
             raise InvalidArgument(
                 f"table must be what `client.table(name)` returns, not {type(table).__name__}"
             )
-        if table.port.owner is not self._port.owner:
+        if table._port.owner is not self._port.owner:
             raise InvalidArgument(
-                f"table {table.port.name!r} belongs to another client: get all tables of a "
+                f"table {table._port.name!r} belongs to another client: get all tables of a "
                 "transaction from one client"
             )
-        return table.port
+        return table._port
 
     def _change(self, port: TablePort, change: pb.Change) -> Self:
         self._check_not_sent()

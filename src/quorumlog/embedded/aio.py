@@ -36,6 +36,7 @@ from quorumlog.log.records import encode_fields
 from quorumlog.log.recovery import RecoveryReport
 from quorumlog.ports import Worker
 from quorumlog.runtime.affinity import Affinity
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.system import PathArgument, ThreadWorker, absolute_path
 from quorumlog.runtime.tasks import shielded
 from quorumlog.scalars import argument, time_in_ms
@@ -93,7 +94,7 @@ class _Append:
     """Gets ``state`` when the append has succeeded."""
 
 
-class AsyncLog(Generic[V]):
+class AsyncLog(KeepsFormerNames, Generic[V]):
     """A log for the tasks of one event loop. No method blocks the event loop on the disk.
 
     The guarantees are those of :class:`quorumlog.EmbeddedLog`. A cancelled append may still append
@@ -103,6 +104,8 @@ class AsyncLog(Generic[V]):
     ``follow`` and ``close`` raise WrongContext and change nothing. When the first loop is closed,
     ``close`` works in any other.
     """
+
+    _former_names = ("open_reader",)
 
     def __init__(
         self,
@@ -279,8 +282,8 @@ class AsyncLog(Generic[V]):
         begin, stop = checked_range(start, end, log_range, follow=follow, reverse=False)
         return self._read_versioned(self._reader(self._log._open_chunks(None), begin), stop, follow)
 
-    async def open_reader(self, start: Start, key: bytes | None = None) -> "AsyncRecordReader":
-        """See :meth:`quorumlog.EmbeddedLog.open_reader`."""
+    async def _open_reader(self, start: Start, key: bytes | None = None) -> "AsyncRecordReader":
+        """See :meth:`quorumlog.EmbeddedLog._open_reader`."""
         start = argument(start)
         chunks = self._log._open_chunks(key)
         find = partial(self._log._offset_of_start, start, chunks.end_offset)

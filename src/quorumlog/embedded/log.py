@@ -80,6 +80,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
     """
 
     _former_names = (
+        "open_reader",
         "drafter",
         "commits",
         "source",
@@ -372,9 +373,9 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         first = resolved(start, self.offset_for_time)
         log_range = self.start_offset, self.end_offset
         begin, stop = checked_range(first, end, log_range, follow=follow, reverse=False)
-        return self._decoded(self._read_versioned(self.open_reader(begin), stop, follow))
+        return self._decoded(self._read_versioned(self._open_reader(begin), stop, follow))
 
-    def open_reader(self, start: Start, key: bytes | None = None) -> "RecordReader":
+    def _open_reader(self, start: Start, key: bytes | None = None) -> "RecordReader":
         """Read records with their versions. With ``key``, only its records. For
         :mod:`quorumlog.eventstore`.
 
@@ -396,7 +397,7 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
 
     def _offset_of_start(self, start: Start, end_offset: Offset) -> int:
         """The offset that ``start`` means in a log that ends at ``end_offset``. Errors as
-        ``open_reader``."""
+        ``_open_reader``."""
         start = argument(start)
         if isinstance(start, datetime):
             return self._log.offset_for_time(time_in_ms(start), end_offset)

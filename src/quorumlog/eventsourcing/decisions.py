@@ -158,7 +158,7 @@ class QuorumlogDCBRecorder(DCBRecorder):
     ) -> Iterator[VersionedRecord]:
         """Records from offset ``start`` on, among them all events that may match."""
         if not items or any(not item.tags for item in items):
-            reader = self._log.open_reader(start)
+            reader = self._log._open_reader(start)
             while True:
                 yield from _read_some(reader)
         offsets: set[int] = set()
@@ -166,7 +166,7 @@ class QuorumlogDCBRecorder(DCBRecorder):
             for record in self._log.read_key(key, self._log.version_at(key, start)):
                 offsets.add(record.offset - int(record.value or b"0"))
         for offset in sorted(offsets):
-            yield _read_some(self._log.open_reader(offset))[0]
+            yield _read_some(self._log._open_reader(offset))[0]
 
 
 def _read_some(reader: RecordReader) -> Sequence[VersionedRecord]:
@@ -188,10 +188,10 @@ class _Subscription(DCBSubscription[QuorumlogDCBRecorder]):
         super().__init__(recorder, query, after)
         items = [] if query is None else query.items
         # Open the reader first: an event that is appended now is after its start, or is found.
-        reader = log.open_reader("latest")
+        reader = log._open_reader("latest")
         first = next(log.read_key(_EVENTS, self._last_position), None)
         if first is not None:
-            reader = log.open_reader(first.offset)
+            reader = log._open_reader(first.offset)
         self._events = Follower(reader, lambda record: self._new_event(record, items))
 
     def _new_event(

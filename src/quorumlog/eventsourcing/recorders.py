@@ -146,7 +146,7 @@ class QuorumlogApplicationRecorder(QuorumlogAggregateRecorder, ApplicationRecord
     ) -> Iterator[Notification]:
         # The id of a notification is the offset of the next record.
         try:
-            reader = self._log.open_reader(after if after > 0 else "earliest")
+            reader = self._log._open_reader(after if after > 0 else "earliest")
         except OffsetOutOfRange as error:
             if after > error.end:
                 # The library expects no error here. But a follower would skip the next events.
@@ -163,7 +163,7 @@ class QuorumlogApplicationRecorder(QuorumlogAggregateRecorder, ApplicationRecord
 
     def max_notification_id(self) -> int | None:
         with LIBRARY_ERRORS:
-            end, size = self._log.open_reader("latest").end_offset, 1
+            end, size = self._log._open_reader("latest").end_offset, 1
             while end > 0:
                 # Tracking records may follow the newest event.
                 begin = max(end - size, 0)
@@ -198,7 +198,7 @@ class _Subscription(Subscription[ApplicationRecorder]):
     ) -> None:
         super().__init__(recorder, gt, topics)
         self._notifications = Follower(
-            log.open_reader(gt or "earliest"), lambda record: notification_of(record, topics)
+            log._open_reader(gt or "earliest"), lambda record: notification_of(record, topics)
         )
 
     def stop(self) -> None:

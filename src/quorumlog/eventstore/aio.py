@@ -259,7 +259,7 @@ class AsyncEventStore:
         of lost keys.
         """
         count = 0
-        whole = await self._log.open_reader("earliest")
+        whole = await self._log._open_reader("earliest")
         for start, end in ranges_from_end(whole.offset, whole.end_offset):
             used = set(await self._used_keys(start, end))
             count += await asyncio.to_thread(self._subjects.forget_lost, used)
@@ -276,7 +276,7 @@ class AsyncEventStore:
     def _opener(self, allow_follower: bool) -> AsyncOpenReader:
         if allow_follower and self._open_at_follower is not None:
             return self._open_at_follower
-        return self._log.open_reader
+        return self._log._open_reader
 
     async def _read(
         self, key: bytes, start: int | datetime | None, reverse: bool
@@ -319,7 +319,7 @@ class AsyncEventStore:
         if subjects.is_checked:
             return
         with subjects.checking():
-            whole = await self._log.open_reader("earliest")
+            whole = await self._log._open_reader("earliest")
             for start, end in ranges_from_end(whole.offset, whole.end_offset):
                 await asyncio.to_thread(subjects.check, await self._used_keys(start, end))
                 if subjects.is_checked:
@@ -329,7 +329,7 @@ class AsyncEventStore:
         used: list[UsedKey] = []
         # Retention may delete the oldest events in the meantime.
         with suppress(OffsetOutOfRange):
-            reader = await self._log.open_reader(start)
+            reader = await self._log._open_reader(start)
             while reader.offset < end and (records := await reader.read(wait=False)):
                 used += used_keys(records)
         return used

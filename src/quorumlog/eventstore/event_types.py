@@ -69,7 +69,7 @@ class EventTypes(KeepsFormerNames):
     class is registered, all types have to be. So a misspelt name is an error.
     """
 
-    _former_names = ("names_of", "decoder")
+    _former_names = ("encode", "decode", "names_of", "decoder")
 
     def __init__(
         self, *, codec: str = "json", codecs: Mapping[str, Codec[Any]] | None = None
@@ -185,7 +185,7 @@ class EventTypes(KeepsFormerNames):
             raise self._unknown(name)
         return name
 
-    def encode(self, name: str | None, data: Any) -> EncodedData:
+    def _encode(self, name: str | None, data: Any) -> EncodedData:
         """Encode the data of a new event. ``name`` is its type, or None: that of its class.
 
         Raises:
@@ -216,7 +216,7 @@ class EventTypes(KeepsFormerNames):
             known.name, codec_of_class.name, known.version, value, known.subject_of(data)
         )
 
-    def decode(self, stored: EncodedData) -> Any:
+    def _decode(self, stored: EncodedData) -> Any:
         """Decode the data of a stored event.
 
         Raises:
@@ -226,7 +226,7 @@ class EventTypes(KeepsFormerNames):
 
     def _decoder(self, name: str, codec: str, schema: int) -> Callable[[bytes], Any]:
         """The function that decodes the data of all stored events with this type, codec and
-        version. Both raise the errors of :meth:`decode`."""
+        version. Both raise the errors of :meth:`_decode`."""
         known = self._by_name.get(name)
         if known is None and self._by_name:
             raise self._unknown(name)

@@ -54,7 +54,7 @@ class RecordReader(Protocol):
 
 
 OpenReader = Callable[[Start, bytes | None], RecordReader]
-"""As :meth:`EventLog.open_reader`."""
+"""As :meth:`EventLog._open_reader`."""
 
 
 class EventLog(Protocol):
@@ -76,7 +76,7 @@ class EventLog(Protocol):
 
     def offset_for_time(self, timestamp_ms: int) -> Offset: ...
 
-    def open_reader(self, start: Start, key: bytes | None = None) -> RecordReader:
+    def _open_reader(self, start: Start, key: bytes | None = None) -> RecordReader:
         """With ``key``, the reader reads only its records."""
         ...
 
@@ -103,7 +103,7 @@ class AsyncRecordReader(Protocol):
 
 
 AsyncOpenReader = Callable[[Start, bytes | None], Awaitable[AsyncRecordReader]]
-"""As :meth:`AsyncEventLog.open_reader`."""
+"""As :meth:`AsyncEventLog._open_reader`."""
 
 
 class AsyncEventLog(Protocol):
@@ -125,6 +125,6 @@ class AsyncEventLog(Protocol):
 
     async def offset_for_time(self, timestamp_ms: int) -> Offset: ...
 
-    async def open_reader(self, start: Start, key: bytes | None = None) -> AsyncRecordReader: ...
+    async def _open_reader(self, start: Start, key: bytes | None = None) -> AsyncRecordReader: ...
 
     async def close(self) -> None: ...

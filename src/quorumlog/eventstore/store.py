@@ -269,7 +269,7 @@ class EventStore:
         of lost keys.
         """
         count = 0
-        whole = self._log.open_reader("earliest")
+        whole = self._log._open_reader("earliest")
         for start, end in ranges_from_end(whole.offset, whole.end_offset):
             used = set(self._used_keys(start, end))
             count += self._subjects.forget_lost(used)
@@ -285,7 +285,7 @@ class EventStore:
     def _opener(self, allow_follower: bool) -> OpenReader:
         if allow_follower and self._open_at_follower is not None:
             return self._open_at_follower
-        return self._log.open_reader
+        return self._log._open_reader
 
     def _read(self, records: Iterator[VersionedRecord]) -> Iterator[Event]:
         events = filter(is_event, records)
@@ -310,7 +310,7 @@ class EventStore:
         if subjects.is_checked:
             return
         with subjects.checking():
-            whole = self._log.open_reader("earliest")
+            whole = self._log._open_reader("earliest")
             for start, end in ranges_from_end(whole.offset, whole.end_offset):
                 subjects.check(self._used_keys(start, end))
                 if subjects.is_checked:
@@ -320,7 +320,7 @@ class EventStore:
         used: list[UsedKey] = []
         # Retention may delete the oldest events in the meantime.
         with suppress(OffsetOutOfRange):
-            reader = self._log.open_reader(start)
+            reader = self._log._open_reader(start)
             while reader.offset < end and (records := reader.read(wait=False)):
                 used += used_keys(records)
         return used

@@ -87,13 +87,13 @@ def new_records(
     for stream, event in events:
         headers = {RECORD_ID: b"", TYPE: b"", _CODEC: b"", **shared}
         if isinstance(event, NewEvent):
-            data = types.encode(event.type, event.data)
+            data = types._encode(event.type, event.data)
             if not isinstance(event.id, UUID):
                 raise _wrong_type("the id of an event", "a UUID", event.id)
             headers[RECORD_ID] = event.id.bytes
             _add_options(headers, event)
         else:
-            data = types.encode(None, event)
+            data = types._encode(None, event)
             headers[RECORD_ID] = new_record_id()
         headers[TYPE] = data.type.encode()
         headers[_CODEC] = data.codec.encode()

@@ -23,10 +23,10 @@ class PagedCalls:
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
         self._routing = client._reader_services
-        self._fetches = client.fetch_calls
+        self._fetches = client._fetch_calls
         self.wait_at = self._fetches.wait_at
-        self.keys = client.keyed_calls.key_page
-        self.records_of_key = client.keyed_calls.read
+        self.keys = client._keyed_calls.key_page
+        self.records_of_key = client._keyed_calls.read
 
     async def identify(self, topic: str, topic_id: TopicId) -> TopicLayout:
         layout = await self._routing.leader_calls.identify(topic, CALL_TIMEOUT_S)
@@ -52,10 +52,10 @@ class PagedCalls:
         return await self._fetches.page(request, topic_id)
 
     def bind(self, table: AsyncTable[bytes], topic_id: TopicId) -> None:
-        cast(ClusterTable, table.port).bind(topic_id)
+        cast(ClusterTable, table._port).bind(topic_id)
 
     async def locks(
         self, table: str, request: table_pb2.ListLocksRequest
     ) -> table_pb2.ListLocksResponse:
-        port = cast(ClusterTable, self._client.table(table).port)
+        port = cast(ClusterTable, self._client.table(table)._port)
         return await port.call("ListLocks", request, table_pb2.ListLocksResponse)

@@ -230,7 +230,7 @@ class _Import:
         with closing(self._open(path)) as log:
             _prepare_for_replication(log, copied.start_offset, compaction)
         self._cluster.save_term(group, _TERM)
-        config = TopicConfig().as_table() if is_table else TopicConfig(key_index=has_index)
+        config = TopicConfig()._as_table() if is_table else TopicConfig(key_index=has_index)
         self._topics[name] = Topic(name, 1, config, (PartitionInfo(0, group, ()),))
         return ImportedTopic(name, copied.start_offset, copied.end_offset, has_index)
 

@@ -68,6 +68,7 @@ from quorumlog.protocol.releases import level_text
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.ready import Event
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.logger import get_logger, set_level
 from quorumlog.runtime.system import (
     SystemClock,
@@ -94,7 +95,7 @@ _MAX_UNREGISTERED = 256
 wrong."""
 
 
-class Node:
+class Node(KeepsFormerNames):
     """A node of a cluster that runs in this process and event loop.
 
     ``async with`` starts the node and closes it at the end. If it forms a cluster by itself, it is
@@ -106,6 +107,8 @@ class Node:
     ``start`` and ``close`` can be repeated, cancelled and called in any order. After ``close``,
     create a new object to start the node again.
     """
+
+    _former_names = ("connector_for", "host", "broker", "gate")
 
     def __init__(self, config: NodeConfig) -> None:
         self.config = config
@@ -226,15 +229,15 @@ class Node:
             require_level=lambda level: self._bootstrap.require_level(level),
         )
         core.scrub(stack)
-        self.host, self._controller, self.broker = core.host, core.controller, core.broker
-        self._peers.timeout_slack_s = self.host.timeout_slack_for
-        self.gate = Gate(
+        self._host, self._controller, self._broker = core.host, core.controller, core.broker
+        self._peers.timeout_slack_s = self._host.timeout_slack_for
+        self._gate = Gate(
             self._controller.metadata,
-            check_caught_up=(lambda: self.broker.metadata) if access.knows_nodes else None,
+            check_caught_up=(lambda: self._broker.metadata) if access.knows_nodes else None,
             node_tokens=access.tokens if config.uses_tokens else None,
             audit=audit,
         )
-        stack.callback(self.gate.close)
+        stack.callback(self._gate.close)
         self._bootstrap = Bootstrap(
             identity=identity,
             seat=Seat(self.node_id, self.name, self.address),
@@ -263,18 +266,18 @@ class Node:
             self._bootstrap,
             self._controller,
             self._calls,
-            self.host,
+            self._host,
             problems.here,
             self._gossip,
         )
         replication = self._peers.rpc_handler()
         await self._server.start(
-            self.broker,
+            self._broker,
             peer_port,
             self._calls,
             replication,
             listener,
-            self.gate,
+            self._gate,
             config,
             self.name,
             problems.of_nodes,
@@ -295,7 +298,7 @@ class Node:
         if self._certificates is not None and not self._certificates.accepts_clear_text:
             context = self._certificates.server_context(ssl.CERT_OPTIONAL)
         self.http_address = address_of(listening)
-        access = HttpAccess(self.config, self.http_address, self.gate, has_tls=context is not None)
+        access = HttpAccess(self.config, self.http_address, self._gate, has_tls=context is not None)
         if access.is_exposed:
             _log.warning(
                 "http_api_in_clear_text",
@@ -313,7 +316,7 @@ class Node:
             from quorumlog.http.own_node import OwnClients
 
             config = self.config
-            clients = OwnClients(self.address, self._server.services.methods, self.connector_for)
+            clients = OwnClients(self.address, self._server.services.methods, self._connector_for)
             return Gateway(
                 access.admit_to_api, clients, limits.connections, config.max_record_bytes
             )
@@ -325,7 +328,7 @@ class Node:
         if access.has_api:
             self._console_url = console_url(self.http_address, self.address, context is not None)
 
-    def connector_for(self, credentials: Credentials) -> "Connector":
+    def _connector_for(self, credentials: Credentials) -> "Connector":
         """Return the transport of a client that has the permissions of a caller of this node."""
         from quorumlog.client.grpc_transport import GrpcConnector
 
@@ -440,15 +443,15 @@ class Node:
             self._peers.is_absent = self._controller.gossip.is_absent
             self._peers.on_removed = self._was_removed
             self._peers.cluster_id = identity.cluster_id
-            lost = await loss_tags(self.host)
+            lost = await loss_tags(self._host)
             self._gossip.set_tags(self._tags(identity.cluster_id) | lost)
             voters = Members(tuple(seat.node_id for seat in identity.voters))
             await self._controller.start(identity.cluster_id, voters, identity.first_level)
-            self._access.check_can_enforce(self.gate.is_on)
+            self._access.check_can_enforce(self._gate.is_on)
             self._controller.metadata.on_change(self._metadata_changed)
             self._nodes_changed()
             await self._controller.wait_applied(self._is_registered)
-            self._access.check_permissions(self.gate.is_on)
+            self._access.check_permissions(self._gate.is_on)
         except OSError as error:
             self._fail(unusable(self.config.data_dir, error))
             return
@@ -529,14 +532,14 @@ class Node:
     # -- peers ---------------------------------------------------------------------------------
 
     def _resolve(self, node: NodeId) -> str | None:
-        address = self.broker.address_of(node)
+        address = self._broker.address_of(node)
         if address is None:
             seats = self._bootstrap.identity.voters
             address = next((seat.address for seat in seats if seat.node_id == node), None)
         return address
 
     def _member_changed(self, member: Member) -> None:
-        self.host.wake()
+        self._host.wake()
         self._update_peers()
 
     def _metadata_changed(self, change: Change) -> None:
@@ -545,7 +548,7 @@ class Node:
             self._nodes_changed()
             if self._ready.is_set() and self.failure is None:
                 try:
-                    self._access.check_can_enforce(self.gate.is_on)
+                    self._access.check_can_enforce(self._gate.is_on)
                 except ConfigError as error:
                     self._fail(error)
 
@@ -588,7 +591,7 @@ class Node:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + _TRANSFER_S
         while loop.time() < deadline:
-            led = [replica for replica in self.host.replicas.values() if replica.serving]
+            led = [replica for replica in self._host.replicas.values() if replica.serving]
             for replica in led:
                 if replica.transferring:
                     continue

@@ -17,6 +17,7 @@ from quorumlog.outbox import by_id
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS, check_topic_name
 from quorumlog.protocol.table_limits import MAX_COMMAND_BYTES
 from quorumlog.runtime import checks
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.scalars import argument, as_bytes
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordData
@@ -51,7 +52,7 @@ class FailedRow(NamedTuple):
     is_refused: bool
 
 
-class Outbox:
+class Outbox(KeepsFormerNames):
     """Defines the tables ``name`` and ``<name>_identity`` in ``metadata``.
 
     Create them like the other tables of the program: with ``metadata.create_all``, or a migration.
@@ -59,6 +60,8 @@ class Outbox:
     Attributes:
         table: the records that are not in the log yet.
     """
+
+    _former_names = ("identity",)
 
     def __init__(
         self, metadata: sql.MetaData, name: str = DEFAULT_NAME, *, schema: str | None = None
@@ -92,7 +95,7 @@ class Outbox:
             schema=schema,
             sqlite_autoincrement=True,
         )
-        self.identity = sql.Table(
+        self._identity = sql.Table(
             f"{name}_identity",
             metadata,
             sql.Column("id", sql.Integer, primary_key=True, autoincrement=False),

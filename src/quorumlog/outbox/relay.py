@@ -140,7 +140,7 @@ class AsyncRelay:
                     await asyncio.sleep(self._poll_s)
         finally:
             # Also after an error, because another relay may reach the database.
-            if (releasing := held.abandon()) is not None:
+            if (releasing := held._abandon()) is not None:
                 await asyncio.wait([releasing], timeout=_RELEASE_S)
 
     async def drain(self) -> int:
@@ -167,7 +167,7 @@ class AsyncRelay:
             await database.close()  # the wait for the lock can be long
         table = self._client.table(f"{OUTBOX_TABLE}{identity}")
         # Created here, so that an error of the table is not taken for that of a row.
-        await table.port.open()
+        await table._port.open()
         work = Work(self._name, rows, identity, table)
         try:
             yield work

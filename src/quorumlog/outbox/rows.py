@@ -56,7 +56,7 @@ class Rows:
 
     def __init__(self, outbox: Outbox, database: Database) -> None:
         self._table = outbox.table
-        self._identity = outbox.identity
+        self._identity = outbox._identity
         self._run = database.run
         self._has_transactions = database.has_transactions
         self._may_lock = True

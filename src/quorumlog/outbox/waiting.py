@@ -98,7 +98,7 @@ class Waiting:
     async def _check(self, topic: str | None) -> QuorumlogError | None:
         """Return the error of an append. A node checks the targets of a transaction before its
         conditions, and these are never met."""
-        transaction = self._table.transaction().untraced().if_present("-").if_absent("-")
+        transaction = self._table.transaction()._untraced().if_present("-").if_absent("-")
         if topic is not None:
             transaction.append(topic, b"", key=b"-")
         try:
@@ -135,7 +135,7 @@ class Waiting:
         counts = {}
         for topic in topics & {topic for topic, _ in self.partitions}:
             try:
-                _, counts[topic] = await self._table.port.topic(topic, is_cached=True)
+                _, counts[topic] = await self._table._port.topic(topic, is_cached=True)
             except (NotFound, PermissionDenied) as error:
                 if not self.add_topic(topic, error):
                     raise
@@ -151,14 +151,14 @@ class Waiting:
         """Wait for delayed records, up to the time limit of the client. Returns whether a partition
         can continue."""
         if self._watcher is not None:
-            await asyncio.wait([self._watcher], timeout=self._table.port.timeout_s)
+            await asyncio.wait([self._watcher], timeout=self._table._port.timeout_s)
         return bool(self._ready_partitions)
 
     async def _watch_delivery(self) -> None:
         while True:
             revision, before = self._delayed_revision, set(self.partitions)
             with suppress(QuorumlogError):  # the next batch reports it
-                result = await self._table.port.write(pb.Command(await_parts=ALL_TRANSACTIONS))
+                result = await self._table._port.write(pb.Command(await_parts=ALL_TRANSACTIONS))
                 # A leader that is being replaced names no partitions.
                 if result.delayed or not result.has_pending_parts:
                     self._ready_partitions |= before - _delayed(result)

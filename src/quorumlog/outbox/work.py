@@ -135,7 +135,7 @@ class Work:
         topics = {row.topic for row in batch if row.topic not in self._waiting.topics}
         counts = await self._waiting.partition_counts(topics)
         batch = [row for row in batch if row.topic not in self._waiting.topics]
-        transaction = self.table.transaction().untraced()
+        transaction = self.table.transaction()._untraced()
         outgoing = hooks.tracer.outgoing()
         accepted: list[Row] = []
         invalid: dict[Row, QuorumlogError] = {}

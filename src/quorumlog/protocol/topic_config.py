@@ -8,6 +8,7 @@ from google.protobuf.message import Message
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol import table_limits as limits
 from quorumlog.protocol.retention import Retention
+from quorumlog.runtime.former_names import KeepsFormerNames
 
 FSYNC_MODES: Final = ("always", "interval")
 
@@ -41,7 +42,7 @@ means."""
 
 
 @dataclass(frozen=True, slots=True)
-class TopicConfig:
+class TopicConfig(KeepsFormerNames):
     """The configuration of a topic. It applies to each of its partitions.
 
     A segment is deleted as soon as it exceeds one of the three retention limits, with every
@@ -71,6 +72,8 @@ class TopicConfig:
             one partition, is compacted, and has no retention limit. It cannot be turned off.
     """
 
+    _former_names = ("changed_by", "of_new_topic")
+
     fsync: str = "always"
     retention_ms: int = UNSET
     retention_bytes: int = UNSET
@@ -85,12 +88,12 @@ class TopicConfig:
     table: bool = False
 
     @staticmethod
-    def of_new_topic(message: Message) -> "TopicConfig":
+    def _of_new_topic(message: Message) -> "TopicConfig":
         """The defaults, with the fields that are set in ``message``. Tables have other defaults."""
-        config = TopicConfig().changed_by(message)
-        return TopicConfig().as_table().changed_by(message) if config.table else config
+        config = TopicConfig()._changed_by(message)
+        return TopicConfig()._as_table()._changed_by(message) if config.table else config
 
-    def as_table(self) -> "TopicConfig":
+    def _as_table(self) -> "TopicConfig":
         """This configuration with the defaults of tables."""
         return replace(
             self,
@@ -108,7 +111,7 @@ class TopicConfig:
             records=None if self.retention_records == UNSET else self.retention_records,
         )
 
-    def changed_by(self, message: Message) -> "TopicConfig":
+    def _changed_by(self, message: Message) -> "TopicConfig":
         """This configuration with the fields that are set in ``message``, a TopicConfig message of
         the metadata or of the API."""
         named = {field.name: value for field, value in message.ListFields()}

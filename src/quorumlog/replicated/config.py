@@ -10,6 +10,7 @@ from quorumlog.log.config import LogConfig, check_number, check_whole
 from quorumlog.net.addresses import check_can_be_dialled, parse_address
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.config import RaftConfig
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.scalars import convert_fields
 from quorumlog.types import NodeId
 
@@ -18,8 +19,10 @@ _MIB = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
-class ReplicatedConfig:
+class ReplicatedConfig(KeepsFormerNames):
     """The settings of a replicated state machine. Use the same on all nodes of a group."""
+
+    _former_names = ("log", "replication")
 
     election_timeout_s: float = 0.3
     """A follower starts an election after one to two times this without a leader. A lower value
@@ -55,7 +58,7 @@ class ReplicatedConfig:
                 f"({self.election_timeout_s}), not {self.heartbeat_s}"
             )
 
-    def replication(self, place: int = 0, nodes: int = 1) -> ReplicationConfig:
+    def _replication(self, place: int = 0, nodes: int = 1) -> ReplicationConfig:
         """Return the settings of replication for the node at ``place`` among ``nodes``. The nodes
         write their snapshots at different times."""
         notice_s = min(RaftConfig().commit_notice_s, self.heartbeat_s)
@@ -75,7 +78,7 @@ class ReplicatedConfig:
             quiesce_after_s=quiesce_after_s,
         )
 
-    def log(self) -> LogConfig:
+    def _log(self) -> LogConfig:
         return LogConfig(segment_bytes=self.snapshot_bytes)
 
 

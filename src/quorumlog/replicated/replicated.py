@@ -186,7 +186,7 @@ class Replicated:
             worker=worker,
             transport=self._peers,
             rng=self._rng,
-            config=config.replication(
+            config=config._replication(
                 sorted(self._peer_addresses).index(self.node), len(self._peer_addresses)
             ),
             events=self._replica_event,
@@ -445,7 +445,7 @@ class Replicated:
             self._peers.cluster_id = identity.cluster_id
             voters = Members(tuple(seat.node_id for seat in identity.voters))
             self._peers.set_peers(voters.voters)
-            await self._host.open_group(GROUP, voters, self._group_machine, self.config.log())
+            await self._host.open_group(GROUP, voters, self._group_machine, self.config._log())
         except QuorumlogError as error:
             self._fail(error)
         except OSError as error:

@@ -3,7 +3,7 @@
 from abc import ABCMeta
 from inspect import isfunction
 from operator import attrgetter
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 
 class _Unlisting(ABCMeta):
@@ -19,7 +19,9 @@ class KeepsFormerNames(metaclass=_Unlisting):
     """
 
     __slots__ = ()
-    _former_names: ClassVar[tuple[str, ...]] = ()
+    if TYPE_CHECKING:  # `get_type_hints` of a dataclass must have only its fields
+        _former_names: ClassVar[tuple[str, ...]]
+    _former_names = ()
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()

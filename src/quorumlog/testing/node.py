@@ -27,7 +27,7 @@ class ClusterNode:
     """A node of a :class:`~quorumlog.testing.Cluster`, in a process of its own.
 
     Any thread can call the methods. ``stop``, ``restart`` and ``wait_ready`` can take seconds: in a
-    coroutine, call them with ``asyncio.to_thread``.
+    coroutine, call them with ``asyncio.to_thread``. ``output`` is the file with its log output.
     """
 
     def __init__(self, config: "NodeConfig", output: Path, routes: Routes) -> None:
@@ -42,7 +42,6 @@ class ClusterNode:
         self.tls = config.tls
         """The files for TLS, or None."""
         self.output = output
-        """The file with the log output."""
         self._config = config
         self._routes = routes
         self._process: Process | None = None

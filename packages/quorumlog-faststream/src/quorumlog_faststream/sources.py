@@ -99,7 +99,7 @@ class _JobDelivery(Delivery):
 
     def give_back(self) -> None:
         if not self._job.is_settled:
-            self._job.settle_soon(GIVEN_BACK)
+            self._job._settle_soon(GIVEN_BACK)
 
 
 class LogSource(Source):

@@ -78,7 +78,7 @@ class TopicGuard:
         self, name: str, partitions: int, config: metadata_pb2.TopicConfig, topic_id: TopicId
     ) -> None:
         topic = self._broker.metadata.topic(name)
-        before, after = topic.config, topic.config.changed_by(config)
+        before, after = topic.config, topic.config._changed_by(config)
         if before.table:
             return  # the metadata refuses what would harm a table
         if partitions > len(topic.partitions):

@@ -450,7 +450,7 @@ class MetadataState:
     def _create_topic(self, message: metadata_pb2.CreateTopic) -> list[Change]:
         if message.name in self._partitions.topics:
             raise TopicExists(message.name)
-        config = TopicConfig.of_new_topic(message.config)
+        config = TopicConfig._of_new_topic(message.config)
         check_cleanup(TopicConfig(), config)
         check_table(config, message.partitions)
         topic = Topic(message.name, message.replicas, config, (), message.target_replicas)
@@ -465,9 +465,9 @@ class MetadataState:
                 "fewer: records would be lost"
             )
         replicas = message.replicas or topic.replicas
-        config = topic.config.changed_by(message.config)
+        config = topic.config._changed_by(message.config)
         if config.table and not topic.config.table and self.has_level(LEVEL_0_3):
-            config = topic.config.as_table().changed_by(message.config)
+            config = topic.config._as_table()._changed_by(message.config)
         elif config.table != topic.config.table:
             raise InvalidArgument("the setting table cannot be changed: create another topic")
         check_cleanup(topic.config, config)

@@ -154,7 +154,7 @@ class Client(Coordinator):
         from quorumlog.eventstore.subjects import opened_keys
 
         log = TopicLog(AsyncTopicLog(self._client, topic, fencing_token), self._background)
-        open_at_follower = partial(log.open_reader, allow_follower=True)
+        open_at_follower = partial(log._open_reader, allow_follower=True)
         return EventStore(log, types, opened_keys(subject_keys), open_at_follower)
 
     # tools/blocking.py writes the rest of this class: run `make pages`.

@@ -150,13 +150,13 @@ class SyncConsumer(SyncRecordSource[V]):
         """
         self.open()
         positions = {partition: self.position(partition) for partition in self.partitions}
-        return self._background.run(self._consumer.commit_positions(positions, rewind))
+        return self._background.run(self._consumer._commit_positions(positions, rewind))
 
     def position(self, partition: int) -> int:
         """Return the offset from which this consumer continues in ``partition``: that of the next
         record, or of a removed one before it.
         """
-        return self._consumer.position_with(self._current, partition)
+        return self._consumer._position_with(self._current, partition)
 
     def seek(self, partition: int, start: Start) -> None:
         """Continue from ``start`` in this partition.
@@ -237,13 +237,13 @@ class SyncMultiTopicConsumer(SyncRecordSource[V]):
             topic: {partition: self.position(topic, partition) for partition in partitions}
             for topic, partitions in self.partitions.items()
         }
-        return self._background.run(self._consumer.commit_positions(positions, rewind))
+        return self._background.run(self._consumer._commit_positions(positions, rewind))
 
     def position(self, topic: str, partition: int) -> int:
         """Return the offset from which this consumer continues in a partition, as
         ``Consumer.position`` does.
         """
-        return self._consumer.position_with(self._current, topic, partition)
+        return self._consumer._position_with(self._current, topic, partition)
 
     def seek(self, topic: str, partition: int, start: Start) -> None:
         """Continue from ``start`` in this partition, as ``Consumer.seek`` does."""

@@ -56,14 +56,14 @@ class SyncGroupConsumer(Generic[V]):
 
     def __init__(self, consumer: GroupConsumer[V], background: BackgroundLoop) -> None:
         """Use ``client.group_consumer``."""
-        if any(map(callables.is_async, consumer.callbacks)):
+        if any(map(callables.is_async, consumer._callbacks)):
             raise InvalidArgument(
                 "a callback must be a function without `async`: use `AsyncClient`"
             )
         self.group = consumer.group
         self._consumer = consumer
-        self._member = consumer.member
-        self._callbacks = consumer.callbacks
+        self._member = consumer._member
+        self._callbacks = consumer._callbacks
         self._background = background
         self._thread: int | None = None
         """The thread that has iterated last."""

@@ -73,7 +73,7 @@ class Handover(Generic[V]):
         Returns False at the end of the log. Raises TimedOut.
         """
         if self._coming is None:
-            self._coming = asyncio.ensure_future(self._source.take_batch())
+            self._coming = asyncio.ensure_future(self._source._take_batch())
             self._coming.add_done_callback(_retrieve_exception)
         coming = self._coming
         left_s = None
@@ -94,7 +94,7 @@ class Handover(Generic[V]):
 
     def _confirm(self, received: BatchCursor[V] | None) -> None:
         if received is not None and received is self._last and not received.is_discarded:
-            self._source.confirm(received.batch)
+            self._source._confirm(received.batch)
 
 
 def _retrieve_exception(coming: "asyncio.Task[ConsumedBatch[V] | None]") -> None:

@@ -103,7 +103,7 @@ class SyncQueue(Generic[V]):
 
         async def give_back() -> None:
             for job in taken:
-                job.settle_soon(GIVEN_BACK)
+                job._settle_soon(GIVEN_BACK)
 
         try:
             return self._background.run(take())
@@ -185,7 +185,7 @@ def work_in_threads(
     inner, background, stopping = queue._queue, queue._background, asyncio.Event()
     if (renewer := inner._services.tables.renewer) is not None:
         background.run(renewer.prepare(options.concurrency))
-    worker = Worker(queue._take, handle, callables.ran, options, inner.rng, inner.job_durations)
+    worker = Worker(queue._take, handle, callables.ran, options, inner._rng, inner._job_durations)
     with closing(HandlerThreads(options.concurrency)) as threads:
         running = background.start(worker.run(stopping))
         try:

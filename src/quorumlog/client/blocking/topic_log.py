@@ -26,13 +26,13 @@ class TopicLog:
         self._log = log
         self._background = background
 
-    def open_reader(
+    def _open_reader(
         self, start: Start, key: bytes | None = None, *, allow_follower: bool = False
     ) -> "SyncTopicReader":
         """With ``allow_follower`` too, the leader is asked for the start and the end: only it knows
         all that is committed.
         """
-        opening = self._log.open_reader(start, key, allow_follower=allow_follower)
+        opening = self._log._open_reader(start, key, allow_follower=allow_follower)
         reader = self._background.run(opening)
         return SyncTopicReader(reader, self._background)
 

@@ -119,6 +119,8 @@ class Consumer(RecordSource[V]):
         ProtocolError, InvalidBatch: the leader repeatedly sent damaged data.
     """
 
+    _former_names = ("commit_positions", "position_with", "ready_batch", "has_ended")
+
     def __init__(
         self,
         topic: str,
@@ -350,9 +352,9 @@ class Consumer(RecordSource[V]):
     def position(self, partition: int) -> int:
         """Return the offset from which this consumer continues in ``partition``: that of the next
         record, or of a removed one before it."""
-        return self.position_with(self._current, partition)
+        return self._position_with(self._current, partition)
 
-    def position_with(self, current: BatchCursor[V] | None, partition: int) -> int:
+    def _position_with(self, current: BatchCursor[V] | None, partition: int) -> int:
         """Like :meth:`position`, for a caller that iterates over the batch ``current`` itself. Any
         thread may call this."""
         if partition not in self._positions:
@@ -435,9 +437,9 @@ class Consumer(RecordSource[V]):
         """
         await self.open()
         positions = {partition: self.position(partition) for partition in self._positions}
-        return await self.commit_positions(positions, rewind)
+        return await self._commit_positions(positions, rewind)
 
-    async def commit_positions(
+    async def _commit_positions(
         self, positions: Mapping[int, int], rewind: bool = False
     ) -> dict[int, int]:
         """Like :meth:`commit`, with the given next offsets by partition instead of this consumer's
@@ -459,7 +461,7 @@ class Consumer(RecordSource[V]):
         self._committed.update(committed)
         return committed
 
-    def confirm(self, batch: ConsumedBatch[V]) -> None:
+    def _confirm(self, batch: ConsumedBatch[V]) -> None:
         # A batch can be confirmed again after the position has passed removed offsets behind it.
         if batch.next_offset > self._positions[batch.partition]:
             self._positions[batch.partition] = batch.next_offset
@@ -476,13 +478,13 @@ class Consumer(RecordSource[V]):
         await self._tasks.close()
         self._on_closed(self)
 
-    async def take_batch(self) -> ConsumedBatch[V] | None:
+    async def _take_batch(self) -> ConsumedBatch[V] | None:
         await self.open()
-        while (batch := self.ready_batch()) is None and not self.has_ended:
+        while (batch := self._ready_batch()) is None and not self._has_ended:
             await self._wakeup.wait()
         return batch
 
-    def ready_batch(self) -> ConsumedBatch[V] | None:
+    def _ready_batch(self) -> ConsumedBatch[V] | None:
         """Return a batch that has already arrived, or None, without moving the position.
 
         The consumer must be open. Raises as iterating does.
@@ -513,8 +515,8 @@ class Consumer(RecordSource[V]):
         return None
 
     @property
-    def has_ended(self) -> bool:
-        """Whether there is no batch after the last one that :meth:`ready_batch` returned."""
+    def _has_ended(self) -> bool:
+        """Whether there is no batch after the last one that :meth:`_ready_batch` returned."""
         return all(reader.ended and not reader.has_batch for reader in self._readers.values())
 
     def _add_location(self, error: QuorumlogError, partition: int) -> None:

@@ -22,6 +22,8 @@ class MultiTopicConsumer(RecordSource[V]):
     read any more.
     """
 
+    _former_names = ("commit_positions", "position_with")
+
     def __init__(self, consumers: Mapping[str, Consumer[V]], wakeup: Wakeup) -> None:
         """``consumers`` are by topic, and all use ``wakeup``."""
         super().__init__()
@@ -59,11 +61,11 @@ class MultiTopicConsumer(RecordSource[V]):
     def position(self, topic: str, partition: int) -> int:
         """Return the offset from which this consumer continues in a partition, as
         ``Consumer.position`` does."""
-        return self.position_with(self._current, topic, partition)
+        return self._position_with(self._current, topic, partition)
 
-    def position_with(self, current: BatchCursor[V] | None, topic: str, partition: int) -> int:
+    def _position_with(self, current: BatchCursor[V] | None, topic: str, partition: int) -> int:
         """Like :meth:`position`, as ``Consumer.position_with``."""
-        return self._of(topic).position_with(current, partition)
+        return self._of(topic)._position_with(current, partition)
 
     async def seek(self, topic: str, partition: int, start: Start) -> None:
         """Continue from ``start`` in this partition, as ``Consumer.seek`` does."""
@@ -83,32 +85,32 @@ class MultiTopicConsumer(RecordSource[V]):
             topic: {partition: self.position(topic, partition) for partition in partitions}
             for topic, partitions in self.partitions.items()
         }
-        return await self.commit_positions(positions, rewind)
+        return await self._commit_positions(positions, rewind)
 
-    async def commit_positions(
+    async def _commit_positions(
         self, positions: Mapping[str, Mapping[int, int]], rewind: bool = False
     ) -> dict[str, dict[int, int]]:
         """Like :meth:`commit`, with the given next offsets by topic and partition instead of this
         consumer's position."""
         return {
-            topic: await self._consumers[topic].commit_positions(each, rewind)
+            topic: await self._consumers[topic]._commit_positions(each, rewind)
             for topic, each in positions.items()
         }
 
-    async def take_batch(self) -> ConsumedBatch[V] | None:
+    async def _take_batch(self) -> ConsumedBatch[V] | None:
         await self.open()
         while True:
             for at, consumer in enumerate(self._rotation):
-                batch = consumer.ready_batch()
+                batch = consumer._ready_batch()
                 if batch is not None:
                     self._rotation = self._rotation[at + 1 :] + self._rotation[: at + 1]
                     return batch
-            if all(consumer.has_ended for consumer in self._rotation):
+            if all(consumer._has_ended for consumer in self._rotation):
                 return None
             await self._wakeup.wait()
 
-    def confirm(self, batch: ConsumedBatch[V]) -> None:
-        self._consumers[batch.topic].confirm(batch)
+    def _confirm(self, batch: ConsumedBatch[V]) -> None:
+        self._consumers[batch.topic]._confirm(batch)
 
     def _of(self, topic: str) -> Consumer[V]:
         consumer = self._consumers.get(topic)

@@ -1,33 +1,36 @@
 """The base class of consumers: returns single records or batches."""
 
 import asyncio
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import AsyncIterator
-from typing import Generic
+from typing import ClassVar, Generic
 
 from quorumlog.client.arguments import checks_arguments
 from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch
 from quorumlog.client.consuming.head_start import HeadStart
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import TimedOut, UndecodableValue, WrongContext
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.types import V
 
 
 @checks_arguments
-class RecordSource(ABC, Generic[V]):
+class RecordSource(KeepsFormerNames, Generic[V]):
     """Iterate over it for single records, or over :meth:`batches`, which is faster. Both can be
     mixed."""
+
+    _former_names: ClassVar[tuple[str, ...]] = ("confirm", "take_batch")
 
     def __init__(self) -> None:
         self._current: BatchCursor[V] | None = None
 
     @abstractmethod
-    async def take_batch(self) -> ConsumedBatch[V] | None:
+    async def _take_batch(self) -> ConsumedBatch[V] | None:
         """Like :meth:`next_batch`, but without moving the position."""
 
     @abstractmethod
-    def confirm(self, batch: ConsumedBatch[V]) -> None:
-        """Move the position to the end of ``batch``, which :meth:`take_batch` returned."""
+    def _confirm(self, batch: ConsumedBatch[V]) -> None:
+        """Move the position to the end of ``batch``, which :meth:`_take_batch` returned."""
 
     def __aiter__(self) -> AsyncIterator[ConsumedRecord[V]]:
         return self
@@ -47,8 +50,8 @@ class RecordSource(ABC, Generic[V]):
                     current.position = error.record.offset + 1
                     raise
                 self._current = None
-                self.confirm(current.batch)
-            batch = await self.take_batch()
+                self._confirm(current.batch)
+            batch = await self._take_batch()
             if batch is None:
                 raise StopAsyncIteration
             self._current = BatchCursor(batch)
@@ -66,16 +69,16 @@ class RecordSource(ABC, Generic[V]):
         """
         current, self._current = self._current, None
         if current is not None:
-            self.confirm(current.batch)
+            self._confirm(current.batch)
             if not current.is_finished:
                 return current.take_rest()
         try:
             async with asyncio.timeout(timeout_s):
-                batch = await self.take_batch()
+                batch = await self._take_batch()
         except TimeoutError:
             raise TimedOut(f"no record arrived within {timeout_s} s") from None
         if batch is not None:
-            self.confirm(batch)
+            self._confirm(batch)
         return batch
 
     async def getmany(self, timeout_s: float = 0.0) -> list[ConsumedRecord[V]]:

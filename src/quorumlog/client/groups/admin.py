@@ -279,7 +279,7 @@ class Group:
         _, table = await self._table()
         stored = await StoredGroup.read(table)
         self._check_empty(stored)
-        result = await table.port.write(pb.Command(await_parts=ALL_TRANSACTIONS))
+        result = await table._port.write(pb.Command(await_parts=ALL_TRANSACTIONS))
         if stored.deaths or result.has_pending_parts:
             raise UnsafeChange(
                 f"group {self.name!r} has outputs or dead letters that have not reached their "

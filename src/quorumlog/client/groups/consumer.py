@@ -12,6 +12,7 @@ from quorumlog.client.groups.outputs import Outputs
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.errors import TimedOut, UndecodableValue
 from quorumlog.runtime import callables, checks
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.types import Start, V
 
 DEFAULT_MAX_RECORDS: Final = 5000
@@ -63,7 +64,7 @@ class GroupTransaction(Outputs):
 
 
 @checks_arguments
-class GroupConsumer(Generic[V]):
+class GroupConsumer(KeepsFormerNames, Generic[V]):
     """Reads the partitions that the cluster assigns to this member of a group.
 
     Asking for the next record tells the consumer that the earlier ones are processed. Only then
@@ -71,11 +72,13 @@ class GroupConsumer(Generic[V]):
     one task can iterate at a time. The errors are those of ``Consumer``.
     """
 
+    _former_names = ("member", "callbacks")
+
     def __init__(self, member: Member[V], callbacks: Callbacks) -> None:
         """Use ``client.group_consumer``."""
         self.group = member.group
-        self.member = member
-        self.callbacks = callbacks
+        self._member = member
+        self._callbacks = callbacks
         self._task: object = None
         """The task that has iterated last."""
         self._closing = asyncio.Lock()
@@ -92,7 +95,7 @@ class GroupConsumer(Generic[V]):
         if kind is None:
             await self.close()
         else:
-            await self.member.close()
+            await self._member.close()
 
     async def open(self) -> None:
         """Join the group. Partitions are assigned while the program iterates. Can be called again.
@@ -100,7 +103,7 @@ class GroupConsumer(Generic[V]):
         Raises:
             UnknownTopic, InvalidArgument.
         """
-        await self.member.open()
+        await self._member.open()
 
     async def close(self) -> None:
         """Call ``on_revoked``, commit if commits are automatic, and leave the group. Can be called
@@ -109,7 +112,7 @@ class GroupConsumer(Generic[V]):
         If another task has got that record, and has not asked for the next one, the
         record does not count, and no callback is called.
         """
-        member, task = self.member, asyncio.current_task()
+        member, task = self._member, asyncio.current_task()
         if self._closer is task:
             return  # from its own callback
         is_reader = self._task is task
@@ -125,13 +128,13 @@ class GroupConsumer(Generic[V]):
     @property
     def assignment(self) -> list[TopicPartition]:
         """The partitions that this consumer reads now, sorted."""
-        return self.member.assignment
+        return self._member.assignment
 
     def __aiter__(self) -> AsyncIterator[ConsumedRecord[V]]:
         return self
 
     async def __anext__(self) -> ConsumedRecord[V]:
-        member = self.member
+        member = self._member
         now_s = member.now_s  # Python 3.11 calls an attribute faster from a variable
         if now_s() >= member.step_at_s:
             await self._step(None)
@@ -163,7 +166,7 @@ class GroupConsumer(Generic[V]):
         while True:
             if not await self._step(timeout_s):
                 raise TimedOut(f"no record arrived within {timeout_s} s")
-            if (current := self.member.current) is not None:
+            if (current := self._member.current) is not None:
                 return current.take_rest()
 
     async def getmany(
@@ -174,11 +177,11 @@ class GroupConsumer(Generic[V]):
         checks.number("max_records", max_records)
         if not await self._step(timeout_s):
             return []
-        return self.member.take_many(max_records)
+        return self._member.take_many(max_records)
 
     async def _step(self, timeout_s: float | None) -> bool:
         """Return whether a record has arrived in time. A time-out in a callback is raised."""
-        member, self._task = self.member, asyncio.current_task()
+        member, self._task = self._member, asyncio.current_task()
         while True:
             try:
                 rebalance = await member.step(timeout_s)
@@ -190,15 +193,15 @@ class GroupConsumer(Generic[V]):
             await member.finish(rebalance)
 
     async def _call(self, rebalance: Rebalance) -> None:
-        await callables.completed(f"on_{rebalance.kind}", self.callbacks.call(rebalance))
+        await callables.completed(f"on_{rebalance.kind}", self._callbacks.call(rebalance))
 
     def position(self, topic: str, partition: int) -> int:
         """Return the offset from which this consumer continues in one of its partitions."""
-        return self.member.position(TopicPartition(topic, partition))
+        return self._member.position(TopicPartition(topic, partition))
 
     async def seek(self, topic: str, partition: int, start: Start) -> None:
         """Continue from ``start`` in one of this consumer's partitions."""
-        await self.member.seek(TopicPartition(topic, partition), start)
+        await self._member.seek(TopicPartition(topic, partition), start)
 
     async def commit(self) -> dict[TopicPartition, int]:
         """Store the positions after the records that were returned. Returns those that changed.
@@ -209,9 +212,9 @@ class GroupConsumer(Generic[V]):
             AssignmentLost: other members may have the partitions. Nothing was stored.
             OutcomeUnknown: no answer within the time limit.
         """
-        return await self.member.commit()
+        return await self._member.commit()
 
     def transaction(self) -> GroupTransaction:
         """Begin outputs that are committed together with the positions. Needs
         ``auto_commit_s=None``."""
-        return GroupTransaction(self.member)
+        return GroupTransaction(self._member)

@@ -13,6 +13,7 @@ from quorumlog.protocol import job_headers as headers
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.group_keys import MAX_REASON_BYTES, number_of
 from quorumlog.runtime import checks
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.types import NO_HEADERS, Offset, V
 
 
@@ -39,8 +40,10 @@ def original(record: ConsumedRecord) -> ConsumedRecord:
     )
 
 
-class Delivery(Generic[V]):
+class Delivery(KeepsFormerNames, Generic[V]):
     """The fields of a job, for asyncio and for threads."""
+
+    _former_names = ("settle_soon",)
 
     __slots__ = ("_codec", "_message", "_record", "_sequence", "_session", "_topic", "is_settled")
 
@@ -122,7 +125,7 @@ class Delivery(Generic[V]):
         """False when the job is settled, or its lease is lost and another worker may get it."""
         return not self.is_settled and self._session.lease.is_valid
 
-    def settle_soon(self, outcome: Outcome) -> Settlements:
+    def _settle_soon(self, outcome: Outcome) -> Settlements:
         """Send the outcome without waiting. Only in the event loop of the client."""
         if self.is_settled:
             raise InvalidArgument("this job is settled already: accept, release or reject it once")
@@ -134,7 +137,7 @@ class Delivery(Generic[V]):
             # A decorator runs the handler with `asyncio.run`, in a thread.
             settling = asyncio.run_coroutine_threadsafe(self._settle(outcome), loop)
             return await asyncio.wrap_future(settling)
-        call = self.settle_soon(outcome)
+        call = self._settle_soon(outcome)
         await call.done.wait()
         if call.error is not None:
             raise call.error

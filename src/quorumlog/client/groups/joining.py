@@ -182,7 +182,7 @@ async def join(
                 await _store_start(services, table, topic, layout, start)
         return lease, seat, revision
     except BaseException:
-        lease.abandon()
+        lease._abandon()
         raise
 
 

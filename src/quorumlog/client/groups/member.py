@@ -208,7 +208,7 @@ class Member(Generic[V]):
         if self._lease is None or lease not in (None, self._lease) or self._is_closed:
             return
         self._services.membership_lost(self.group, reason)
-        self._lease.abandon()
+        self._lease._abandon()
         if self._following is not None:
             self._following.cancel()
         self._lease, self._rebalance = None, None
@@ -322,7 +322,7 @@ class Member(Generic[V]):
                     await self._store(self._automatic(self._owned.values()))
             finally:
                 lease, self._lease, self.current = self._lease, None, None
-                revoking = None if lease is None else lease.abandon()
+                revoking = None if lease is None else lease._abandon()
                 self._services.members.pop(self, None)
                 self._owned.clear()
                 await self._tasks.close()

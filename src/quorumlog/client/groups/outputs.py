@@ -24,7 +24,7 @@ class Outputs:
             )
         self._member = member
         self._generation = member.known_generation
-        self._transaction = member.table.transaction().untraced()
+        self._transaction = member.table.transaction()._untraced()
         self._outgoing = hooks.tracer.outgoing()
         self._is_done = False
         self.is_committed = False

@@ -40,6 +40,7 @@ from quorumlog.protocol.names import (
     dead_letter_topic,
 )
 from quorumlog.runtime import callables, checks
+from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.types import Start, V
 
@@ -57,12 +58,14 @@ class QueueOptions(Generic[V]):
     codec: Codec[V] | None
 
 
-class Queue(Generic[V]):
+class Queue(KeepsFormerNames, Generic[V]):
     """Gets records of a topic that no other worker of the group has. Use it in an ``async with``
     statement. Any number of tasks can get jobs from it.
 
     While the cluster cannot be reached, the queue waits, and then joins the group again.
     """
+
+    _former_names = ("job_durations", "rng")
 
     def __init__(
         self, services: GroupServices, topic: str, group: str, options: QueueOptions[V]
@@ -70,8 +73,8 @@ class Queue(Generic[V]):
         """Use ``client.queue``."""
         self.topic = topic
         self.group = group
-        self.rng = services.tables.rng
-        self.job_durations = services.metrics.job_durations(group) if services.metrics else None
+        self._rng = services.tables.rng
+        self._job_durations = services.metrics.job_durations(group) if services.metrics else None
         self._services = services
         self._options = options
         self._port = services.port(QUEUE_TABLE + group)
@@ -132,7 +135,7 @@ class Queue(Generic[V]):
                 key = f"{keys.SETTINGS}{self.topic}"
                 await table.put(key, keys.encode(options.settings), if_absent=self._is_open)
         except BaseException:
-            lease.abandon()
+            lease._abandon()
             raise
         self._session = Session(
             self._port,
@@ -298,7 +301,7 @@ async def work_in_tasks(
     await queue.open()
     with awaiting(handler) as handle:
         check = callables.refuse_generator
-        worker = Worker(queue.__anext__, handle, check, options, queue.rng, queue.job_durations)
+        worker = Worker(queue.__anext__, handle, check, options, queue._rng, queue._job_durations)
         error = await worker.run(stop or asyncio.Event())
     if error is not None:
         raise error

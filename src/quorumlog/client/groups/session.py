@@ -202,7 +202,7 @@ class Session:
         if self.error is not None:
             return
         self.error = error
-        self.lease.abandon()
+        self.lease._abandon()
         self.received.clear()
         self._receiving.cancel()
         self._settling.cancel()
@@ -234,7 +234,7 @@ class Session:
                     async with asyncio.timeout(self.lease.remaining_s):
                         await self._port.call("Settle", request, pb.SettleResponse)
         finally:
-            revoking = self.lease.abandon()
+            revoking = self.lease._abandon()
             self._end(AssignmentLost(self.group))
             await self._tasks.close()
             if revoking is not None:

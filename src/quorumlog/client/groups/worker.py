@@ -121,7 +121,7 @@ class Worker(Generic[J]):
             # If this was cancelled too, some handlers have not ended.
             for job in self._tasks.values():
                 if job is not None and not job.is_settled:
-                    job.settle_soon(GIVEN_BACK)
+                    job._settle_soon(GIVEN_BACK)
 
     def _start(self) -> None:
         context = self._context.copy()
@@ -144,7 +144,7 @@ class Worker(Generic[J]):
                 if self._durations is not None:
                     self._durations.observe(perf_counter() - began_s)
                 if not job.is_settled:
-                    job.settle_soon(outcome)
+                    job._settle_soon(outcome)
                 self._tasks[task] = None
                 if task.cancelling() or len(context) != len(variables):
                     break

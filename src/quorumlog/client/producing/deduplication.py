@@ -141,7 +141,7 @@ async def _append_new(
     # that was restored from a backup.
     new = {f"{first_group_of(topic_id)}/{id}": id for id in batch}
     while new:
-        transaction = table.transaction().untraced()
+        transaction = table.transaction()._untraced()
         for key, id in new.items():
             record = batch[id]
             transaction.if_absent(key).put(key, b"", ttl_s=window_s)

@@ -145,6 +145,7 @@ class Producer(KeepsFormerNames, Generic[V]):
     """
 
     _former_names = (
+        "submit_runs",
         "bound_to",
         "update_layout",
         "acknowledged",
@@ -276,9 +277,9 @@ class Producer(KeepsFormerNames, Generic[V]):
         for example too large, none is queued. All of ``records`` is encoded at once, so pass at
         most some MiB per call.
         """
-        return [run async for run in self.submit_runs(records, partition=partition)]
+        return [run async for run in self._submit_runs(records, partition=partition)]
 
-    async def submit_runs(
+    async def _submit_runs(
         self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None
     ) -> AsyncIterator[SubmittedRun]:
         """Like :meth:`submit_many`, but yield each chunk when it is queued. So a caller that is

@@ -46,7 +46,7 @@ class TracedProducer(Producer[V]):
         future.add_done_callback(partial(_end, span))
         return future
 
-    async def submit_runs(
+    async def _submit_runs(
         self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None
     ) -> AsyncIterator[SubmittedRun]:
         span = self._tracer.send(self.topic)

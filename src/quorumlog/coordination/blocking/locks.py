@@ -19,18 +19,21 @@ from quorumlog.coordination.transactions import Transaction
 from quorumlog.errors import Closed, LockBusy, LockLost
 from quorumlog.runtime import callables
 from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.runtime.former_names import KeepsFormerNames
 
 T = TypeVar("T")
 A = TypeVar("A", bound=AsyncLease)
 
 
-class _Kept(Generic[A]):
+class _Kept(KeepsFormerNames, Generic[A]):
+    _former_names = ("port",)
+
     def __init__(self, lease: A, background: BackgroundLoop) -> None:
         """Called in the background thread."""
         self.id = lease.id
         self.ttl_s = lease.ttl_s
         self.lost = threading.Event()
-        self.port = lease.port
+        self._port = lease._port
         self._lease = lease
         self._background = background
         self._is_revoked = False
@@ -56,14 +59,14 @@ class _Kept(Generic[A]):
     def __enter__(self) -> Self:
         if not self.is_valid:
             self.revoke()
-            raise self._lease.ENDED(self.id)
+            raise self._lease._ENDED(self.id)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
         is_lost = not (self._is_revoked or self.is_valid)
         self.revoke()
         if is_lost and kind is None:
-            raise self._lease.ENDED(self.id)
+            raise self._lease._ENDED(self.id)
 
 
 K = TypeVar("K", bound=_Kept[Any])
@@ -79,7 +82,7 @@ def kept(kind: type[K], background: BackgroundLoop, acquiring: Callable[[], Awai
 
     async def abandon() -> None:
         for lease in made:
-            lease.abandon()
+            lease._abandon()
 
     try:
         return background.run(acquire())
@@ -108,8 +111,8 @@ class _Held(_Kept[H]):
 
     def transaction(self) -> Transaction[bytes]:
         """Begin a transaction in the lock's table that is committed only while the lock is held."""
-        values: Values[bytes] = Values(self.port.name, None)
-        return Transaction(self.port, values, None, self._background).if_held(self)
+        values: Values[bytes] = Values(self._port.name, None)
+        return Transaction(self._port, values, None, self._background).if_held(self)
 
 
 class HeldLock(_Held[AsyncHeldLock]):

@@ -17,6 +17,7 @@ from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import Transaction
 from quorumlog.coordination.watches import HOLD_S, AsyncWatch
 from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.runtime.former_names import KeepsFormerNames
 
 
 class Watch(Generic[V]):
@@ -74,14 +75,16 @@ class Watch(Generic[V]):
         self._changes.extend(changes)
 
 
-class Table(Locks, Generic[V]):
+class Table(KeepsFormerNames, Locks, Generic[V]):
     """As :class:`AsyncTable`, for programs without asyncio. Several threads can share it."""
+
+    _former_names = ("port", "values")
 
     def __init__(self, table: AsyncTable[V], background: BackgroundLoop) -> None:
         """Use ``client.table``."""
         self.name = table.name
-        self.port = table.port
-        self.values = table.values
+        self._port = table._port
+        self._values = table._values
         self._table = table
         self._background = background
 
@@ -94,7 +97,7 @@ class Table(Locks, Generic[V]):
         Args:
             fencing_token: as in ``put``, for all keys that it changes in this table.
         """
-        return Transaction(self.port, self.values, fencing_token, self._background)
+        return Transaction(self._port, self._values, fencing_token, self._background)
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 

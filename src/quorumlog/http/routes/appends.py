@@ -213,7 +213,7 @@ async def _produce_in(
         try:
             for some in _steps(records):
                 await call.slices.pause_if_due()
-                async for run in producer.submit_runs(some, partition=call[_PARTITION]):
+                async for run in producer._submit_runs(some, partition=call[_PARTITION]):
                     futures.append(run.acknowledged)
         except QuorumlogError as error:
             failures.append(error)

@@ -104,7 +104,7 @@ async def _existing_table(
 
 async def _tagged(response: Response, table: AsyncTable[bytes], revision: int) -> Response:
     """``table`` has had a response, so it knows its id."""
-    tag = etag_of(TopicId(await table.port.open()), revision)
+    tag = etag_of(TopicId(await table._port.open()), revision)
     return response._replace(headers=((ETAG, tag),))
 
 
@@ -120,7 +120,7 @@ async def _commit_if(
         write(transaction)
         return transaction
 
-    topic_id = TopicId(await table.port.open())
+    topic_id = TopicId(await table._port.open())
     return await commit_if(call.preconditions, topic_id, call[_KEY], new_transaction)
 
 
@@ -148,14 +148,14 @@ async def list_entries(call: Call) -> object:
     """List keys with their values, sorted by key. To follow them, watch from the next revision."""
     table, page = _table(call), Page(call[LIMIT])
     await call.reserve()
-    found = await table.port.list(
+    found = await table._port.list(
         pb.ListRequest(
             prefix=call[_PREFIX], after=call[_AFTER], limit=call[LIMIT], local=call[_LOCAL]
         )
     )
     for message in found.entries:
         await call.slices.pause_if_due()
-        page.add(entry_document(table.values.entry(message), call.value_member))
+        page.add(entry_document(table._values.entry(message), call.value_member))
         if page.is_full:
             break
     has_more = found.has_more or len(page) < len(found.entries)
@@ -222,7 +222,7 @@ async def _put_if(call: Call) -> tuple[AsyncTable[bytes], int]:
         return await attempt()
     except (UnknownTopic, TopicRecreated):
         call.preconditions.check(None)  # before a table is created
-    await _table(call).port.open(is_cached=False)
+    await _table(call)._port.open(is_cached=False)
     return await attempt()
 
 

@@ -73,7 +73,7 @@ async def list_topic_summaries(call: Call) -> object:
 
 
 def _summary(topic: pb.Topic) -> Document:
-    config = TopicConfig().changed_by(topic.config)
+    config = TopicConfig()._changed_by(topic.config)
     if config.table:
         kind = "internal" if is_internal_table(topic.name) else "table"
     else:
