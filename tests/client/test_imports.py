@@ -24,3 +24,13 @@ def test_a_client_imports_little():
     imported, used = (set(line.split()) for line in output.splitlines())
     assert sum(name.startswith("quorumlog") for name in imported) <= 100
     assert not used & {"grpc", "structlog", "quorumlog.net.tls.contexts", "quorumlog.client.groups"}
+
+
+def test_an_event_store_of_a_client_does_not_import_the_storage_engine():
+    program = (
+        "import sys, quorumlog.projections, quorumlog.client.blocking.topic_log\n"
+        "quorumlog.AsyncClient('unused.invalid:1').event_store('e')\n"
+        "print(*sys.modules)"
+    )
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60)
+    assert not {"quorumlog.embedded", "quorumlog.log.segment"}.intersection(modules.split())

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from quorumlog import JSON, Client, InvalidArgument, OffsetOutOfRange, UnknownTopic
+from quorumlog.errors import TimedOut
 from support.fake_cluster import FakeCluster, client_of
 from support.fake_log import fill, filled
 from support.virtual_time import run, simulated
@@ -80,7 +81,7 @@ async def test_next_batch_with_a_timeout_loses_no_records() -> None:
     async with client_of(cluster) as client, client.consumer("t") as consumer:
         for timeout_s in (0, 0.5, 3):
             start_s = loop.time()
-            with pytest.raises(TimeoutError):
+            with pytest.raises(TimedOut):
                 await consumer.next_batch(timeout_s)
             assert loop.time() - start_s == pytest.approx(timeout_s, abs=0.01)
         fill(partition, [b"a", b"b"])
@@ -119,7 +120,7 @@ def test_next_batch_of_a_synchronous_consumer_has_a_timeout() -> None:
     partition = cluster.add_topic("t")[0]
     with Client(*cluster.addresses, connector=cluster) as client, client.consumer("t") as consumer:
         for timeout_s in (0, 0.05):
-            with pytest.raises(TimeoutError):
+            with pytest.raises(TimedOut):
                 consumer.next_batch(timeout_s)
         with client.producer("t") as producer:
             producer.send_many([b"a", b"b"])

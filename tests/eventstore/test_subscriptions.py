@@ -13,6 +13,7 @@ import pytest
 import quorumlog
 from quorumlog import InvalidArgument, OffsetOutOfRange
 from quorumlog.embedded.record_reader import Chunks, Place
+from quorumlog.errors import TimedOut
 from quorumlog.eventstore import CaughtUp, Event, EventStore, NewEvent
 from support.waiting import wait_for
 
@@ -97,7 +98,7 @@ def test_a_long_stream_is_followed_from_its_middle(store: Any) -> None:
 def test_an_event_can_be_awaited(store: Any) -> None:
     store.append("a", noted(0))
     assert store.wait_for(types=["noted"]).data == 0
-    with pytest.raises(TimeoutError):
+    with pytest.raises(TimedOut):
         store.wait_for(types=["other"], timeout_s=0.01)
 
 
@@ -142,7 +143,7 @@ def test_a_dropped_generator_ends_its_subscription_during_an_append() -> None:
 def test_a_time_limit_loses_no_event(store: Any) -> None:
     subscription = store.subscribe()
     assert shown(subscription.next_batch(timeout_s=5)) == [(0,)]
-    with pytest.raises(TimeoutError):
+    with pytest.raises(TimedOut):
         subscription.next_batch(timeout_s=0)
     for number in range(3):
         store.append("a", noted(number))
@@ -215,7 +216,7 @@ def test_the_position_passes_other_events_at_a_time_limit(store: Any, chosen: An
     assert take(subscription, 1) == [(0,)]
     for number in range(1, 4):
         store.append("other", noted(0))
-        with pytest.raises(TimeoutError):
+        with pytest.raises(TimedOut):
             subscription.next_batch(timeout_s=0)
         assert subscription.position == 2 * number - 1
         store.append("a", NewEvent(number, "rare"))

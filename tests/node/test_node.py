@@ -24,6 +24,7 @@ from quorumlog.errors import (
     KeyMissing,
     LogLocked,
     OffsetOutOfRange,
+    TimedOut,
     UnknownTopic,
     WrongCluster,
 )
@@ -177,7 +178,7 @@ async def test_only_nodes_with_the_gossip_key_join_the_cluster(
         stack.push_async_callback(two.close)
         await one.wait_ready(20)
         await two.wait_ready(20)
-        with pytest.raises(TimeoutError, match="has not formed yet"):
+        with pytest.raises(TimedOut, match="has not formed yet"):
             await plain.wait_ready(0)
 
 

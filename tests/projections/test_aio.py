@@ -8,6 +8,7 @@ import pytest
 
 from projections.read_models import counting_orders, orders_in
 from quorumlog import Closed, ForeignReadModel, ProjectionFailed, open_event_store_async
+from quorumlog.errors import TimedOut
 from quorumlog.eventstore import AppendedEvents, Event, NewEvent
 from quorumlog.eventstore.aio import AsyncEventStore
 from quorumlog.projections import AsyncProjectionRunner, ReadModel
@@ -31,7 +32,7 @@ async def test_a_task_sees_its_own_write_after_wait_for(
         for number in range(1, 5):
             await runner.wait_for(await place_order(async_store, "Ada"))
             assert orders_in(path) == {"Ada": number}
-        with pytest.raises(TimeoutError, match="does not contain position 9"):
+        with pytest.raises(TimedOut, match="does not contain position 9"):
             await runner.wait_for(9, timeout_s=0)
         waiting = asyncio.create_task(runner.wait_for(9))
         await asyncio.sleep(0)

@@ -10,6 +10,7 @@ import pytest
 
 from projections.read_models import counting_orders, orders_in, place_orders
 from quorumlog import Closed, ForeignReadModel, InvalidArgument, ProjectionLocked, open_event_store
+from quorumlog.errors import TimedOut
 from quorumlog.eventstore import Event, EventStore, NewEvent
 from quorumlog.projections import Projection, ProjectionRunner
 
@@ -35,7 +36,7 @@ def test_wait_for_takes_the_result_of_an_append_an_event_or_its_position(
 
 def test_wait_for_ends_at_its_time_limit(store: EventStore, path: Path) -> None:
     with ProjectionRunner(counting_orders(), store, path) as runner:
-        with pytest.raises(TimeoutError, match="does not contain position 0 after 0 s"):
+        with pytest.raises(TimedOut, match="does not contain position 0 after 0 s"):
             runner.wait_for(0, timeout_s=0)
         with pytest.raises(TimeoutError, match="the runner is live"):
             asyncio.run(runner.wait_for_async(0, timeout_s=0))

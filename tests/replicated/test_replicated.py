@@ -20,6 +20,7 @@ from quorumlog.errors import (
     LogLocked,
     NotLeader,
     Refused,
+    TimedOut,
     Unavailable,
 )
 from quorumlog.node.storage import DataDirectory
@@ -224,7 +225,7 @@ async def test_a_group_does_not_form_until_all_nodes_are_up(tmp_path: Path) -> N
     await nodes.start("a", "b")
     with pytest.raises(Unavailable, match="has not formed"):
         await nodes.running["a"].propose(b"x", timeout_s=0.5)
-    with pytest.raises(TimeoutError, match="has not formed"):
+    with pytest.raises(TimedOut, match="has not formed"):
         await nodes.running["a"].wait_ready(0)
     assert nodes.running["a"].voters == ()
     await nodes.stop()
