@@ -177,7 +177,7 @@ class ReplicaOwner:
             self._disk.make_directory(f"{self._path}/{self._name}")
         except OSError as error:
             # Not at the top of the file, because embedded logs import this module too, and start
-            # faster without structlog.
+            # faster without `logging`.
             from quorumlog.runtime.logger import get_logger
 
             get_logger(__name__).warning("replica_not_marked", path=self._path, error=str(error))

@@ -17,6 +17,7 @@ MOVED: Final = {
     "client.producer": "client.producing.producer",
     "client.consumer": "client.consuming.consumer",
     "client.multi_topic": "client.consuming.multi_topic",
+    "client.consumed": "client.consuming.consumed",
     "client.sync": "client.blocking.client",
     "client.sync_consumer": "client.blocking.consumer",
     "client.sync_producer": "client.blocking.producer",

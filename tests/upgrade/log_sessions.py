@@ -19,10 +19,10 @@ from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.options import Options
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.cleaning.compaction_plan import Compaction
+from quorumlog.log.cleaning.retention import Retention
 from quorumlog.log.config import LogConfig
 from quorumlog.log.inspection.repair import repair
 from quorumlog.log.key_ring import KeyRing
-from quorumlog.protocol.retention import Retention
 from sim.disk import SimDisk, SimulatedCrash
 
 DIRECTORY: Final = "data"

@@ -198,7 +198,7 @@ class ScrubThread:
     """
 
     def __init__(self, log: Log, disk: Disk, clock: Clock, stop: Stop, bytes_s: int) -> None:
-        # Not at the top: the scrubber imports structlog, which takes longer than opening a log.
+        # Not at the top: the scrubber imports `logging`, which takes longer than opening a log.
         from quorumlog.log.inspection.scrubber import Scrubber, log_finding
 
         self.findings: tuple[Finding, ...] = ()
@@ -219,7 +219,7 @@ class ScrubThread:
 
 def _log_error(event: str, error: Exception) -> None:
     """Log an error that no caller gets."""
-    # Not at the top: most logs have no such errors, and structlog takes long to import.
+    # Not at the top: most logs have no such errors, and `logging` takes long to import.
     from quorumlog.runtime.logger import get_logger
 
     get_logger("quorumlog.embedded").error(event, error=str(error), exc_info=error)
