@@ -130,7 +130,7 @@ cluster: setup ## The tests with real processes only
 
 .PHONY: chaos
 chaos: setup ## Kill, pause, cut off real nodes while records flow: SECONDS=60 for each kind
-	CHAOS_SECONDS=$(SECONDS) $(BIN)/python -m pytest -q tests/cluster/test_chaos.py tests/cluster/test_coordination_chaos.py tests/cluster/test_group_chaos.py --timeout 0
+	CHAOS_SECONDS=$(SECONDS) $(BIN)/python -m pytest -q tests/cluster/test_chaos.py tests/cluster/test_coordination_chaos.py tests/cluster/test_group_chaos.py tests/local/test_chaos.py --timeout 0
 
 .PHONY: sim
 sim: setup ## Simulate whole clusters: SEEDS=1000 START=0 JOBS=2 MINUTES=inf

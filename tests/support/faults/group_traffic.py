@@ -139,13 +139,13 @@ class GroupTraffic:
         async with AsyncClient(*self._servers) as client:
             self.ends = [await client.offset(INPUTS, each, "latest") for each in _PARTITIONS]
             for name, check in self.checks.items():
-                await _wait_until_delivered(client, name)
+                await wait_until_delivered(client, name)
                 positions, pending = await _progress(client, name)
                 if any(map(operator.gt, positions, self.ends)):
                     raise Contradiction(f"{name} has the positions {positions} of {self.ends}")
                 if isinstance(check, QueueCheck):
                     finished = places_before(positions) - pending
-                    check.restore(old.checks[name], finished, await _dead_letters(client, name))
+                    check.restore(old.checks[name], finished, await dead_letters(client, name))
                     continue
                 check.restore(old.checks[name], positions)
                 if name == COPIERS:
@@ -242,16 +242,16 @@ class GroupTraffic:
         for at_s, group, event, *fields in sorted(map(json.loads, lines), key=lambda each: each[0]):
             getattr(checks[group], event)(at_s, *fields)
         for name, check in checks.items():
-            await _wait_until_delivered(client, name)
+            await wait_until_delivered(client, name)
             if isinstance(check, QueueCheck):
-                check.check_end(self.ends, await _dead_letters(client, name))
+                check.check_end(self.ends, await dead_letters(client, name))
             else:
                 check.check_end(self.ends)
         await _check_copies(client, self.ends)
         return sum((check.counts for check in checks.values()), Counter())
 
 
-async def _wait_until_delivered(client: AsyncClient, group: str) -> None:
+async def wait_until_delivered(client: AsyncClient, group: str) -> None:
     """Wait until all outputs and dead letters have reached their topics."""
     table = client.table(table_of(group))
     async with asyncio.timeout(_SETTLE_S):
@@ -273,7 +273,7 @@ async def _progress(client: AsyncClient, group: str) -> tuple[list[int], set[Pla
     return positions, pending
 
 
-async def _dead_letters(client: AsyncClient, group: str) -> list[tuple[bytes, int]]:
+async def dead_letters(client: AsyncClient, group: str) -> list[tuple[bytes, int]]:
     return [(it.record.value, it.attempts) async for it in client.group(group).dead_letters(INPUTS)]
 
 
