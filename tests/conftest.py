@@ -18,6 +18,7 @@ import faulthandler
 import gc
 import os
 import signal
+import sys
 from collections.abc import Generator
 from typing import Any
 
@@ -60,6 +61,12 @@ def pytest_timeout_set_timer(item: pytest.Item, settings: Any) -> Generator[None
 def pytest_timeout_cancel_timer(item: pytest.Item) -> Generator[None, Any, Any]:
     faulthandler.cancel_dump_traceback_later()
     return (yield)
+
+
+def pytest_runtest_logfinish() -> None:
+    # Not imported here, because it loads a whole node.
+    if hooked_cluster := sys.modules.get("support.hooked_cluster"):
+        hooked_cluster.close_clusters()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

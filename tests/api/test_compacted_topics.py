@@ -18,7 +18,7 @@ from quorumlog.protocol._pb import plain_pb2, proglog_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import DEFAULT_TOPIC
 from support.brokers import Brokers
-from support.fake_log import compacted
+from support.compacted_batches import compacted
 from support.handler_calls import failure
 from support.requests import produce
 

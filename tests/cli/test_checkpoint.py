@@ -3,17 +3,16 @@
 import json
 
 from cli.runner import invoke
-from support.fake_cluster import FakeCluster
-from support.fake_log import filled
+from support.hooked_cluster import HookedCluster, filled
 
 
-def rows(cluster: FakeCluster, *arguments: str) -> list[list[str]]:
+def rows(cluster: HookedCluster, *arguments: str) -> list[list[str]]:
     outcome = invoke(cluster, "checkpoint", *arguments)
     assert (outcome.code, outcome.err) == (0, "")
     return [line.split() for line in outcome.out.splitlines()]
 
 
-def test_checkpoints_can_be_set_listed_and_deleted(cluster: FakeCluster) -> None:
+def test_checkpoints_can_be_set_listed_and_deleted(cluster: HookedCluster) -> None:
     partitions = cluster.add_topic("t", 2)
     filled(partitions[0])
     filled(partitions[1], batches=2)
@@ -46,7 +45,7 @@ def test_checkpoints_can_be_set_listed_and_deleted(cluster: FakeCluster) -> None
 
 
 def test_checkpoint_list_reports_records_deleted_before_processing(
-    cluster: FakeCluster,
+    cluster: HookedCluster,
 ) -> None:
     filled(cluster.add_topic("t", 2)[0])
     assert invoke(cluster, "checkpoint", "set", "t", "c", "--to", "5", "--partition", "0").code == 0
@@ -59,7 +58,7 @@ def test_checkpoint_list_reports_records_deleted_before_processing(
     ]
 
 
-def test_a_checkpoint_beyond_the_end_is_refused(cluster: FakeCluster) -> None:
+def test_a_checkpoint_beyond_the_end_is_refused(cluster: HookedCluster) -> None:
     cluster.add_topic("t")
     outcome = invoke(cluster, "checkpoint", "set", "t", "c", "--to", "5")
     assert (outcome.code, outcome.out) == (1, "")

@@ -6,25 +6,29 @@ from typing import Any
 
 import pytest
 
-from cli.runner import invoke
+from cli.runner import change_status, invoke
 from quorumlog.errors import UnsafeChange
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from support.fake_cluster import FakeCluster
+from support.hooked_cluster import HookedCluster
 
 
-def test_remove_moves_replicas_to_the_replacement(cluster: FakeCluster) -> None:
+def test_remove_moves_replicas_to_the_replacement() -> None:
+    cluster = HookedCluster(4)
+    cluster.add_topic("t", 2, on=cluster.addresses[:3])
+    requests = cluster.record("RemoveNode")
     outcome = invoke(cluster, "cluster", "remove", "node3", "--replace", "node4")
     assert outcome.out == (
         "node3 is being removed, 2 partitions to move; `quorumlog cluster status` shows the "
         "progress\n"
     )
-    assert cluster.changes == [pb.RemoveNodeRequest(node="node3", replacement="node4")]
+    assert requests == [pb.RemoveNodeRequest(node="node3", replacement="node4")]
+    cluster.respond("RemoveNode", pb.RemoveNodeResponse(moving=2))
     reported = invoke(cluster, "cluster", "remove", "node3", "--json")
     assert json.loads(reported.out) == {"node": "node3", "replacement": None, "moving": 2}
 
 
-def test_an_unsafe_change_is_one_line_that_says_what_to_do(cluster: FakeCluster) -> None:
-    cluster.unary_script.append(("RemoveNode", UnsafeChange("t/0 would be lost: start it"), False))
+def test_an_unsafe_change_is_one_line_that_says_what_to_do(cluster: HookedCluster) -> None:
+    cluster.fail("RemoveNode", UnsafeChange("t/0 would be lost: start it"))
     outcome = invoke(cluster, "cluster", "remove", "node3", "--json")
     assert outcome.code == 1
     (line,) = outcome.error_lines
@@ -35,7 +39,8 @@ def test_an_unsafe_change_is_one_line_that_says_what_to_do(cluster: FakeCluster)
     }
 
 
-def test_wait_reports_completion_or_a_timeout(cluster: FakeCluster) -> None:
+def test_wait_reports_completion_or_a_timeout(cluster: HookedCluster) -> None:
+    cluster.intercept("RemoveNode", before=lambda *_: pb.RemoveNodeResponse(moving=2))
     late = invoke(cluster, "cluster", "remove", "node3", "--wait", "0.1")
     assert (late.code, len(late.error_lines)) == (1, 1)
     assert "the change continues" in late.error_lines[0]
@@ -45,7 +50,9 @@ def test_wait_reports_completion_or_a_timeout(cluster: FakeCluster) -> None:
     assert drained.code == 0
 
 
-def test_drain_can_be_undone(cluster: FakeCluster) -> None:
+def test_drain_can_be_undone(cluster: HookedCluster) -> None:
+    cluster.add_topic("t", 2, on=cluster.addresses[:2])
+    requests = cluster.record("DrainNode")
     drained = invoke(cluster, "cluster", "drain", "node1", "--replicas")
     assert drained.out == (
         "node1 is transferring its leaderships to other nodes; 2 partitions to move; "
@@ -53,31 +60,33 @@ def test_drain_can_be_undone(cluster: FakeCluster) -> None:
     )
     undone = invoke(cluster, "cluster", "drain", "node1", "--undo")
     assert undone.out == "node1 can lead partitions and receive replicas again\n"
-    assert cluster.changes == [
+    assert requests == [
         pb.DrainNodeRequest(node="node1", replicas=True),
         pb.DrainNodeRequest(node="node1", undo=True),
     ]
     assert invoke(cluster, "cluster", "drain", "node1", "--undo", "--replicas").code == 2
 
 
-def test_add_makes_a_node_a_voter(cluster: FakeCluster) -> None:
+def test_add_makes_a_node_a_voter(cluster: HookedCluster) -> None:
     outcome = invoke(cluster, "cluster", "add", "node3", "--wait", "5")
     assert outcome.out == "node3 votes on the cluster's metadata, with 3 voters in all\n"
 
 
-def test_move_assigns_replicas(cluster: FakeCluster) -> None:
+def test_move_assigns_replicas(cluster: HookedCluster) -> None:
+    requests = cluster.record("AssignReplicas")
     cluster.add_topic("t", 2)
     outcome = invoke(cluster, "cluster", "move", "t", "1", "--to", "node1, node2")
     assert outcome.out == "partition 1 of t moves to node1, node2\n"
-    assert cluster.changes == [
+    assert requests == [
         pb.AssignReplicasRequest(topic="t", partition=1, replicas=["node1", "node2"])
     ]
+    cluster.intercept("AssignReplicas", after=lambda *_: cluster.pass_time(10))
     done = invoke(cluster, "cluster", "move", "t", "1", "--to", "node1", "--wait", "5")
     assert done.out == "partition 1 of t is on node1\n"
 
 
-def test_members_shows_differences_between_gossip_and_metadata(cluster: FakeCluster) -> None:
-    cluster.kill("n2:7400")
+def test_members_shows_differences_between_gossip_and_metadata(cluster: HookedCluster) -> None:
+    cluster.kill("node2:7400")
     lines = invoke(cluster, "cluster", "members").out.splitlines()
     assert "DIFFERENCE" in lines[0]
     assert "registered, but not found by gossip" in lines[2]
@@ -128,9 +137,9 @@ def test_members_shows_differences_between_gossip_and_metadata(cluster: FakeClus
     ],
 )
 def test_members_compares_gossip_with_recorded_liveness(
-    cluster: FakeCluster, node: dict[str, Any], difference: str | None
+    cluster: HookedCluster, node: dict[str, Any], difference: str | None
 ) -> None:
-    cluster.known["node2"] = node
+    change_status(cluster, "node2", **node)
     members = json.loads(invoke(cluster, "cluster", "members", "--json").out)
     assert members[1]["difference"] == difference
 
@@ -142,13 +151,13 @@ OTHERS = [
         name="odd", gossip="[::7]:7946", state="left", node_id="7", cluster_id="x", address="n7:1"
     ),
     pb.GossipMember(
-        name="was", gossip="10.0.0.1:7946", state="left", node_id="node1", cluster_id="fake"
+        name="was", gossip="10.0.0.1:7946", state="left", node_id="node1", cluster_id="cluster-1"
     ),
 ]
 
 
-def test_members_shows_other_gossip_members(cluster: FakeCluster) -> None:
-    cluster.others = OTHERS
+def test_members_shows_other_gossip_members(cluster: HookedCluster) -> None:
+    change_status(cluster, others=OTHERS)
     lines = [line.split() for line in invoke(cluster, "cluster", "members").out.splitlines()]
     assert [line[:2] for line in lines[4:]] == [
         ["agent", "alive"],
@@ -189,28 +198,29 @@ def test_members_shows_other_gossip_members(cluster: FakeCluster) -> None:
     ],
 )
 def test_members_shows_an_id_with_the_name_of_another_node(
-    cluster: FakeCluster, state: str, other: dict[str, Any], difference: str | None
+    cluster: HookedCluster, state: str, other: dict[str, Any], difference: str | None
 ) -> None:
-    cluster.known["node2"] = {"presence": "failed" if state != "alive" else "present"}
-    cluster.known["node2"]["state"] = state
-    cluster.others = [pb.GossipMember(**{"name": "node2", **other})]
+    change_status(
+        cluster, "node2", presence="failed" if state != "alive" else "present", state=state
+    )
+    change_status(cluster, others=[pb.GossipMember(**{"name": "node2", **other})])
     members = json.loads(invoke(cluster, "cluster", "members", "--json").out)
     assert members[1]["difference"] == difference
 
 
 def test_members_distinguishes_an_emptied_machine_from_the_earlier_node(
-    cluster: FakeCluster,
+    cluster: HookedCluster,
 ) -> None:
     """The new node is registered as well, with the name of the old one."""
-    cluster.known["node2"] = {"presence": "failed", "state": "unknown"}
-    cluster.known["node3"] = {"name": "node2"}
+    change_status(cluster, "node2", presence="failed", state="unknown")
+    change_status(cluster, "node3", name="node2")
     members = json.loads(invoke(cluster, "cluster", "members", "--json").out)
     assert members[1]["difference"] == "gossip reports node3 under its name"
     assert members[2]["difference"] is None
 
 
-def test_status_shows_when_a_node_was_last_seen(cluster: FakeCluster) -> None:
-    cluster.known["node2"] = {"presence": "left", "absent_since_ms": 1_700_000_000_000}
+def test_status_shows_when_a_node_was_last_seen(cluster: HookedCluster) -> None:
+    change_status(cluster, "node2", presence="left", absent_since_ms=1_700_000_000_000)
     assert "active, left" in invoke(cluster, "cluster", "members").out
     last = invoke(cluster, "cluster", "status").out.splitlines()[-2]
     reported = datetime.fromisoformat(last.removeprefix("node2 has left, and was last seen "))
@@ -218,9 +228,9 @@ def test_status_shows_when_a_node_was_last_seen(cluster: FakeCluster) -> None:
 
 
 @pytest.mark.parametrize("command", ["status", "members"])
-def test_racks_are_shown_if_a_node_has_one(cluster: FakeCluster, command: str) -> None:
+def test_racks_are_shown_if_a_node_has_one(cluster: HookedCluster, command: str) -> None:
     assert "RACK" not in invoke(cluster, "cluster", command).out
-    cluster.racks["node2"] = "eu-1b"
+    cluster.brokers.tags["node2"]["rack"] = "eu-1b"
     table = invoke(cluster, "cluster", command).out.removesuffix("no problems\n")
     header, *rows = table.splitlines()[-4:]
     start = header.index("RACK")
@@ -231,26 +241,26 @@ def test_racks_are_shown_if_a_node_has_one(cluster: FakeCluster, command: str) -
 
 
 def test_drain_lists_partitions_with_one_replica_and_does_not_wait_for_them(
-    cluster: FakeCluster,
+    cluster: HookedCluster,
 ) -> None:
-    for partition in cluster.add_topic("t", 2):
-        partition.replicas = ["n1:7400"]
+    cluster.add_topic("t", 2, on=["node1:7400"])
     outcome = invoke(cluster, "cluster", "drain", "node1", "--wait", "5")
     assert outcome.out.splitlines()[1] == (
         "2 partitions cannot be served without it, because it has the only replica: t/0, t/1"
     )
 
 
-def test_settings_shows_and_changes_the_settings_of_the_cluster(cluster: FakeCluster) -> None:
+def test_settings_shows_and_changes_the_settings_of_the_cluster(cluster: HookedCluster) -> None:
     def shown(*arguments: str) -> dict[str, str]:
         lines = invoke(cluster, "cluster", "settings", *arguments).out.splitlines()
         return {name: value.strip() for name, _, value in (line.partition(" ") for line in lines)}
 
+    requests = cluster.record("AlterCluster")
     assert shown() == {
         "replace_failed_after_s": "0 (never)",
         "metadata_voters": "0 (the cluster chooses)",
     }
-    assert cluster.changes == []
+    assert requests == []
     assert shown("--replace-failed-after-s", "600")["replace_failed_after_s"] == "600"
     assert shown("--metadata-voters", "5")["metadata_voters"] == "5"
     assert json.loads(invoke(cluster, "cluster", "settings", "--json").out) == {
@@ -294,9 +304,9 @@ def test_settings_shows_and_changes_the_settings_of_the_cluster(cluster: FakeClu
     ],
 )
 def test_status_shows_the_replacement_of_a_failed_node(
-    cluster: FakeCluster, found: pb.Replacement, line: str
+    cluster: HookedCluster, found: pb.Replacement, line: str
 ) -> None:
-    cluster.replacements["node3"] = found
+    change_status(cluster, "node3", replacement=found)
     assert invoke(cluster, "cluster", "status").out.splitlines()[-2] == line
     status = json.loads(invoke(cluster, "cluster", "status", "--json").out)
     reported = {node["id"]: node["replacement"] for node in status["nodes"]}

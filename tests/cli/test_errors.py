@@ -11,7 +11,7 @@ import pytest
 
 from cli.runner import invoke
 from quorumlog.cli import topic as topic_module
-from support.fake_cluster import FakeCluster
+from support.hooked_cluster import HookedCluster
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,7 @@ from support.fake_cluster import FakeCluster
             "No such option '--frobnicate': see `quorumlog --help`",
         ),
         (
-            ["--server", "n1:7400", "topic", "list"],
+            ["--server", "node1:7400", "topic", "list"],
             "--server must follow the command, as in `quorumlog COMMAND --server ...`",
         ),
         (
@@ -53,7 +53,7 @@ from support.fake_cluster import FakeCluster
     ],
 )
 def test_wrong_usage_is_one_line_and_exit_code_2(
-    cluster: FakeCluster, arguments: list[str], text: str
+    cluster: HookedCluster, arguments: list[str], text: str
 ) -> None:
     outcome = invoke(cluster, *arguments)
     assert outcome.code == 2
@@ -72,7 +72,7 @@ def test_wrong_usage_is_one_line_and_exit_code_2(
     ],
 )
 def test_a_group_without_a_subcommand_prints_its_help(
-    cluster: FakeCluster, arguments: list[str], commands: list[str]
+    cluster: HookedCluster, arguments: list[str], commands: list[str]
 ) -> None:
     outcome = invoke(cluster, *arguments)
     assert (outcome.code, outcome.out) == (2, "")
@@ -85,7 +85,7 @@ def test_a_group_without_a_subcommand_prints_its_help(
     ("arguments", "text"),
     [
         (["topic", "describe", "nosuch"], "create it with `quorumlog topic create nosuch`"),
-        (["topic", "create", "a/b"], "is no name for a topic"),
+        (["topic", "create", "a/b"], "is not a valid topic name"),
         (["produce", "nosuch"], "topic 'nosuch' does not exist"),
         (
             ["produce", "t", "--partition", "9"],
@@ -97,7 +97,7 @@ def test_a_group_without_a_subcommand_prints_its_help(
     ],
 )
 def test_failures_are_one_line_and_exit_code_1(
-    cluster: FakeCluster, arguments: list[str], text: str
+    cluster: HookedCluster, arguments: list[str], text: str
 ) -> None:
     cluster.add_topic("t")
     outcome = invoke(cluster, *arguments, stdin=b"line\n")
@@ -110,12 +110,12 @@ def test_failures_are_one_line_and_exit_code_1(
 def test_an_unreachable_server_is_an_error_that_says_what_to_do() -> None:
     outcome = invoke(None, "topic", "list", "--timeout", "0.1")
     assert outcome.code == 1
-    assert "no quorumlog node answers at n1:7400" in outcome.err
+    assert "no quorumlog node answers at node1:7400" in outcome.err
     assert "quorumlog serve" in outcome.err
     assert len(outcome.error_lines) == 1
 
 
-def test_errors_with_json_have_the_reason(cluster: FakeCluster) -> None:
+def test_errors_with_json_have_the_reason(cluster: HookedCluster) -> None:
     outcome = invoke(cluster, "topic", "describe", "nosuch", "--json")
     error = json.loads(outcome.err)
     assert (error["error"], error["details"]) == ("UNKNOWN_TOPIC", {"topic": "nosuch"})
@@ -123,7 +123,7 @@ def test_errors_with_json_have_the_reason(cluster: FakeCluster) -> None:
     assert usage["error"] == "USAGE"
 
 
-def test_a_bug_is_one_line(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_bug_is_one_line(cluster: HookedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> None:
         raise ZeroDivisionError("oops")
 
@@ -136,11 +136,11 @@ def test_a_bug_is_one_line(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
     ]
 
 
-def test_the_server_flag_takes_precedence_over_the_environment(cluster: FakeCluster) -> None:
-    cluster.kill("n1:7400")
-    outcome = invoke(cluster, "topic", "list", "--server", "n2:7400", "--server", "n3:7400")
+def test_the_server_flag_takes_precedence_over_the_environment(cluster: HookedCluster) -> None:
+    cluster.kill("node1:7400")
+    outcome = invoke(cluster, "topic", "list", "--server", "node2:7400", "--server", "node3:7400")
     assert outcome.code == 0
-    assert {address for address, _ in cluster.calls} <= {"n2:7400", "n3:7400"}
+    assert {address for address, _ in cluster.calls} <= {"node2:7400", "node3:7400"}
 
 
 def run_python(*arguments: str, **options: Any) -> "subprocess.CompletedProcess[str]":
@@ -200,12 +200,12 @@ def test_help_does_not_import_grpc_or_the_node() -> None:
 
 def test_a_closed_pipe_ends_a_command_without_error() -> None:
     script = (
-        "import os, sys; from support.fake_cluster import FakeCluster; "
+        "import os, sys; from support.hooked_cluster import HookedCluster; "
         "from quorumlog.cli.connect import CliContext; from quorumlog.cli.main import run; "
-        "from support.fake_log import filled; cluster = FakeCluster(); cluster.delay_s = 0; "
+        "from support.hooked_cluster import filled; cluster = HookedCluster(); "
         "filled(cluster.add_topic('t')[0], 100, 100); "
         "reader, writer = os.pipe(); os.close(reader); os.dup2(writer, 1); "
-        "sys.exit(run(['consume', 't', '--server', 'n1:7400'], CliContext(connector=cluster)))"
+        "sys.exit(run(['consume', 't', '--server', 'node1:7400'], CliContext(connector=cluster)))"
     )
     outcome = run_python("-c", script)
     assert (outcome.returncode, outcome.stderr) == (0, "")

@@ -1,11 +1,9 @@
 """``quorumlog produce`` and ``quorumlog consume``."""
 
-import asyncio
 import json
 import signal
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -16,31 +14,28 @@ from quorumlog.errors import InvalidBatch
 from quorumlog.log.batch import CODEC_ZSTD
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
-from support.fake_cluster import FakeCluster
-from support.fake_log import fill, filled
+from support.hooked_cluster import HookedCluster, fill, filled
 
 
 def lines(start: int, end: int) -> bytes:
     return b"".join(f"{number}\n".encode() for number in range(start, end))
 
 
-def produce(cluster: FakeCluster, stdin: bytes, *options: str) -> Outcome:
+def produce(cluster: HookedCluster, stdin: bytes, *options: str) -> Outcome:
     return invoke(cluster, "produce", "t", *options, stdin=stdin)
 
 
-def on_request(cluster: FakeCluster, number: int, action: Callable[[], None]) -> None:
+def on_request(cluster: HookedCluster, number: int, action: Callable[[], None]) -> None:
     """Call ``action`` when the produce request with this number, from 1, arrives."""
-    serve = cluster._produce
 
-    def counting(address: str, request: pb.ProduceRequest) -> pb.ProduceResponse:
-        if len(cluster.produced) + 1 == number:
+    def counting(address: str, request: pb.ProduceRequest) -> None:
+        if 0 < number - len(cluster.produced) <= 1 + len(request.more):
             action()
-        return serve(address, request)
 
-    cluster._produce = counting
+    cluster.intercept("ProduceStream", before=counting)
 
 
-def test_every_line_is_a_record_without_its_newline(cluster: FakeCluster) -> None:
+def test_every_line_is_a_record_without_its_newline(cluster: HookedCluster) -> None:
     partition = cluster.add_topic("t")[0]
     outcome = produce(cluster, b"a\n\nb\r\n\xff\nlast")
     assert (outcome.code, outcome.err) == (0, "")
@@ -48,13 +43,13 @@ def test_every_line_is_a_record_without_its_newline(cluster: FakeCluster) -> Non
     assert outcome.out == "5 records acknowledged in topic t\npartition 0: last offset 4\n"
 
 
-def test_empty_input_is_no_error(cluster: FakeCluster) -> None:
+def test_empty_input_is_no_error(cluster: HookedCluster) -> None:
     cluster.add_topic("t")
     outcome = produce(cluster, b"")
     assert (outcome.code, outcome.out) == (0, "0 records acknowledged in topic t\n")
 
 
-def test_produce_reads_a_file_and_prints_json(cluster: FakeCluster, tmp_path: Path) -> None:
+def test_produce_reads_a_file_and_prints_json(cluster: HookedCluster, tmp_path: Path) -> None:
     partition = cluster.add_topic("t", 2)[1]
     file = tmp_path / "lines"
     file.write_bytes(lines(0, 100_000))
@@ -68,7 +63,7 @@ def test_produce_reads_a_file_and_prints_json(cluster: FakeCluster, tmp_path: Pa
     assert partition.values() == lines(0, 100_000).split()
 
 
-def test_lines_are_split_at_the_first_key_separator(cluster: FakeCluster) -> None:
+def test_lines_are_split_at_the_first_key_separator(cluster: HookedCluster) -> None:
     cluster.add_topic("t", 3)
     produce(cluster, b"k:v:w\n:empty\nk:again\n", "--key-sep", ":")
     stored = {
@@ -80,7 +75,7 @@ def test_lines_are_split_at_the_first_key_separator(cluster: FakeCluster) -> Non
     assert stored[(b"k", b"v:w")] == stored[(b"k", b"again")]
 
 
-def test_lines_can_be_compressed(cluster: FakeCluster) -> None:
+def test_lines_can_be_compressed(cluster: HookedCluster) -> None:
     partition = cluster.add_topic("t")[0]
     outcome = produce(cluster, lines(0, 1000), "--compression", "zstd")
     assert (outcome.code, outcome.err) == (0, "")
@@ -91,7 +86,7 @@ def test_lines_can_be_compressed(cluster: FakeCluster) -> None:
 
 
 def test_a_line_without_separator_is_an_error_with_the_acknowledged_lines(
-    cluster: FakeCluster,
+    cluster: HookedCluster,
 ) -> None:
     cluster.add_topic("t")
     outcome = produce(cluster, b"a:1\nb\n", "--key-sep", ":")
@@ -106,7 +101,7 @@ def test_a_line_without_separator_is_an_error_with_the_acknowledged_lines(
     [((1 << 20) + 1, "has 1048577 bytes", 1 << 20), (5 << 20, "has more than 3", 3 << 20)],
 )
 def test_a_line_over_the_limit_is_an_error_with_its_number(
-    cluster: FakeCluster, size_bytes: int, expected: str, limit_bytes: int
+    cluster: HookedCluster, size_bytes: int, expected: str, limit_bytes: int
 ) -> None:
     partition = cluster.add_topic("t")[0]
     outcome = produce(cluster, b"a\nb\n" + b"x" * size_bytes + b"\nc\n")
@@ -117,7 +112,7 @@ def test_a_line_over_the_limit_is_an_error_with_its_number(
     assert set(partition.values()) <= {b"a", b"b"}
 
 
-def test_a_failure_reports_exactly_which_lines_are_acknowledged(cluster: FakeCluster) -> None:
+def test_a_failure_reports_exactly_which_lines_are_acknowledged(cluster: HookedCluster) -> None:
     partition = cluster.add_topic("t")[0]
     on_request(cluster, 3, lambda: cluster.produce_script.append(InvalidBatch("refused")))
     outcome = produce(cluster, lines(100_000, 400_000))
@@ -128,7 +123,7 @@ def test_a_failure_reports_exactly_which_lines_are_acknowledged(cluster: FakeClu
     assert stored[:acknowledged] == lines(100_000, 100_000 + acknowledged).split()
 
 
-def test_the_timeout_applies_to_every_line_and_to_reading(cluster: FakeCluster) -> None:
+def test_the_timeout_applies_to_every_line_and_to_reading(cluster: HookedCluster) -> None:
     partition = cluster.add_topic("t")[0]
     cluster.elect(partition, None)
     for outcome in (
@@ -140,7 +135,7 @@ def test_the_timeout_applies_to_every_line_and_to_reading(cluster: FakeCluster) 
     assert "not acknowledged within 0.1 s" in produce(cluster, b"v", "--timeout", "0.1").err
 
 
-def test_acknowledged_lines_after_a_gap_are_counted_separately(cluster: FakeCluster) -> None:
+def test_acknowledged_lines_after_a_gap_are_counted_separately(cluster: HookedCluster) -> None:
     partitions = cluster.add_topic("t", 2)
     cluster.produce_script.append(InvalidBatch("refused"))
     keyed = b"".join(f"{number % 7}:{number}\n".encode() for number in range(1000))
@@ -156,7 +151,7 @@ def test_acknowledged_lines_after_a_gap_are_counted_separately(cluster: FakeClus
 
 
 def test_ctrl_c_reports_the_acknowledged_lines_and_exits_130(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: HookedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(produce_module, "LAST_ANSWERS_S", 0.01)
     partition = cluster.add_topic("t")[0]
@@ -176,12 +171,12 @@ def test_ctrl_c_reports_the_acknowledged_lines_and_exits_130(
     assert "more were queued, some may be stored" in outcome.err
 
 
-def test_a_leader_change_neither_loses_nor_duplicates_lines(cluster: FakeCluster) -> None:
+def test_a_leader_change_neither_loses_nor_duplicates_lines(cluster: HookedCluster) -> None:
     partition = cluster.add_topic("t")[0]
 
     def change() -> None:
-        cluster.elect(partition, "n3:7400")
-        cluster.break_streams("n1:7400")
+        cluster.elect(partition, "node3:7400")
+        cluster.break_streams("node1:7400")
 
     on_request(cluster, 2, change)
     outcome = produce(cluster, lines(100_000, 300_000))
@@ -189,7 +184,7 @@ def test_a_leader_change_neither_loses_nor_duplicates_lines(cluster: FakeCluster
     assert partition.values() == lines(100_000, 300_000).split()
 
 
-def test_consume_prints_values_until_the_end_of_the_log(cluster: FakeCluster) -> None:
+def test_consume_prints_values_until_the_end_of_the_log(cluster: HookedCluster) -> None:
     filled(cluster.add_topic("t")[0])
     outcome = invoke(cluster, "consume", "t")
     assert (outcome.code, outcome.err) == (0, "")
@@ -209,7 +204,7 @@ def test_consume_prints_values_until_the_end_of_the_log(cluster: FakeCluster) ->
     ],
 )
 def test_consume_reads_the_requested_range(
-    cluster: FakeCluster, options: list[str], start: int, end: int
+    cluster: HookedCluster, options: list[str], start: int, end: int
 ) -> None:
     filled(cluster.add_topic("t", 2)[0])
     outcome = invoke(cluster, "consume", "t", *options)
@@ -220,28 +215,21 @@ def test_consume_reads_the_requested_range(
     assert outcome.out.encode() == lines(start, end)
 
 
-def test_count_waits_for_the_given_number_of_records(cluster: FakeCluster) -> None:
+def test_count_waits_for_the_given_number_of_records(cluster: HookedCluster) -> None:
     partition = cluster.add_topic("t")[0]
     fill(partition, [b"1", b"2"])
-    serve = cluster.fetched
-
-    def fill_at_the_end(*arguments: object) -> pb.FetchResponse:
-        response = serve(*arguments)
-        if partition.end_offset < 6:
-            fill(partition, [b"3", b"4"])
-        return response
-
-    cluster.fetched = fill_at_the_end
+    cluster.intercept("Consume", after=lambda *_: fill(partition, [b"3", b"4"]), times=1)
+    cluster.intercept("Tail", after=lambda *_: fill(partition, [b"3", b"4"]), times=1)
     outcome = invoke(cluster, "consume", "t", "--count", "5")
     assert outcome.out == "1\n2\n3\n4\n3\n"
 
 
-def test_raw_output_has_only_the_bytes_of_the_values(cluster: FakeCluster) -> None:
+def test_raw_output_has_only_the_bytes_of_the_values(cluster: HookedCluster) -> None:
     fill(cluster.add_topic("t")[0], [b"a", b"", b"bc"])
     assert invoke(cluster, "consume", "t", "--output", "raw").out == "abc"
 
 
-def test_json_output_has_all_fields_of_a_record(cluster: FakeCluster) -> None:
+def test_json_output_has_all_fields_of_a_record(cluster: HookedCluster) -> None:
     partition = cluster.add_topic("t")[0]
     fill(
         partition,
@@ -275,40 +263,27 @@ def test_json_output_has_all_fields_of_a_record(cluster: FakeCluster) -> None:
         ]
 
 
-def test_ctrl_c_ends_a_following_consume_with_130(cluster: FakeCluster) -> None:
+def test_ctrl_c_ends_a_following_consume_with_130(cluster: HookedCluster) -> None:
     filled(cluster.add_topic("t")[0])
-    serve = cluster.fetched
-
-    def interrupt(partition: object, offset: int, size: int) -> pb.FetchResponse:
-        signal.raise_signal(signal.SIGINT)
-        return serve(partition, offset, size)
-
-    cluster.fetched = interrupt
+    cluster.intercept("Consume", after=lambda *_: signal.raise_signal(signal.SIGINT), times=1)
     outcome = invoke(cluster, "consume", "t", "--follow")
     assert outcome.code == 130
     assert outcome.err == "quorumlog: interrupted\n"
 
 
 def test_a_following_consume_ends_with_an_error_if_the_topic_is_recreated(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: HookedCluster,
 ) -> None:
     cluster.add_topic("t")
     invoke(cluster, "produce", "t", stdin=b"old\n")
-    fetched = cluster.fetched
-
-    def recreate_then_respond(*arguments: Any) -> pb.FetchResponse:
-        monkeypatch.setattr(cluster, "fetched", fetched)
-        asyncio.get_running_loop().call_later(0.1, cluster.recreate, "t")
-        return fetched(*arguments)
-
-    monkeypatch.setattr(cluster, "fetched", recreate_then_respond)
+    cluster.intercept("Consume", after=lambda *_: cluster.recreate("t"), times=1)
     outcome = invoke(cluster, "consume", "t", "--follow")
     assert (outcome.code, outcome.out) == (1, "old\n")
     assert "topic 't' was deleted and created again" in outcome.err
     assert len(outcome.error_lines) == 1
 
 
-def test_consume_stops_at_until(cluster: FakeCluster) -> None:
+def test_consume_stops_at_until(cluster: HookedCluster) -> None:
     filled(cluster.add_topic("t")[0])
     for until, count in (("0", 0), ("42", 42), ("latest", 100), ("200", 100)):
         outcome = invoke(cluster, "consume", "t", "--until", until)
@@ -317,7 +292,7 @@ def test_consume_stops_at_until(cluster: FakeCluster) -> None:
     assert outcome.out == "5\n6\n7\n"
 
 
-def test_consume_counts_only_the_records_that_compaction_has_left(cluster: FakeCluster) -> None:
+def test_consume_counts_only_the_records_that_compaction_has_left(cluster: HookedCluster) -> None:
     partition = cluster.add_topic("t")[0]
     filled(partition)
     partition.compact(set(range(100)) - {3, 41, 42, 77})
@@ -326,7 +301,7 @@ def test_consume_counts_only_the_records_that_compaction_has_left(cluster: FakeC
     assert invoke(cluster, "consume", "t", "--until", "35", "--count", "2").out == "3\n"
 
 
-def test_produce_with_a_stale_fencing_token_appends_nothing(cluster: FakeCluster) -> None:
+def test_produce_with_a_stale_fencing_token_appends_nothing(cluster: HookedCluster) -> None:
     partition = cluster.add_topic("t")[0]
     assert produce(cluster, b"a\n", "--fencing-token", "2").code == 0
     outcome = produce(cluster, b"b\n", "--fencing-token", "1")
@@ -336,7 +311,7 @@ def test_produce_with_a_stale_fencing_token_appends_nothing(cluster: FakeCluster
 
 
 def test_consume_commits_the_printed_records_unless_its_token_is_stale(
-    cluster: FakeCluster,
+    cluster: HookedCluster,
 ) -> None:
     partition = cluster.add_topic("t")[0]
     filled(partition, batches=2)
@@ -346,23 +321,21 @@ def test_consume_commits_the_printed_records_unless_its_token_is_stale(
     assert stale.code == 1
     assert "fencing token 1 is stale" in stale.err
     assert invoke(cluster, *consume, "2").out == lines(13, 20).decode()
-    assert partition.client_state.checkpoints == {"c": 20}
+    assert partition.machine.client_state.checkpoints == {"c": 20}
     assert invoke(cluster, "consume", "t", "--fencing-token", "2").code == 2
 
 
 def test_consume_commits_while_it_waits_for_records(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: HookedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(consume_module, "_COMMIT_INTERVAL_S", 0.01)
     partition = cluster.add_topic("t")[0]
     fill(partition, [b"a"])
-    commit = cluster._SetCheckpoint
 
-    def append_after_commit(address: str, request: pb.SetCheckpointRequest) -> Any:
+    def append_after_commit(address: str, request: pb.SetCheckpointRequest) -> None:
         if request.offset == 1:
             fill(partition, [b"b"])
-        return commit(address, request)
 
-    cluster._SetCheckpoint = append_after_commit
+    cluster.intercept("SetCheckpoint", before=append_after_commit)
     assert invoke(cluster, "consume", "t", "--checkpoint", "c", "--count", "2").out == "a\nb\n"
-    assert partition.client_state.checkpoints == {"c": 2}
+    assert partition.machine.client_state.checkpoints == {"c": 2}

@@ -18,11 +18,11 @@ from quorumlog.cli.dev import DevCluster
 from quorumlog.errors import Unavailable
 from quorumlog.node import main as node_main
 from quorumlog.node.config import NodeConfig
-from support.fake_cluster import FakeCluster
+from support.hooked_cluster import HookedCluster
 
 
 def test_serve_passes_its_flags_to_the_node_and_returns_its_exit_code(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: HookedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     served: list[NodeConfig] = []
 
@@ -74,7 +74,7 @@ def test_dev_starts_every_node_with_the_others_as_seeds(monkeypatch: pytest.Monk
     ("kind", "above"), [(socket.SOCK_STREAM, 0), (socket.SOCK_DGRAM, dev_module.GOSSIP_PORT_ABOVE)]
 )
 def test_dev_reports_a_port_that_is_in_use(
-    cluster: FakeCluster, kind: socket.SocketKind, above: int
+    cluster: HookedCluster, kind: socket.SocketKind, above: int
 ) -> None:
     with socket.socket(socket.AF_INET, kind) as taken:
         taken.bind(("127.0.0.1", 0))

@@ -7,28 +7,31 @@ from typing import Any
 
 import pytest
 
-from cli.runner import invoke
+from cli.runner import change_status, invoke
+from quorumlog.broker.metadata.levels import NEWEST
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.protocol.releases import level_text
 from quorumlog.protocol.topic_config import TopicConfig
-from support.fake_cluster import FakeCluster
+from quorumlog.types import METADATA_GROUP
+from support.hooked_cluster import HookedCluster
 
 
-def json_of(cluster: FakeCluster, *arguments: str) -> Any:
+def json_of(cluster: HookedCluster, *arguments: str) -> Any:
     outcome = invoke(cluster, *arguments, "--json")
     assert (outcome.code, outcome.err) == (0, "")
     assert outcome.out.count("\n") == 1
     return json.loads(outcome.out)
 
 
-def test_create_prints_the_topic(cluster: FakeCluster) -> None:
+def test_create_prints_the_topic(cluster: HookedCluster) -> None:
     outcome = invoke(cluster, "topic", "create", "t", "--partitions", "3", "--fsync", "interval")
     assert outcome.code == 0
     assert outcome.out == "topic t: 3 partitions, 3 replicas, fsync interval\n"
     assert len(cluster.topics["t"]) == 3
 
 
-def test_create_of_an_existing_topic_fails_without_if_not_exists(cluster: FakeCluster) -> None:
+def test_create_of_an_existing_topic_fails_without_if_not_exists(cluster: HookedCluster) -> None:
     cluster.add_topic("t", 2)
     outcome = invoke(cluster, "topic", "create", "t")
     assert outcome.code == 1
@@ -36,7 +39,7 @@ def test_create_of_an_existing_topic_fails_without_if_not_exists(cluster: FakeCl
     assert len(json_of(cluster, "topic", "create", "t", "--if-not-exists")["partitions"]) == 2
 
 
-def test_list_prints_a_table_or_json(cluster: FakeCluster) -> None:
+def test_list_prints_a_table_or_json(cluster: HookedCluster) -> None:
     cluster.add_topic("a", 2)
     cluster.add_topic("b")
     outcome = invoke(cluster, "topic", "list")
@@ -48,20 +51,23 @@ def test_list_prints_a_table_or_json(cluster: FakeCluster) -> None:
     assert [item["name"] for item in json_of(cluster, "topic", "list")] == ["a", "b"]
 
 
-def test_describe_prints_json_with_stable_fields(cluster: FakeCluster) -> None:
+def test_describe_prints_json_with_stable_fields(cluster: HookedCluster) -> None:
     cluster.add_topic("t", 2)
     assert invoke(cluster, "produce", "t", "--partition", "1", stdin=b"x\n").code == 0
     described = json_of(cluster, "topic", "describe", "t")
     assert described["partitions"][1] == {
         "partition": 1,
         "leader": "node2",
-        "replicas": ["node1", "node2", "node3"],
+        "replicas": ["node2", "node3", "node1"],
         "term": 1,
         "log_start_offset": 0,
         "high_watermark": 1,
         "exact": True,
         "wanted": [],
-        "replica_states": [],
+        "replica_states": [
+            {"node": node, "state": "in_sync", "lag_records": 0, "lag_bytes": 0, "reason": ""}
+            for node in ("node2", "node3", "node1")
+        ],
     }
     assert {key: described[key] for key in ("name", "replicas", "fsync")} == {
         "name": "t",
@@ -71,20 +77,22 @@ def test_describe_prints_json_with_stable_fields(cluster: FakeCluster) -> None:
 
 
 def test_describe_gets_exact_offsets_from_the_leaders(
-    cluster: FakeCluster,
+    cluster: HookedCluster,
 ) -> None:
     cluster.add_topic("t")
     invoke(cluster, "produce", "t", stdin=b"1\n2\n")
-    inexact = cluster.topic_message("t")
-    inexact.partitions[0].exact = False
-    inexact.partitions[0].high_watermark = 0
-    cluster.topic_message = lambda name: inexact
+
+    def inexact(address: str, topic: pb.Topic) -> None:
+        topic.partitions[0].exact = False
+        topic.partitions[0].high_watermark = 0
+
+    cluster.intercept("DescribeTopic", after=inexact)
     assert invoke(cluster, "topic", "describe", "t").out.splitlines()[-1].split()[-1] == "2"
-    cluster.unary_script.append(("ListOffsets", InvalidArgument("refused"), False))
+    cluster.fail("ListOffsets", InvalidArgument("refused"))
     assert invoke(cluster, "topic", "describe", "t").out.splitlines()[-1].split()[-1] == ">=0"
 
 
-def test_alter_changes_the_given_settings_and_needs_at_least_one(cluster: FakeCluster) -> None:
+def test_alter_changes_the_given_settings_and_needs_at_least_one(cluster: HookedCluster) -> None:
     cluster.add_topic("t")
     assert len(json_of(cluster, "topic", "alter", "t", "--partitions", "4")["partitions"]) == 4
     outcome = invoke(cluster, "topic", "alter", "t")
@@ -94,15 +102,15 @@ def test_alter_changes_the_given_settings_and_needs_at_least_one(cluster: FakeCl
     assert "--server" not in outcome.err
 
 
-def test_retention_limits_can_be_shown_set_and_removed(cluster: FakeCluster) -> None:
-    limits = ("--retention-ms", "1000", "--retention-bytes", "70", "--segment-bytes", "65536")
+def test_retention_limits_can_be_shown_set_and_removed(cluster: HookedCluster) -> None:
+    limits = ("--retention-ms", "1000", "--retention-bytes", "70000", "--segment-bytes", "65536")
     made = invoke(cluster, "topic", "create", "t", *limits, "--cleanup", "delete")
     assert made.out == (
-        "topic t: 1 partition, 3 replicas, fsync always, retention_ms 1000, retention_bytes 70, "
+        "topic t: 1 partition, 3 replicas, fsync always, retention_ms 1000, retention_bytes 70000, "
         "segment_bytes 65536\n"
     )
     listed = invoke(cluster, "topic", "list").out.splitlines()[1]
-    assert listed.split(maxsplit=4)[4] == "1000 ms / 70 bytes"
+    assert listed.split(maxsplit=4)[4] == "1000 ms / 70000 bytes"
     changed = json_of(
         cluster, "topic", "alter", "t", "--retention-ms", "-1", "--retention-records", "9"
     )
@@ -111,15 +119,17 @@ def test_retention_limits_can_be_shown_set_and_removed(cluster: FakeCluster) -> 
         "replicas": 3,
         "partitions": changed["partitions"],
         "retention_ms": -1,
-        "retention_bytes": 70,
+        "retention_bytes": 70000,
         "retention_records": 9,
         "segment_bytes": 65536,
     }
-    assert json_of(cluster, "topic", "describe", "t") == changed
+    described = json_of(cluster, "topic", "describe", "t")
+    described["partitions"][0]["replica_states"] = []  # only this command asks for them
+    assert described == changed
 
 
 def test_every_setting_can_be_changed_and_is_shown_unless_it_is_the_default(
-    cluster: FakeCluster,
+    cluster: HookedCluster,
 ) -> None:
     cluster.add_topic("t")
     values = {bool: "on", int: "70000", str: "interval"}
@@ -130,12 +140,22 @@ def test_every_setting_can_be_changed_and_is_shown_unless_it_is_the_default(
     assert invoke(cluster, "topic", "describe", "t").out.startswith(
         "topic t: 1 partition, 3 replicas, fsync always, id "
     )
+    # A node accepts no topic with all of these settings together.
+    config = pb.TopicConfig()
+
+    def take(address: str, request: pb.AlterTopicRequest) -> None:
+        config.CopyFrom(request.config)
+        request.config.CopyFrom(pb.TopicConfig(fsync=config.fsync))
+
+    cluster.intercept("AlterTopic", before=take)
+    for method in ("AlterTopic", "DescribeTopic"):
+        cluster.intercept(method, after=lambda _, topic: topic.config.MergeFrom(config))
     altered = invoke(cluster, "topic", "alter", "t", *options)
     assert altered.out == f"topic t: 1 partition, 3 replicas, {shown}\n"
     assert shown in invoke(cluster, "topic", "describe", "t").out
 
 
-def test_trim_prints_the_new_start_of_the_partition(cluster: FakeCluster) -> None:
+def test_trim_prints_the_new_start_of_the_partition(cluster: HookedCluster) -> None:
     cluster.add_topic("t", 2)
     assert invoke(cluster, "produce", "t", "--partition", "1", stdin=b"1\n2\n3\n").code == 0
     outcome = invoke(cluster, "topic", "trim", "t", "--partition", "1", "--before", "2")
@@ -150,7 +170,7 @@ def test_trim_prints_the_new_start_of_the_partition(cluster: FakeCluster) -> Non
 
 
 def test_an_offset_with_the_id_of_a_deleted_topic_is_refused(
-    cluster: FakeCluster,
+    cluster: HookedCluster,
 ) -> None:
     cluster.add_topic("t")
     assert invoke(cluster, "produce", "t", stdin=b"1\n2\n3\n").code == 0
@@ -161,7 +181,7 @@ def test_an_offset_with_the_id_of_a_deleted_topic_is_refused(
     )
     for command in commands:
         assert invoke(cluster, *command, stored).code == 0
-    cluster.add_topic("t")
+    cluster.recreate("t")
     assert invoke(cluster, "produce", "t", stdin=b"4\n5\n6\n").code == 0
     for command in commands:
         outcome = invoke(cluster, *command, stored)
@@ -169,14 +189,14 @@ def test_an_offset_with_the_id_of_a_deleted_topic_is_refused(
         assert "was deleted and created again" in outcome.error_lines[0]
 
 
-def test_an_invalid_limit_is_a_usage_error(cluster: FakeCluster) -> None:
+def test_an_invalid_limit_is_a_usage_error(cluster: HookedCluster) -> None:
     outcome = invoke(cluster, "topic", "create", "t", "--retention-ms", "-2")
     assert outcome.code == 2
     assert "--retention-ms" in outcome.err
 
 
 def test_delete_asks_for_confirmation_only_on_a_terminal(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: HookedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.add_topic("t")
     cluster.add_topic("u")
@@ -196,22 +216,26 @@ def test_delete_asks_for_confirmation_only_on_a_terminal(
     assert "u" not in cluster.topics
 
 
-def test_status_and_members_print_the_nodes(cluster: FakeCluster) -> None:
+def test_status_and_members_print_the_nodes(cluster: HookedCluster) -> None:
     cluster.add_topic("t", 3)
     outcome = invoke(cluster, "cluster", "status")
-    assert outcome.out.splitlines()[0] == "cluster fake, metadata leader node1 (term 1)"
-    assert outcome.out.splitlines()[1] == "1 topic, 3 partitions, 3 with a leader"
+    assert outcome.out.splitlines()[0] == (
+        f"cluster cluster-1, metadata leader node1 (term 1), feature level {level_text(NEWEST)}"
+    )
+    assert (
+        outcome.out.splitlines()[1] == "1 topic, 3 partitions, 3 with a leader, 0 under-replicated"
+    )
     status = json_of(cluster, "cluster", "status")
     assert status["leader"] == "node1"
-    assert status["nodes"][2]["address"] == "n3:7400"
+    assert status["nodes"][2]["address"] == "node3:7400"
     members = json_of(cluster, "cluster", "members")
     assert [member["state"] for member in members] == ["alive"] * 3
 
 
-def test_status_lists_problems_and_keeps_its_exit_code(cluster: FakeCluster) -> None:
+def test_status_lists_problems_and_keeps_its_exit_code(cluster: HookedCluster) -> None:
     assert invoke(cluster, "cluster", "status").out.endswith("\nno problems\n")
     problem = {"name": "DiskFull", "severity": "critical", "message": "it is full", "node": "node2"}
-    cluster.status.problems.add(**problem, action="Free space.")
+    change_status(cluster, problems=[pb.Problem(**problem, action="Free space.")])
     outcome = invoke(cluster, "cluster", "status")
     assert outcome.code == 0
     assert outcome.out.endswith("\n\n1 problem:\ncritical  it is full\n          Free space.\n")
@@ -220,9 +244,9 @@ def test_status_lists_problems_and_keeps_its_exit_code(cluster: FakeCluster) -> 
     ]
 
 
-def test_status_without_a_majority_is_an_error(cluster: FakeCluster) -> None:
+def test_status_without_a_majority_is_an_error(cluster: HookedCluster) -> None:
     cluster.add_topic("t", 3)
-    cluster.status.has_majority = False
+    cluster.elect_in(METADATA_GROUP, None)
     outcome = invoke(cluster, "cluster", "status")
     assert outcome.code == 1
     assert "1 topic, 3 partitions" in outcome.out
@@ -231,15 +255,13 @@ def test_status_without_a_majority_is_an_error(cluster: FakeCluster) -> None:
     assert (outcome.code, json.loads(outcome.out)["has_majority"]) == (1, False)
 
 
-def test_status_shows_replicas_that_are_behind_closed_or_unknown(cluster: FakeCluster) -> None:
-    status = cluster.status
-    status.partitions_under_replicated, status.partitions_unknown = 4, 2
-    status.closed.add(node="node2", topic="t", partition=3, reason="it is fenced: EIO")
-    status.closed.add(node="node2", reason="it is fenced: EIO")
-    status.replicas_closed = 9
-    status.nodes.add(id="node3", replicas_in_sync=7, lag_records=1234, lag_bytes=2 << 30)
-    status.nodes.add(id="node2", clock="disputed", clock_ahead_ms=-7_200_000)
-    status.nodes.add(id="node1", unreachable="10.0.0.9:7400: connection refused")
+def test_status_shows_replicas_that_are_behind_closed_or_unknown(cluster: HookedCluster) -> None:
+    change_status(cluster, partitions_under_replicated=4, partitions_unknown=2, replicas_closed=9)
+    fenced = {"node": "node2", "reason": "it is fenced: EIO"}
+    change_status(cluster, closed=[fenced | {"topic": "t", "partition": 3}, fenced])
+    change_status(cluster, "node3", replicas_in_sync=7, lag_records=1234, lag_bytes=2 << 30)
+    change_status(cluster, "node2", clock="disputed", clock_ahead_ms=-7_200_000)
+    change_status(cluster, "node1", unreachable="10.0.0.9:7400: connection refused")
     outcome = invoke(cluster, "cluster", "status")
     assert outcome.code == 0
     assert "4 under-replicated, 2 with unknown replica state" in outcome.out
@@ -254,59 +276,60 @@ def test_status_shows_replicas_that_are_behind_closed_or_unknown(cluster: FakeCl
 
 
 def test_can_stop_returns_its_exit_code_and_lists_the_reasons(
-    cluster: FakeCluster,
+    cluster: HookedCluster,
 ) -> None:
     outcome = invoke(cluster, "cluster", "can-stop", "node1")
     assert (outcome.code, outcome.out) == (0, "node1 can be stopped\n")
     refusal = pb.CanStopResponse(obstacle_count=7)
     for number in range(7):
         refusal.obstacles.add(name=f"t/{number}", reason="node2 is 5 records behind")
-    cluster.stop_checks = [refusal]
+    cluster.respond("CanStop", refusal)
     outcome = invoke(cluster, "cluster", "can-stop", "node1")
     assert outcome.code == 1
     lines = outcome.out.splitlines()
     assert lines[0] == "node1 cannot be stopped now, because of 7 partitions:"
     assert lines[1] == "  t/0: node2 is 5 records behind"
     assert lines[5:] == ["  t/4: node2 is 5 records behind", "  and 2 more"]
-    cluster.stop_checks = [refusal]
+    cluster.respond("CanStop", refusal)
     found = invoke(cluster, "cluster", "can-stop", "node1", "--json")
     assert (found.code, len(json.loads(found.out)["obstacles"])) == (1, 7)
 
 
-def test_can_stop_waits_for_the_given_time(cluster: FakeCluster) -> None:
-    cluster.stop_checks = [pb.CanStopResponse(obstacle_count=1)]
+def test_can_stop_waits_for_the_given_time(cluster: HookedCluster) -> None:
+    cluster.respond("CanStop", pb.CanStopResponse(obstacle_count=1))
     assert invoke(cluster, "cluster", "can-stop", "node1", "--wait", "20").code == 0
 
 
-def test_can_stop_lists_partitions_that_would_be_unavailable(cluster: FakeCluster) -> None:
-    cluster.stop_checks = [
-        pb.CanStopResponse(can_stop=True, unavailable=["a/0", "b/1"], unavailable_count=2)
-    ]
+def test_can_stop_lists_partitions_that_would_be_unavailable(cluster: HookedCluster) -> None:
+    cluster.respond(
+        "CanStop",
+        pb.CanStopResponse(can_stop=True, unavailable=["a/0", "b/1"], unavailable_count=2),
+    )
     outcome = invoke(cluster, "cluster", "can-stop", "node1", "--allow-unavailable")
     assert outcome.code == 0
     assert "2 partitions cannot be used while it is stopped: a/0, b/1" in outcome.out
 
 
-def test_transfer_accepts_a_node_name_and_refuses_unknown_ones(cluster: FakeCluster) -> None:
+def test_transfer_accepts_a_node_name_and_refuses_unknown_ones(cluster: HookedCluster) -> None:
     partition = cluster.add_topic("t")[0]
     moved = json_of(cluster, "cluster", "transfer", "t", "0", "--to", "node3")
-    assert (moved["leader"], partition.leader) == ("node3", "n3:7400")
+    assert (moved["leader"], partition.leader) == ("node3", "node3:7400")
     assert moved["stays"]
     outcome = invoke(cluster, "cluster", "transfer", "t", "0", "--to", "nobody")
     assert outcome.code == 2
     assert "the nodes are node1, node2, node3" in outcome.err
 
 
-def test_transfer_reports_that_the_leadership_will_return(cluster: FakeCluster) -> None:
+def test_transfer_reports_that_the_leadership_will_return(cluster: HookedCluster) -> None:
     cluster.add_topic("t")
-    cluster.prefers_new_leaders = False
+    cluster.respond("TransferLeadership", pb.TransferLeadershipResponse(leader="node3"))
     outcome = invoke(cluster, "cluster", "transfer", "t", "0", "--to", "node3")
     assert outcome.code == 0
     assert "returns to the previous preferred leader in about 10 s" in outcome.out
 
 
 def test_tables_have_lines_on_a_terminal(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    cluster: HookedCluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     from quorumlog.cli.output import print_table
 

@@ -9,7 +9,7 @@ from quorumlog.client.consuming.consumer import LAYOUT_CHECK_S
 from quorumlog.client.producing.partitioner import partition_of_key
 from quorumlog.client.routing.routes import LAYOUT_AGE_S
 from quorumlog.types import RecordData
-from support.fake_cluster import FakeCluster, client_of
+from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import run, simulated
 
 KEYS = [b"key-%d" % number for number in range(40)]
@@ -18,7 +18,7 @@ RELEASES = pytest.mark.parametrize("checks_ids", [True, False], ids=["0.2", "0.1
 
 @simulated
 async def test_a_producer_uses_added_partitions_after_its_next_acknowledgement() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"v", key=KEYS[0])
@@ -33,8 +33,8 @@ async def test_a_producer_uses_added_partitions_after_its_next_acknowledgement()
 
 @simulated
 async def test_keyed_appends_use_added_partitions() -> None:
-    cluster = FakeCluster()
-    partitions = cluster.add_topic("t")
+    cluster = HookedCluster()
+    partitions = cluster.add_topic("t", key_index=True)
     key = next(each for each in KEYS if partition_of_key(each, 8))
     async with client_of(cluster) as client:
         await client.append_keyed("t", [(key, b"before")])
@@ -50,8 +50,9 @@ def test_a_producer_finds_added_partitions_in_time_without_acknowledgements(
     checks_ids: bool,
 ) -> None:
     async def scenario(pause_s: float) -> None:
-        cluster = FakeCluster()
-        cluster.checks_ids = checks_ids
+        cluster = HookedCluster()
+        if not checks_ids:
+            cluster.hide_topic_ids()
         cluster.add_topic("t")
         async with client_of(cluster) as client, client.producer("t") as producer:
             await producer.send(b"v", key=b"k")
@@ -70,7 +71,7 @@ def test_a_producer_finds_added_partitions_in_time_without_acknowledgements(
 
 @simulated
 async def test_a_producer_asks_for_partitions_once_after_a_pause_and_never_while_sending() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"v", key=b"k")
@@ -90,7 +91,7 @@ async def test_a_producer_asks_for_partitions_once_after_a_pause_and_never_while
 
 @simulated
 async def test_a_record_without_a_key_does_not_wait_for_the_number_of_partitions() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"v")
@@ -105,7 +106,7 @@ async def test_a_record_without_a_key_does_not_wait_for_the_number_of_partitions
 
 @simulated
 async def test_a_record_is_sent_if_no_node_reports_the_number_of_partitions() -> None:
-    cluster = FakeCluster(nodes=1)
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"v", key=b"k")
@@ -125,8 +126,9 @@ async def test_a_record_is_sent_if_no_node_reports_the_number_of_partitions() ->
 async def test_a_following_consumer_reads_added_partitions_from_their_first_record(
     checks_ids: bool, start: str
 ) -> None:
-    cluster = FakeCluster()
-    cluster.checks_ids = checks_ids
+    cluster = HookedCluster()
+    if not checks_ids:
+        cluster.hide_topic_ids()
     cluster.add_topic("t")
     async with (
         client_of(cluster) as client,
@@ -157,7 +159,7 @@ async def test_a_following_consumer_reads_added_partitions_from_their_first_reco
 
 @simulated
 async def test_a_consumer_finds_added_partitions_if_responses_do_not_report_them() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client:
         assert set(await client.offsets("t")) == {0}
@@ -172,7 +174,7 @@ async def test_a_consumer_finds_added_partitions_if_responses_do_not_report_them
 
 @simulated
 async def test_a_consumer_with_a_checkpoint_reads_added_partitions_from_the_start() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"before")

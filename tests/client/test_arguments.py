@@ -13,8 +13,7 @@ from quorumlog import JSON, AsyncClient, Client, RecordData
 from quorumlog.client.consuming.consumer import Consumer
 from quorumlog.errors import InvalidArgument
 from quorumlog.types import Start
-from support.fake_cluster import FakeCluster, client_of
-from support.fake_log import fill
+from support.hooked_cluster import HookedCluster, client_of, fill
 from support.virtual_time import run, simulated
 
 VALID: dict[Any, Any] = {
@@ -44,7 +43,7 @@ async def done(called: Any) -> None:
 @pytest.mark.parametrize("method", METHODS, ids=lambda method: method.__name__)
 @simulated
 async def test_an_argument_of_a_wrong_type_is_a_typed_error(method: Callable[..., Any]) -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t", 2)
     parameters = dict(list(inspect.signature(method).parameters.items())[1:])
     right = {
@@ -90,7 +89,7 @@ async def test_an_argument_of_a_wrong_type_is_a_typed_error(method: Callable[...
 async def test_invalid_arguments_are_refused_before_anything_is_sent(
     call: Callable[[AsyncClient], Any],
 ) -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client:
         with pytest.raises(InvalidArgument):
@@ -100,7 +99,7 @@ async def test_invalid_arguments_are_refused_before_anything_is_sent(
 
 @simulated
 async def test_fetch_accepts_an_infinite_wait() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     fill(cluster.add_topic("t")[0], [b"value"])
     async with client_of(cluster) as client:
         assert await client.fetch("t", 0, 0, max_wait_s=float("inf"))
@@ -109,7 +108,7 @@ async def test_fetch_accepts_an_infinite_wait() -> None:
 @pytest.mark.parametrize("kind", [AsyncClient, Client])
 def test_a_list_of_servers_as_one_argument_is_refused(kind: type[Any]) -> None:
     with pytest.raises(InvalidArgument, match="each of servers must be a str, not list"):
-        kind(["n1:7400"])
+        kind(["node1:7400"])
 
 
 def test_clients_and_embedded_logs_take_the_same_records_and_times(tmp_path: Path) -> None:
@@ -124,7 +123,7 @@ def test_clients_and_embedded_logs_take_the_same_records_and_times(tmp_path: Pat
     time = datetime(2020, 1, 1, tzinfo=UTC)
 
     async def sent() -> list[tuple[Any, ...]]:
-        cluster = FakeCluster()
+        cluster = HookedCluster(nodes=1)
         cluster.add_topic("t")
         async with client_of(cluster) as client:
             await client.producer("t").send_many(records)

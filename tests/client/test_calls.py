@@ -19,13 +19,13 @@ from quorumlog.errors import (
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.wire_errors import error_from
 from support.coordinators import on_nodes
-from support.fake_cluster import FakeCluster, client_of
+from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
 
 
 @simulated
 async def test_topics_are_created_altered_listed_described_and_deleted() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     async with client_of(cluster) as client:
         created = await client.create_topic("b", partitions=3, fsync="interval")
         assert (created.name, len(created.partitions), created.fsync) == ("b", 3, "interval")
@@ -54,7 +54,7 @@ async def test_topics_are_created_altered_listed_described_and_deleted() -> None
 
 @simulated
 async def test_a_config_is_all_settings_or_a_dict_of_those_that_change() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     async with client_of(cluster) as client:
         config = TopicConfig(fsync="interval", retention_ms=60_000)
         assert (await client.create_topic("t", config=config)).config == config
@@ -70,7 +70,7 @@ async def test_a_config_is_all_settings_or_a_dict_of_those_that_change() -> None
 
 @simulated
 async def test_creating_an_existing_topic_is_an_error_without_exist_ok() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     async with client_of(cluster) as client:
         await client.create_topic("t", partitions=2)
         with pytest.raises(TopicExists):
@@ -81,9 +81,9 @@ async def test_creating_an_existing_topic_is_an_error_without_exist_ok() -> None
 
 @simulated
 async def test_a_retried_creation_succeeds_after_a_lost_response() -> None:
-    cluster = FakeCluster()
-    cluster.unary_script.append(("CreateTopic", Unavailable("broke after it was done"), True))
-    cluster.unary_script.append(("DeleteTopic", OutcomeUnknown("no answer"), True))
+    cluster = HookedCluster()
+    cluster.fail("CreateTopic", Unavailable("broke after it was done"), is_done=True)
+    cluster.fail("DeleteTopic", OutcomeUnknown("no answer"), is_done=True)
     async with client_of(cluster) as client:
         assert len((await client.create_topic("t", partitions=2)).partitions) == 2
         await client.delete_topic("t")
@@ -92,9 +92,9 @@ async def test_a_retried_creation_succeeds_after_a_lost_response() -> None:
 
 @simulated
 async def test_a_retried_creation_fails_if_the_existing_topic_is_different() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t", 5)
-    cluster.unary_script.append(("CreateTopic", Unavailable("broke"), False))
+    cluster.fail("CreateTopic", Unavailable("broke"))
     async with client_of(cluster) as client:
         with pytest.raises(TopicExists):
             await client.create_topic("t", partitions=2)
@@ -102,9 +102,9 @@ async def test_a_retried_creation_fails_if_the_existing_topic_is_different() -> 
 
 @simulated
 async def test_a_call_tries_other_nodes_if_one_hangs() -> None:
-    cluster = FakeCluster()
-    cluster.kill("n1:7400")
-    cluster.nodes["n2:7400"].hung = True
+    cluster = HookedCluster()
+    cluster.kill("node1:7400")
+    cluster.nodes["node2:7400"].hung = True
     async with client_of(cluster) as client:
         start_s = asyncio.get_running_loop().time()
         assert (await client.cluster_status()).node_id == "node3"
@@ -116,12 +116,12 @@ async def test_a_call_tries_other_nodes_if_one_hangs() -> None:
 
 @simulated
 async def test_a_call_finds_the_new_leader_within_seconds_if_the_old_one_hangs() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client:
         assert await client.fetch("t", 0, 0) == []
-        cluster.nodes["n1:7400"].hung = True
-        cluster.elect(partition, "n2:7400")
+        cluster.nodes["node1:7400"].hung = True
+        cluster.elect(partition, "node2:7400")
         start_s = asyncio.get_running_loop().time()
         assert await client.fetch("t", 0, 0) == []
         assert asyncio.get_running_loop().time() - start_s < 6
@@ -129,12 +129,11 @@ async def test_a_call_finds_the_new_leader_within_seconds_if_the_old_one_hangs()
 
 @simulated
 async def test_a_fetch_can_wait_longer_than_the_limit_of_an_attempt() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client:
         await client.fetch("t", 0, 0)
         calls = len(cluster.calls)
-        cluster.held_s = 20.0
         assert await client.fetch("t", 0, 0, max_wait_s=20.0) == []
         assert len(cluster.calls) == calls + 1
 
@@ -142,7 +141,7 @@ async def test_a_fetch_can_wait_longer_than_the_limit_of_an_attempt() -> None:
 @pytest.mark.parametrize("max_wait_s", [5.0, 100.0])
 @simulated
 async def test_a_fetch_waits_for_the_rest_of_its_time_at_a_new_leader(max_wait_s: float) -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     (partition,) = cluster.add_topic("t")
     loop = asyncio.get_running_loop()
     async with client_of(cluster) as client:
@@ -155,12 +154,12 @@ async def test_a_fetch_waits_for_the_rest_of_its_time_at_a_new_leader(max_wait_s
 
 @simulated
 async def test_without_any_node_a_call_fails_soon_and_says_what_to_do() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     for address in cluster.addresses:
         cluster.kill(address)
     async with client_of(cluster) as client:
         start_s = asyncio.get_running_loop().time()
-        with pytest.raises(Unavailable, match="no quorumlog node answers at n1:7400"):
+        with pytest.raises(Unavailable, match="no quorumlog node answers at node1:7400"):
             await client.list_topics()
         with pytest.raises(Unavailable, match="no quorumlog node answers"):
             await client.offsets("t")
@@ -174,12 +173,12 @@ async def test_without_any_node_a_call_fails_soon_and_says_what_to_do() -> None:
 
 @simulated
 async def test_a_node_that_responds_with_unavailable_counts_as_reachable() -> None:
-    cluster = FakeCluster(nodes=1)
+    cluster = HookedCluster(nodes=1)
 
     def refuse(address: str, request: object) -> pb.ListTopicsResponse:
         raise error_from("UNAVAILABLE", "this node is not in a cluster yet", {})
 
-    cluster._ListTopics = refuse
+    cluster.intercept("ListTopics", before=refuse)
     async with client_of(cluster, request_timeout_s=1.0) as client:
         with pytest.raises(Unavailable, match=r"^this node is not in a cluster yet"):
             await client.list_topics()
@@ -187,16 +186,16 @@ async def test_a_node_that_responds_with_unavailable_counts_as_reachable() -> No
 
 @simulated
 async def test_a_call_retries_during_an_outage_until_the_request_timeout() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     async with client_of(cluster, request_timeout_s=20.0) as client:
         await client.cluster_status()
         for address in cluster.addresses:
             cluster.kill(address)
         waiting = asyncio.ensure_future(client.cluster_status())
         await asyncio.sleep(15)
-        cluster.start("n2:7400")
+        cluster.start("node2:7400")
         assert (await waiting).node_id == "node2"
-        cluster.kill("n2:7400")
+        cluster.kill("node2:7400")
         start_s = asyncio.get_running_loop().time()
         with pytest.raises(Unavailable):
             await client.cluster_status()
@@ -205,22 +204,22 @@ async def test_a_call_retries_during_an_outage_until_the_request_timeout() -> No
 
 @simulated
 async def test_transfer_leadership_is_sent_to_the_leader() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client:
         assert await client.transfer_leadership("t", 0, "node3") == "node3"
-        assert partition.leader == "n3:7400"
+        assert partition.leader == "node3:7400"
         assert (await client.offsets("t"))[0].end == 0
 
 
 @simulated
 async def test_a_client_finds_nodes_that_are_not_in_its_servers() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
-    client = AsyncClient("n1:7400", connector=cluster, rng=cluster.rng)
+    client = AsyncClient("node1:7400", connector=cluster, rng=cluster.rng)
     async with client:
         await client.offsets("t")
-        cluster.kill("n1:7400")
+        cluster.kill("node1:7400")
         assert (await client.cluster_status()).node_id in ("node2", "node3")
 
 
@@ -235,44 +234,38 @@ def test_a_server_must_be_host_and_port(address: str) -> None:
 @pytest.mark.parametrize("bad", [-1, 1 << 32, "3"])
 @simulated
 async def test_numbers_that_do_not_fit_the_wire_are_refused(bad: int) -> None:
-    async with client_of(FakeCluster()) as client:
+    async with client_of(HookedCluster()) as client:
         with pytest.raises(InvalidArgument, match="partitions"):
             await client.create_topic("t", partitions=bad)
 
 
 @simulated
 async def test_cluster_status_asks_other_nodes_if_the_first_has_no_majority() -> None:
-    cluster = FakeCluster()
-    usual = cluster._Status
+    cluster = HookedCluster()
 
-    def status(address: str, request: pb.ClusterStatusRequest) -> pb.ClusterStatus:
-        answer = usual(address, request)
-        answer.has_majority = address == "n3:7400"
-        answer.commit_index = {"n1:7400": 9, "n2:7400": 3, "n3:7400": 5}[address]
-        return answer
+    def status(address: str, answer: pb.ClusterStatus) -> None:
+        answer.has_majority = address == "node3:7400"
+        answer.commit_index = {"node1:7400": 9, "node2:7400": 3, "node3:7400": 5}[address]
 
-    cluster._Status = status
-    async with AsyncClient("n1:7400", connector=cluster) as client:
+    cluster.intercept("Status", after=status)
+    async with AsyncClient("node1:7400", connector=cluster) as client:
         found = await client.cluster_status()
         assert (found.node_id, found.has_majority) == ("node3", True)
-        cluster.kill("n3:7400")
+        cluster.kill("node3:7400")
         found = await client.cluster_status()
         assert (found.node_id, found.has_majority) == ("node1", False)
 
 
 @simulated
 async def test_removed_nodes_do_not_count_for_the_majority_that_lacks_a_topic() -> None:
-    cluster = FakeCluster()
-    usual = cluster._GetMetadata
+    cluster = HookedCluster()
 
-    def metadata(address: str, request: pb.MetadataRequest) -> pb.Metadata:
-        answer = usual(address, request)
+    def metadata(address: str, answer: pb.Metadata) -> None:
         for number in (4, 5, 6):
-            answer.nodes.add(id=f"node{number}", address=f"n{number}:7400", standing="removed")
-        return answer
+            answer.nodes.add(id=f"node{number}", address=f"node{number}:7400", standing="removed")
 
-    cluster._GetMetadata = metadata
-    async with AsyncClient("n1:7400", connector=cluster) as client:
+    cluster.intercept("GetMetadata", after=metadata)
+    async with AsyncClient("node1:7400", connector=cluster) as client:
         with pytest.raises(UnknownTopic):
             await client.offset("missing", 0, "latest")
 

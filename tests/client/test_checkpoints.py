@@ -18,13 +18,13 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.eventstore import NewEvent
-from support.fake_cluster import FakeCluster, client_of
+from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
 
 
 @simulated
 async def test_a_consumer_continues_from_its_checkpoint() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t", 2)
     async with client_of(cluster) as client:
         async with client.producer("t") as producer:
@@ -52,7 +52,7 @@ async def test_a_consumer_continues_from_its_checkpoint() -> None:
 
 @simulated
 async def test_a_consumer_can_seek_if_the_records_at_its_checkpoint_were_deleted() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t", 3)
     async with client_of(cluster) as client:
         async with client.producer("t") as producer:
@@ -85,20 +85,20 @@ async def test_a_consumer_can_seek_if_the_records_at_its_checkpoint_were_deleted
 
 @simulated
 async def test_a_checkpoint_can_be_read_and_committed_during_a_leader_change() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client:
         async with client.producer("t") as producer:
             await producer.send(b"a")
-        cluster.elect(partition, "n2:7400")
-        cluster.unary_script.append(("SetCheckpoint", NotLeader(), False))
+        cluster.elect(partition, "node2:7400")
+        cluster.fail("SetCheckpoint", NotLeader())
         assert await client.commit_checkpoint("t", "billing", {0: 1}) == {0: 1}
         assert await client.checkpoints("t") == {"billing": {0: 1}}
 
 
 @simulated
 async def test_a_checkpoint_is_read_if_another_partition_is_unavailable() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     lost = cluster.add_topic("t", 2)[1]
     async with client_of(cluster) as client:
         async with client.producer("t") as producer:
@@ -111,7 +111,7 @@ async def test_a_checkpoint_is_read_if_another_partition_is_unavailable() -> Non
 
 @simulated
 async def test_a_consumer_that_failed_to_open_raises_the_error_again() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     (partition,) = cluster.add_topic("t")
     async with client_of(cluster) as client:
         async with client.producer("t") as producer:
@@ -121,14 +121,14 @@ async def test_a_consumer_that_failed_to_open_raises_the_error_again() -> None:
         for _ in range(2):
             with pytest.raises(Unavailable):
                 await anext(consumer)
-        cluster.elect(partition, "n2:7400")
+        cluster.elect(partition, "node2:7400")
         assert [record.value async for record in consumer] == [b"a"]
         await consumer.close()
 
 
 @simulated
 async def test_a_producer_with_a_stale_token_appends_nothing_and_reports_the_newest_token() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client:
         old = client.producer("t", fencing_token=1)
@@ -150,7 +150,7 @@ async def test_a_producer_with_a_stale_token_appends_nothing_and_reports_the_new
 
 @simulated
 async def test_a_stale_token_after_an_attempt_without_response_is_outcome_unknown() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client:
         old = client.producer("t", fencing_token=1)
@@ -170,7 +170,7 @@ async def test_a_stale_token_after_an_attempt_without_response_is_outcome_unknow
 
 @simulated
 async def test_invalid_tokens_and_checkpoints_are_refused_before_anything_is_sent() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client:
         for token in (0, -1, 1 << 63, True):
@@ -189,7 +189,7 @@ async def test_invalid_tokens_and_checkpoints_are_refused_before_anything_is_sen
 
 @simulated
 async def test_invalid_tokens_of_commits_and_event_stores_are_refused() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     async with client_of(cluster) as client:
         for token in (0, 1 << 63):
@@ -207,10 +207,10 @@ async def test_invalid_tokens_of_commits_and_event_stores_are_refused() -> None:
 
 @simulated
 async def test_a_node_of_release_0_1_does_not_store_a_commit_with_a_token() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     method = LOG_SERVICE + "SetFencedCheckpoint"
-    cluster.unary_script.append(("SetFencedCheckpoint", lacks_call("n1:7400", method), False))
+    cluster.fail("SetFencedCheckpoint", lacks_call("node1:7400", method))
     async with client_of(cluster) as client:
         with pytest.raises(ProtocolError, match=r"SetFencedCheckpoint needs release 0\.2"):
             await client.commit_checkpoint("t", "a", {0: 0}, fencing_token=1)
@@ -218,7 +218,7 @@ async def test_a_node_of_release_0_1_does_not_store_a_commit_with_a_token() -> N
 
 
 def test_the_synchronous_client_passes_fencing_tokens() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.delay_s = 0.0
     with Client(*cluster.addresses, connector=cluster) as client:
         client.event_store("t", fencing_token=2).append("a", NewEvent(1, "noted"))

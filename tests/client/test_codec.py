@@ -14,8 +14,7 @@ from quorumlog import (
     UndecodableValue,
     partition_of_key,
 )
-from support.fake_cluster import FakeCluster, client_of
-from support.fake_log import fill
+from support.hooked_cluster import HookedCluster, client_of, fill
 from support.virtual_time import run, simulated
 
 
@@ -38,7 +37,7 @@ def test_json_values_are_decoded_unchanged(value: object) -> None:
 
 @simulated
 async def test_a_codec_encodes_values_and_keeps_keys_headers_and_tombstones() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client:
         async with client.producer("t", codec=ORDERS) as producer:
@@ -71,7 +70,7 @@ async def test_a_codec_encodes_values_and_keeps_keys_headers_and_tombstones() ->
 
 @simulated
 async def test_a_codec_that_does_not_return_bytes_is_an_error_and_nothing_is_sent() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.producer("t", codec=JSON) as producer:
         for value in (object(), math.nan, {"a": {1, 2}}):
@@ -85,7 +84,7 @@ async def test_a_codec_that_does_not_return_bytes_is_an_error_and_nothing_is_sen
 
 @simulated
 async def test_iterating_continues_after_a_value_that_cannot_be_decoded() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     fill(cluster.add_topic("t")[0], [b"0", b"{", b"2", b"", b"4"])
     async with client_of(cluster) as client:
         async with client.consumer("t", codec=JSON, follow=False, checkpoint="c") as consumer:
@@ -107,7 +106,7 @@ async def test_iterating_continues_after_a_value_that_cannot_be_decoded() -> Non
 
 
 def test_an_exception_of_a_signal_handler_in_a_codec_loses_no_record() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     fill(cluster.add_topic("t")[0], [b"0", b"1", b"2"])
     interruptions = [TimeoutError("from a signal handler")]
 
@@ -135,7 +134,7 @@ def test_json_of_other_programs_is_decoded(encoding: str) -> None:
 
 def test_the_partition_of_a_key_is_public() -> None:
     async def scenario() -> None:
-        cluster = FakeCluster()
+        cluster = HookedCluster(nodes=1)
         cluster.add_topic("t", 7)
         async with client_of(cluster) as client, client.producer("t") as producer:
             for number in range(20):

@@ -7,12 +7,11 @@ import pytest
 
 from quorumlog import Client, ProtocolError
 from quorumlog.eventstore import CaughtUp, NewEvent
-from support.fake_cluster import FakeCluster, client_of
-from support.fake_log import FakePartition, fill, filled
+from support.hooked_cluster import HookedCluster, Partition, client_of, drop_batch, fill, filled
 from support.virtual_time import simulated
 
 
-def with_records(cluster: FakeCluster, *kept: int, topic: str = "t") -> FakePartition:
+def with_records(cluster: HookedCluster, *kept: int, topic: str = "t") -> Partition:
     """Return a partition with the offsets 0 to 99, in batches of 10."""
     partition = cluster.add_topic(topic)[0]
     filled(partition)
@@ -20,7 +19,7 @@ def with_records(cluster: FakeCluster, *kept: int, topic: str = "t") -> FakePart
     return partition
 
 
-def random_partition(cluster: FakeCluster, rng: random.Random) -> tuple[list[int], int]:
+def random_partition(cluster: HookedCluster, rng: random.Random) -> tuple[list[int], int]:
     """Return the remaining offsets, and the end."""
     partition = cluster.add_topic("t")[0]
     for _ in range(rng.randint(1, 20)):
@@ -35,7 +34,7 @@ def random_partition(cluster: FakeCluster, rng: random.Random) -> tuple[list[int
 @pytest.mark.parametrize("seed", range(60))
 @simulated
 async def test_a_consumer_returns_what_a_list_has(seed: int) -> None:
-    rng, cluster = random.Random(seed), FakeCluster(seed=seed)
+    rng, cluster = random.Random(seed), HookedCluster(nodes=1, seed=seed)
     kept, log_end = random_partition(cluster, rng)
     end = rng.choice((log_end, rng.randint(0, log_end)))
     at = rng.randint(0, end)
@@ -69,7 +68,7 @@ async def test_a_consumer_returns_what_a_list_has(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(10))
 @simulated
 async def test_fetches_return_what_a_list_has(seed: int) -> None:
-    rng, cluster = random.Random(seed), FakeCluster()
+    rng, cluster = random.Random(seed), HookedCluster(nodes=1)
     kept, end = random_partition(cluster, rng)
     async with client_of(cluster) as client:
         start = offset = rng.randint(0, end)
@@ -83,8 +82,9 @@ async def test_fetches_return_what_a_list_has(seed: int) -> None:
 
 @simulated
 async def test_missing_offsets_in_a_fetch_are_an_error() -> None:
-    cluster = FakeCluster()
-    del with_records(cluster, *range(100)).batches[4]
+    cluster = HookedCluster(nodes=1)
+    with_records(cluster, *range(100))
+    cluster.intercept("Fetch", after=drop_batch(40))
     async with client_of(cluster) as client:
         with pytest.raises(ProtocolError, match="expected offset 40"):
             await client.fetch("t", 0)
@@ -92,7 +92,7 @@ async def test_missing_offsets_in_a_fetch_are_an_error() -> None:
 
 @simulated
 async def test_a_following_consumer_commits_the_end_after_the_last_record() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     with_records(cluster, 3, topic="a")
     with_records(cluster, topic="b")
     async with (
@@ -105,7 +105,7 @@ async def test_a_following_consumer_commits_the_end_after_the_last_record() -> N
 
 
 def test_a_synchronous_consumer_passes_removed_offsets() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     with_records(cluster, 3, 5, 52)
     with Client(*cluster.addresses, connector=cluster) as client:
         with client.consumer("t", follow=False, checkpoint="c") as consumer:
@@ -122,7 +122,7 @@ def test_a_synchronous_consumer_passes_removed_offsets() -> None:
 
 @simulated
 async def test_a_subscription_passes_removed_positions() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     async with client_of(cluster) as client:
         store = client.event_store("t")
         for number in range(10):

@@ -13,15 +13,14 @@ from quorumlog.log.batch import CODEC_NONE, CODEC_ZSTD, SPARSE, Batch, BatchHead
 from quorumlog.log.compression import shrink
 from quorumlog.log.records import encode_record, encode_sparse_body
 from quorumlog.types import Index, Offset, RecordData, Term
-from support.fake_cluster import FakeCluster, client_of
-from support.fake_log import FakePartition, fill
+from support.hooked_cluster import HookedCluster, Partition, client_of, fill
 from support.libraries import without_zstd
 from support.virtual_time import run, simulated
 
 VALUES = [f"the value of record {number}".encode() for number in range(500)]
 
 
-def codecs(partition: FakePartition) -> list[int]:
+def codecs(partition: Partition) -> list[int]:
     return [batch.header.codec for batch in partition.batches]
 
 
@@ -30,7 +29,7 @@ def codecs(partition: FakePartition) -> list[int]:
 
 @simulated
 async def test_compressed_batches_are_smaller_and_are_read_back() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client:
         async with client.producer("t", compression="zstd", batch_bytes=4000) as producer:
@@ -51,7 +50,7 @@ async def test_compressed_batches_are_smaller_and_are_read_back() -> None:
 
 @simulated
 async def test_a_batch_that_compression_does_not_shrink_is_sent_uncompressed() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     noise = random.Random(1).randbytes(1000)
     async with (
@@ -66,7 +65,7 @@ async def test_a_batch_that_compression_does_not_shrink_is_sent_uncompressed() -
 
 @simulated
 async def test_without_compression_nothing_is_compressed() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"long" * 100)
@@ -79,7 +78,7 @@ def test_a_higher_level_makes_smaller_batches() -> None:
 
     def stored_bytes(level: int) -> int:
         async def scenario() -> int:
-            cluster = FakeCluster()
+            cluster = HookedCluster(nodes=1)
             partition = cluster.add_topic("t")[0]
             async with (
                 client_of(cluster) as client,
@@ -95,7 +94,7 @@ def test_a_higher_level_makes_smaller_batches() -> None:
 
 @simulated
 async def test_the_buffer_counts_uncompressed_bytes() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.delay_s = 1.0
     partition = cluster.add_topic("t")[0]
     async with (
@@ -112,7 +111,7 @@ async def test_the_buffer_counts_uncompressed_bytes() -> None:
 
 @simulated
 async def test_compressed_batches_are_appended_once_if_responses_are_lost() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.lose_reply = 0.3
     partition = cluster.add_topic("t")[0]
     async with (
@@ -128,7 +127,7 @@ async def test_compressed_batches_are_appended_once_if_responses_are_lost() -> N
 
 @simulated
 async def test_a_leader_without_the_codec_is_a_final_error() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client:
         async with client.producer("t", compression="zstd") as producer:
@@ -153,7 +152,7 @@ async def test_a_leader_without_the_codec_is_a_final_error() -> None:
 async def test_an_unknown_compression_is_refused_immediately(
     options: dict[str, object], message: str
 ) -> None:
-    async with client_of(FakeCluster()) as client:
+    async with client_of(HookedCluster(nodes=1)) as client:
         with pytest.raises(InvalidArgument, match=message):
             client.producer("t", **options)
 
@@ -162,7 +161,7 @@ async def test_an_unknown_compression_is_refused_immediately(
 async def test_a_missing_compression_library_is_an_error_that_names_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     async with client_of(cluster) as client:
         async with client.producer("t", compression="zstd") as producer:
@@ -177,7 +176,7 @@ async def test_a_missing_compression_library_is_an_error_that_names_it(
 
 
 def test_the_synchronous_client_supports_compression() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.delay_s = 0.0
     partition = cluster.add_topic("t")[0]
     with (
@@ -192,9 +191,9 @@ def test_the_synchronous_client_supports_compression() -> None:
 # ------------------------------------------------------------------------------------- compacted
 
 
-def thin(partition: FakePartition, at: int, kept: list[int], *, compressed: bool) -> None:
+def thin(partition: Partition, at: int, kept: list[int], *, compressed: bool) -> None:
     """Keep only the records with these offset deltas in the batch at ``at``."""
-    header = partition.batches[at].header
+    header = partition.served[at].header
     fields = [
         (delta, encode_record(RecordData(f"{header.base_offset + delta}".encode() * 20, b"k")))
         for delta in kept
@@ -205,12 +204,12 @@ def thin(partition: FakePartition, at: int, kept: list[int], *, compressed: bool
     thinned = replace(
         header, body_crc=crc32c(body), body_length=len(body), codec=codec, flags=SPARSE
     )
-    partition.batches[at] = Batch(thinned, thinned.encode(), body)
+    partition.served[at] = Batch(thinned, thinned.encode(), body)
 
 
-def leave_gap(partition: FakePartition, start: int, end: int) -> None:
+def leave_gap(partition: Partition, start: int, end: int) -> None:
     """Replace the batches ``[start, end)`` with one gap."""
-    gone = partition.batches[start:end]
+    gone = partition.served[start:end]
     first, last = gone[0].header, gone[-1].header
     gap = BatchHeader(
         crc32c(b""),
@@ -223,10 +222,10 @@ def leave_gap(partition: FakePartition, start: int, end: int) -> None:
         kind=Kind.GAP,
         index_count=len(gone),
     )
-    partition.batches[start:end] = [Batch(gap, gap.encode(), b"")]
+    partition.served[start:end] = [Batch(gap, gap.encode(), b"")]
 
 
-def compacted(cluster: FakeCluster) -> FakePartition:
+def compacted(cluster: HookedCluster) -> Partition:
     """Offsets 0 to 79. Compaction has kept the records 3, 5, 9, 11, 70 and 79."""
     partition = cluster.add_topic("t")[0]
     for _ in range(8):
@@ -242,7 +241,7 @@ def compacted(cluster: FakeCluster) -> FakePartition:
 @pytest.mark.parametrize("start", [0, 3, 4, 10, 11, 12, 25, 30, 55, 70, 71, 79, 80])
 @simulated
 async def test_a_consumer_reads_compacted_batches_from_any_offset(start: int) -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     compacted(cluster)
     expected = [offset for offset in (3, 5, 9, 11, 70, 79) if offset >= start]
     values = [f"{offset}".encode() * 20 for offset in expected]
@@ -260,7 +259,7 @@ async def test_a_consumer_reads_compacted_batches_from_any_offset(start: int) ->
 
 @simulated
 async def test_a_consumer_continues_after_a_compacted_batch() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     compacted(cluster)
     async with client_of(cluster) as client, client.consumer("t", follow=False) as consumer:
         assert (await anext(consumer)).offset == 3
@@ -273,7 +272,7 @@ async def test_a_consumer_continues_after_a_compacted_batch() -> None:
 
 @simulated
 async def test_a_fetch_from_a_gap_returns_the_records_after_it() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = compacted(cluster)
     async with client_of(cluster) as client:
         (batch,) = await client.fetch("t", 0, 40, max_bytes=1)
@@ -285,7 +284,7 @@ async def test_a_fetch_from_a_gap_returns_the_records_after_it() -> None:
 
 @simulated
 async def test_a_following_consumer_waits_after_a_gap_at_the_end() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = compacted(cluster)
     leave_gap(partition, 3, 5)
     async with client_of(cluster) as client, client.consumer("t", start=12) as consumer:

@@ -15,15 +15,15 @@ from quorumlog.errors import (
     Unavailable,
     UnknownTopic,
 )
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
-from support.fake_cluster import FakeCluster, client_of
-from support.fake_log import fill, filled
+from support.hooked_cluster import HookedCluster, client_of, drop_batch, fill, filled
 from support.virtual_time import block, simulated
 
 
 @simulated
 async def test_a_consumer_without_follow_stops_at_the_end_of_every_partition() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partitions = cluster.add_topic("t", 3)
     filled(partitions[0])
     filled(partitions[2], batches=2)
@@ -43,7 +43,7 @@ async def test_a_consumer_without_follow_stops_at_the_end_of_every_partition() -
 @pytest.mark.parametrize("start", [0, 1, 55, 99, 100])
 @simulated
 async def test_a_consumer_can_begin_inside_a_batch(start: int) -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     filled(cluster.add_topic("t")[0])
     async with (
         client_of(cluster) as client,
@@ -55,7 +55,7 @@ async def test_a_consumer_can_begin_inside_a_batch(start: int) -> None:
 
 @simulated
 async def test_a_consumer_begins_at_a_time_at_latest_or_by_partition() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     for partition in cluster.add_topic("t", 2):
         filled(partition)
     async with client_of(cluster) as client:
@@ -70,7 +70,7 @@ async def test_a_consumer_begins_at_a_time_at_latest_or_by_partition() -> None:
 
 @simulated
 async def test_a_following_consumer_waits_for_new_records() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.consumer("t", start="latest") as consumer:
         waiting = asyncio.ensure_future(anext(consumer))
@@ -82,7 +82,7 @@ async def test_a_following_consumer_waits_for_new_records() -> None:
 
 @simulated
 async def test_a_consumer_continues_at_the_next_record_after_a_broken_stream() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     filled(partition, batches=50)
     offsets = []
@@ -100,16 +100,14 @@ async def test_a_consumer_continues_at_the_next_record_after_a_broken_stream() -
 
 @simulated
 async def test_a_consumer_returns_repeated_records_once() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     filled(partition)
-    read = partition.read
 
-    def read_from_before(offset: int, max_bytes: int) -> tuple[bytes, int]:
-        data, _ = read(max(0, offset - 25), max_bytes)
-        return data, read(offset, max_bytes)[1]
+    def read_from_before(address: str, request: pb.ConsumeRequest) -> None:
+        request.start.offset -= 25
 
-    partition.read = read_from_before
+    cluster.intercept("Consume", before=read_from_before)
     async with (
         client_of(cluster) as client,
         client.consumer("t", start=33, follow=False, max_bytes=2000) as consumer,
@@ -120,10 +118,10 @@ async def test_a_consumer_returns_repeated_records_once() -> None:
 
 @simulated
 async def test_missing_offsets_are_an_error() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     filled(partition)
-    del partition.batches[4]
+    cluster.intercept("Consume", after=drop_batch(40))
     async with client_of(cluster) as client, client.consumer("t", follow=False) as consumer:
         with pytest.raises(ProtocolError, match="expected offset 40, the next batch begins at"):
             async for _ in consumer:
@@ -136,9 +134,13 @@ async def test_missing_offsets_are_an_error() -> None:
 async def test_damaged_data_is_fetched_again_and_raised_if_it_persists(
     times: int, readable: bool
 ) -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     filled(cluster.add_topic("t")[0])
-    cluster.garble_next_fetch = times
+
+    def garble(address: str, response: pb.FetchResponse) -> None:
+        response.batches = response.batches[:-1] + bytes([response.batches[-1] ^ 0xFF])
+
+    cluster.intercept("Consume", after=garble, times=times)
     async with client_of(cluster) as client, client.consumer("t", follow=False) as consumer:
         if readable:
             assert len([record async for record in consumer]) == 100
@@ -150,20 +152,20 @@ async def test_damaged_data_is_fetched_again_and_raised_if_it_persists(
 
 @simulated
 async def test_a_consumer_leaves_a_leader_that_does_not_respond() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.consumer("t") as consumer:
         waiting = asyncio.ensure_future(anext(consumer))
         await asyncio.sleep(1)
-        cluster.nodes["n1:7400"].hung = True
-        cluster.elect(partition, "n2:7400")
+        cluster.nodes["node1:7400"].hung = True
+        cluster.elect(partition, "node2:7400")
         fill(partition, [b"v"])
         assert (await asyncio.wait_for(waiting, 30)).value == b"v"
 
 
 @simulated
 async def test_a_consumer_without_leader_raises_unavailable_after_the_retry_timeout() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     async with (
         client_of(cluster) as client,
@@ -185,7 +187,7 @@ async def test_a_consumer_without_leader_raises_unavailable_after_the_retry_time
 
 @simulated
 async def test_time_in_which_the_event_loop_was_blocked_does_not_count() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     filled(partition, batches=20)
     async with (
@@ -208,13 +210,13 @@ async def test_time_in_which_the_event_loop_was_blocked_does_not_count() -> None
         await asyncio.sleep(1)
         block(300)
         await asyncio.sleep(1)
-        cluster.elect(partition, "n2:7400")
+        cluster.elect(partition, "node2:7400")
         assert (await call)[0].end == 200
 
 
 @simulated
 async def test_a_partition_without_leader_does_not_delay_the_others() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partitions = cluster.add_topic("t", 2)
     filled(partitions[1])
     async with client_of(cluster) as client, client.consumer("t") as consumer:
@@ -226,7 +228,7 @@ async def test_a_partition_without_leader_does_not_delay_the_others() -> None:
 
 @simulated
 async def test_partitions_take_turns() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     for partition in cluster.add_topic("t", 3):
         filled(partition)
     async with (
@@ -240,7 +242,7 @@ async def test_partitions_take_turns() -> None:
 
 @simulated
 async def test_iterating_records_and_batches_can_be_mixed() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     filled(cluster.add_topic("t")[0])
     async with client_of(cluster) as client, client.consumer("t", follow=False) as consumer:
         first = [(await anext(consumer)).value for _ in range(3)]
@@ -255,7 +257,7 @@ async def test_iterating_records_and_batches_can_be_mixed() -> None:
 
 @simulated
 async def test_prefetch_is_bounded() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     for _ in range(100):
         fill(partition, [bytes(1000)])
@@ -270,7 +272,7 @@ async def test_prefetch_is_bounded() -> None:
 
 @simulated
 async def test_seek_moves_in_both_directions_and_drops_prefetched_records() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     filled(cluster.add_topic("t")[0])
     async with client_of(cluster) as client, client.consumer("t") as consumer:
         assert (await anext(consumer)).offset == 0
@@ -286,7 +288,7 @@ async def test_seek_moves_in_both_directions_and_drops_prefetched_records() -> N
 
 @simulated
 async def test_an_offset_out_of_range_is_an_error_with_the_range() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     filled(cluster.add_topic("t")[0])
     async with client_of(cluster) as client:
         with pytest.raises(OffsetOutOfRange, match=r"offset 101 .* \[0, 100\)"):
@@ -295,7 +297,7 @@ async def test_an_offset_out_of_range_is_an_error_with_the_range() -> None:
 
 @simulated
 async def test_records_deleted_while_reading_are_an_error() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     filled(partition)
     async with (
@@ -303,7 +305,7 @@ async def test_records_deleted_while_reading_are_an_error() -> None:
         client.consumer("t", max_bytes=1, prefetch_bytes=1) as consumer,
     ):
         await anext(consumer)
-        partition.start_offset = 50
+        await client.delete_before("t", 0, 50)
         with pytest.raises(OffsetOutOfRange):
             async for _ in consumer:
                 pass
@@ -311,27 +313,27 @@ async def test_records_deleted_while_reading_are_an_error() -> None:
 
 @simulated
 async def test_a_consumer_waits_for_a_new_leader_that_is_behind() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     filled(partition)
     async with client_of(cluster) as client, client.consumer("t") as consumer:
         for _ in range(100):
             await anext(consumer)
-        all_batches, partition.batches = partition.batches, partition.batches[:5]
+        behind = cluster.fail("Consume", OffsetOutOfRange(100, 0, 50), times=1000)
         cluster.break_streams()
         with capture_logs() as logs:
             await asyncio.sleep(3)
         assert [each["position"] for each in logs if each["event"] == "position_beyond_end"] == [
             100
         ]
-        partition.batches = all_batches
+        behind.times = 0
         fill(partition, [b"next"])
         assert (await anext(consumer)).offset == 100
 
 
 @simulated
 async def test_invalid_options_of_a_consumer_are_refused() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t", 2)
     async with client_of(cluster) as client:
         with pytest.raises(UnknownTopic):
@@ -352,7 +354,7 @@ async def test_invalid_options_of_a_consumer_are_refused() -> None:
 
 @simulated
 async def test_closing_a_consumer_ends_a_waiting_call_with_closed() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     async with client_of(cluster) as client:
         consumer = client.consumer("t")
@@ -369,7 +371,7 @@ async def test_closing_a_consumer_ends_a_waiting_call_with_closed() -> None:
 
 @simulated
 async def test_fetch_returns_batches_and_offsets_returns_ranges() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partitions = cluster.add_topic("t", 2)
     filled(partitions[0])
     async with client_of(cluster) as client:
@@ -383,7 +385,7 @@ async def test_fetch_returns_batches_and_offsets_returns_ranges() -> None:
 
 @simulated
 async def test_values_distinguish_empty_and_missing_ones() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send_many([b"", RecordData(None, key=b"k"), b"v"])

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.producing.producer import Producer
 from quorumlog.errors import OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
-from support.fake_cluster import FakeCluster
+from support.hooked_cluster import HookedCluster
 from support.thorough import times
 from support.virtual_time import run
 
@@ -28,7 +28,7 @@ FAULTS = (
 )
 
 
-async def inject_faults(cluster: FakeCluster, rng: random.Random, rounds: int) -> None:
+async def inject_faults(cluster: HookedCluster, rng: random.Random, rounds: int) -> None:
     """Inject faults for a while, then repair the cluster."""
     for _ in range(rounds):
         await asyncio.sleep(rng.uniform(0.0, 1.5))
@@ -38,7 +38,6 @@ async def inject_faults(cluster: FakeCluster, rng: random.Random, rounds: int) -
             cluster.kill(address)
         elif fault == "start":
             cluster.start(address)
-            cluster.nodes[address].hung = False
         elif fault == "hang":
             cluster.nodes[address].hung = True
         elif fault == "break":
@@ -57,18 +56,18 @@ async def inject_faults(cluster: FakeCluster, rng: random.Random, rounds: int) -
     heal(cluster, rng)
 
 
-def elect(cluster: FakeCluster, rng: random.Random) -> None:
+def elect(cluster: HookedCluster, rng: random.Random) -> None:
     alive = [node.address for node in cluster.nodes.values() if node.up and not node.hung]
     for partition in cluster.partitions():
         if partition.leader not in alive or rng.random() < 0.2:
             cluster.elect(partition, rng.choice(alive) if alive and rng.random() < 0.8 else None)
 
 
-def heal(cluster: FakeCluster, rng: random.Random) -> None:
+def heal(cluster: HookedCluster, rng: random.Random) -> None:
     cluster.lose_reply = cluster.lose_request = 0.0
     cluster.produce_script.clear()
-    for node in cluster.nodes.values():
-        node.up, node.hung = True, False
+    for address in cluster.addresses:
+        cluster.start(address)
     for partition in cluster.partitions():
         if partition.leader is None:
             cluster.elect(partition, rng.choice(cluster.addresses))
@@ -97,7 +96,7 @@ async def produce(
 
 async def produce_during_faults(seed: int, delivery_timeout_s: float) -> None:
     rng = random.Random(seed)
-    cluster = FakeCluster(3, seed)
+    cluster = HookedCluster(3, seed)
     partitions = cluster.add_topic("t", 3)
     client = AsyncClient(*cluster.addresses, connector=cluster, rng=rng)
     async with client, client.consumer("t") as consumer:
@@ -112,12 +111,13 @@ async def produce_during_faults(seed: int, delivery_timeout_s: float) -> None:
         producer.abort()
         for partition in partitions:
             check(partition.values(), outcome)
+            stored = set(partition.values())
             prefix = f"{partition.number}:".encode()
             for value, error in outcome.items():
                 if value.startswith(prefix) and error is None:
-                    assert value in partition.values(), f"{value!r} was acknowledged and is lost"
+                    assert value in stored, f"{value!r} was acknowledged and is lost"
                 if isinstance(error, Unavailable):
-                    assert value not in partition.values(), f"{value!r} failed and is in the log"
+                    assert value not in stored, f"{value!r} failed and is in the log"
         await check_consumed(consumer, cluster)
 
 
@@ -127,7 +127,7 @@ def check(stored: list[bytes | None], outcome: dict[bytes, QuorumlogError | None
     assert acknowledged == sorted(acknowledged), "acknowledged records are out of order"
 
 
-async def check_consumed(consumer: object, cluster: FakeCluster) -> None:
+async def check_consumed(consumer: object, cluster: HookedCluster) -> None:
     seen: dict[int, list[bytes | None]] = {}
     total = sum(partition.end_offset for partition in cluster.partitions())
     async with asyncio.timeout(300):
@@ -137,8 +137,8 @@ async def check_consumed(consumer: object, cluster: FakeCluster) -> None:
             partition.append(record.value)
             if sum(map(len, seen.values())) == total:
                 break
-    for fake in cluster.partitions():
-        assert seen.get(fake.number, []) == fake.values()
+    for stored in cluster.partitions():
+        assert seen.get(stored.number, []) == stored.values()
 
 
 @settings(max_examples=times(10, 25))

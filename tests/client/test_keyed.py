@@ -7,14 +7,15 @@ from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.testing import Cluster
 from quorumlog.types import RecordData, RecordLike
-from support.fake_cluster import FakeCluster, client_of
+from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
 
 
 @simulated
 async def test_the_keys_of_an_append_determine_its_partition() -> None:
-    cluster = FakeCluster()
-    one, several = cluster.add_topic("one"), cluster.add_topic("several", 4)
+    cluster = HookedCluster(nodes=1)
+    one = cluster.add_topic("one", key_index=True)
+    several = cluster.add_topic("several", 4, key_index=True)
     async with client_of(cluster) as client:
         await client.append_keyed("one", [b"without key"])
         assert one[0].values() == [b"without key"]
@@ -30,8 +31,8 @@ async def test_the_keys_of_an_append_determine_its_partition() -> None:
 
 @simulated
 async def test_one_record_with_a_key_has_an_id() -> None:
-    cluster = FakeCluster()
-    cluster.add_topic("t")
+    cluster = HookedCluster(nodes=1)
+    cluster.add_topic("t", key_index=True)
 
     async with client_of(cluster) as client:
 

@@ -6,7 +6,7 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.client.producing.producer import Producer
 from quorumlog.errors import Overloaded
 from quorumlog.types import MAX_PACKED_BYTES, MAX_PACKED_REQUESTS
-from support.fake_cluster import FakeCluster, client_of
+from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
 
 
@@ -26,7 +26,7 @@ async def send_together(producers: list[Producer], value: bytes) -> list[int]:
 
 @simulated
 async def test_requests_of_one_turn_share_a_message() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     [partition] = cluster.add_topic("t")
     async with client_of(cluster) as client:
         producers = await producers_of(client, 40)
@@ -39,7 +39,7 @@ async def test_requests_of_one_turn_share_a_message() -> None:
 
 @simulated
 async def test_a_message_has_at_most_the_allowed_number_of_requests() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     async with client_of(cluster) as client:
         producers = await producers_of(client, MAX_PACKED_REQUESTS + 3)
@@ -50,7 +50,7 @@ async def test_a_message_has_at_most_the_allowed_number_of_requests() -> None:
 
 @simulated
 async def test_a_large_batch_is_sent_alone_and_in_order() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     [partition] = cluster.add_topic("t")
     async with client_of(cluster) as client:
         producers = await producers_of(client, 5)
@@ -64,7 +64,7 @@ async def test_a_large_batch_is_sent_alone_and_in_order() -> None:
 
 @simulated
 async def test_a_node_that_does_not_support_packed_requests_gets_none() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.takes_packed = False
     [partition] = cluster.add_topic("t")
     async with client_of(cluster) as client:
@@ -76,7 +76,7 @@ async def test_a_node_that_does_not_support_packed_requests_gets_none() -> None:
 
 @simulated
 async def test_a_new_link_checks_again_whether_the_node_supports_packed_requests() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     [partition] = cluster.add_topic("t")
     async with client_of(cluster) as client:
         producers = await producers_of(client, 9)
@@ -90,7 +90,7 @@ async def test_a_new_link_checks_again_whether_the_node_supports_packed_requests
 
 @simulated
 async def test_a_half_received_request_is_sent_again_without_duplicates() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     [partition] = cluster.add_topic("t")
     async with client_of(cluster) as client:
         producers = await producers_of(client, 40)
@@ -103,7 +103,7 @@ async def test_a_half_received_request_is_sent_again_without_duplicates() -> Non
 
 @simulated
 async def test_each_packed_request_gets_its_own_response() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     async with client_of(cluster) as client:
         producers = await producers_of(client, 3)

@@ -5,33 +5,32 @@ import asyncio
 import pytest
 
 from quorumlog.errors import UnknownTopic
-from support.fake_cluster import FakeCluster, client_of
+from quorumlog.types import METADATA_GROUP
+from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
 
 
-def lagging_followers(seed: int = 0) -> FakeCluster:
+def lagging_followers(seed: int = 0) -> HookedCluster:
     """Only the leader of the metadata has applied the creation of the topic."""
-    cluster = FakeCluster(seed=seed)
+    cluster = HookedCluster(seed=seed)
     cluster.add_topic("t")
-    cluster.metadata_leader = "node3"
-    cluster.nodes["n1:7400"].behind = cluster.nodes["n2:7400"].behind = True
+    cluster.elect_in(METADATA_GROUP, "node3:7400")
+    cluster.fall_behind("node1:7400")
+    cluster.fall_behind("node2:7400")
     return cluster
 
 
 @simulated
 async def test_a_call_does_not_share_the_result_of_a_search_that_began_before_it() -> None:
-    cluster = FakeCluster(nodes=1)
-    usual, later = cluster._GetMetadata, []
+    cluster = HookedCluster(nodes=1)
+    later = []
     async with client_of(cluster) as client:
 
-        def created_while_the_response_travels(address, request):
-            response = usual(address, request)
-            cluster._GetMetadata = usual
+        def created_while_the_response_travels(address, response):
             cluster.add_topic("t")
             later.append(asyncio.create_task(client.alter_topic("t", partitions=2)))
-            return response
 
-        cluster._GetMetadata = created_while_the_response_travels
+        cluster.intercept("GetMetadata", after=created_while_the_response_travels, times=1)
         with pytest.raises(UnknownTopic):
             await client.alter_topic("t", partitions=2)
         assert len((await later[0]).partitions) == 2
@@ -55,11 +54,11 @@ async def test_a_topic_is_described_although_the_first_node_is_behind() -> None:
 @simulated
 async def test_a_topic_is_unknown_although_the_leader_of_the_metadata_is_down() -> None:
     cluster = lagging_followers()
-    cluster.kill("n3:7400")
+    cluster.kill("node3:7400")
     async with client_of(cluster) as client:
         with pytest.raises(UnknownTopic):
             await client.offset("missing", 0, "latest")
-        cluster.kill("n2:7400")
+        cluster.kill("node2:7400")
         with pytest.raises(UnknownTopic):
             await client.describe_topic("missing")
 
@@ -67,9 +66,8 @@ async def test_a_topic_is_unknown_although_the_leader_of_the_metadata_is_down() 
 @pytest.mark.parametrize("turns", range(8))
 @simulated
 async def test_a_layout_that_is_forgotten_as_it_arrives_is_still_used(turns) -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
-    usual = cluster._GetMetadata
     async with client_of(cluster) as client:
 
         def forget_after(left: int) -> None:
@@ -78,9 +76,5 @@ async def test_a_layout_that_is_forgotten_as_it_arrives_is_still_used(turns) -> 
             else:
                 client._routes.forget("t")  # as a concurrent alter_topic does
 
-        def metadata(address, request):
-            forget_after(turns)
-            return usual(address, request)
-
-        cluster._GetMetadata = metadata
+        cluster.intercept("GetMetadata", after=lambda address, response: forget_after(turns))
         assert await client.offset("t", 0, "latest") == 0

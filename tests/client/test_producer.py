@@ -7,6 +7,7 @@ import pickle
 
 import pytest
 
+from quorumlog.broker.partition.producers import ProducerTable
 from quorumlog.client.models import RecordMetadata
 from quorumlog.errors import (
     Closed,
@@ -23,8 +24,9 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.log.records import encode_fields
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.types import RecordData
-from support.fake_cluster import FakeCluster, client_of
+from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import block, run, simulated
 
 
@@ -34,7 +36,7 @@ def values(count: int, prefix: str = "v") -> list[bytes]:
 
 @simulated
 async def test_send_returns_the_offset_of_the_record() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t", 2)[1]
     async with client_of(cluster) as client, client.producer("t") as producer:
         first = await producer.send(b"a", partition=1)
@@ -48,7 +50,7 @@ async def test_send_returns_the_offset_of_the_record() -> None:
 
 @simulated
 async def test_records_submitted_in_one_turn_share_a_batch() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.producer("t") as producer:
         futures = [await producer.submit(value) for value in values(100)]
@@ -59,7 +61,7 @@ async def test_records_submitted_in_one_turn_share_a_batch() -> None:
 
 @simulated
 async def test_at_most_five_full_batches_are_in_flight() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.delay_s = 1.0
     cluster.add_topic("t")
     async with client_of(cluster) as client, client.producer("t", batch_bytes=1000) as producer:
@@ -73,7 +75,7 @@ async def test_at_most_five_full_batches_are_in_flight() -> None:
 
 @simulated
 async def test_records_are_batched_while_another_batch_is_in_flight() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.delay_s = 1.0
     cluster.add_topic("t")
     async with client_of(cluster) as client, client.producer("t") as producer:
@@ -87,7 +89,7 @@ async def test_records_are_batched_while_another_batch_is_in_flight() -> None:
 
 @simulated
 async def test_records_with_a_key_use_one_partition_and_others_all() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partitions = cluster.add_topic("t", 4)
     async with client_of(cluster) as client, client.producer("t") as producer:
         chosen = {(await producer.send(b"v", key=b"same")).partition for _ in range(5)}
@@ -99,7 +101,7 @@ async def test_records_with_a_key_use_one_partition_and_others_all() -> None:
 
 @simulated
 async def test_send_many_keeps_order_and_counts_everything() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partitions = cluster.add_topic("t", 3)
     keyed = [RecordData(value, key=value[-1:]) for value in values(25_000)]
     async with (
@@ -122,7 +124,7 @@ async def test_send_many_keeps_order_and_counts_everything() -> None:
 
 @simulated
 async def test_submit_many_returns_the_outcome_of_each_position() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partitions = cluster.add_topic("t", 3)
     records = [RecordData(value, key=value[-1:]) for value in values(100)]
     async with client_of(cluster) as client, client.producer("t") as producer:
@@ -138,7 +140,7 @@ async def test_submit_many_returns_the_outcome_of_each_position() -> None:
 
 @simulated
 async def test_submit_many_queues_nothing_if_a_record_is_invalid() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.producer("t") as producer:
         with pytest.raises(RecordTooLarge, match="1048577 bytes and the limit is 1048576"):
@@ -153,7 +155,7 @@ async def test_submit_many_queues_nothing_if_a_record_is_invalid() -> None:
 
 @simulated
 async def test_an_unknown_topic_or_partition_is_refused_before_anything_is_sent() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t", 2)
     async with client_of(cluster) as client:
         with pytest.raises(UnknownTopic, match="quorumlog topic create nosuch"):
@@ -165,14 +167,14 @@ async def test_an_unknown_topic_or_partition_is_refused_before_anything_is_sent(
 
 @simulated
 async def test_one_node_that_is_behind_does_not_make_a_topic_unknown() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
-    cluster.nodes["n1:7400"].behind = True
-    cluster.elect(partition, "n1:7400")
+    cluster.fall_behind("node1:7400")
+    cluster.elect(partition, "node1:7400")
 
     async def catch_up() -> None:
         await asyncio.sleep(5)
-        cluster.nodes["n1:7400"].behind = False
+        cluster.catch_up("node1:7400")
 
     catching_up = asyncio.ensure_future(catch_up())
     async with client_of(cluster) as client, client.producer("t") as producer:
@@ -182,7 +184,7 @@ async def test_one_node_that_is_behind_does_not_make_a_topic_unknown() -> None:
 
 @simulated
 async def test_a_producer_raises_unknown_topic_after_its_topic_is_deleted() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"v")
@@ -193,16 +195,16 @@ async def test_a_producer_raises_unknown_topic_after_its_topic_is_deleted() -> N
 
 @simulated
 async def test_unacknowledged_batches_are_sent_to_the_new_leader() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.producer("t", batch_bytes=200) as producer:
         await producer.send(b"first")
         futures = [await producer.submit(value) for value in values(200)]
         await asyncio.sleep(0.0015)
-        cluster.kill("n1:7400")
+        cluster.kill("node1:7400")
         assert not all(future.done() for future in futures)
         await asyncio.sleep(2)
-        cluster.elect(partition, "n2:7400")
+        cluster.elect(partition, "node2:7400")
         offsets = [(await future).offset for future in futures]
     assert partition.values() == [b"first", *values(200)]
     assert offsets == list(range(1, 201))
@@ -210,31 +212,34 @@ async def test_unacknowledged_batches_are_sent_to_the_new_leader() -> None:
 
 @simulated
 async def test_a_not_leader_error_that_names_the_leader_is_followed_within_milliseconds() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"a")
-        cluster.elect(partition, "n3:7400")
+        cluster.elect(partition, "node3:7400")
         start_s = asyncio.get_running_loop().time()
         await producer.send(b"b")
         assert asyncio.get_running_loop().time() - start_s < 0.01
-    assert cluster.produced[-1][0] == "n3:7400"
+    assert cluster.produced[-1][0] == "node3:7400"
 
 
 def test_a_producer_does_not_retry_a_dead_leader_until_the_election() -> None:
     """The other replicas name the dead leader until their election timeout. The producer finds the
     new one soon after."""
 
+    cluster = HookedCluster()
+    partition = cluster.add_topic("t")[0]
+
     async def scenario(elected_after_s: float) -> float:
-        cluster = FakeCluster()
-        partition = cluster.add_topic("t")[0]
+        cluster.start("node1:7400")
+        cluster.elect(partition, "node1:7400")
         async with client_of(cluster) as client, client.producer("t") as producer:
             await producer.send(b"a")
-            cluster.kill("n1:7400")
-            cluster.elect(partition, "n1:7400")
+            cluster.kill("node1:7400")
+            cluster.elect(partition, "node1:7400")
             sent = asyncio.create_task(producer.send(b"b"))
             await asyncio.sleep(elected_after_s)
-            cluster.elect(partition, "n2:7400")
+            cluster.elect(partition, "node2:7400")
             start_s = asyncio.get_running_loop().time()
             await sent
             return asyncio.get_running_loop().time() - start_s
@@ -245,29 +250,30 @@ def test_a_producer_does_not_retry_a_dead_leader_until_the_election() -> None:
 @simulated
 async def test_a_producer_finds_the_leader_if_metadata_is_outdated() -> None:
     """The metadata always names the dead leader, but the other replicas know the new one."""
-    cluster = FakeCluster(5)
-    partition = cluster.add_topic("t")[0]
-    partition.replicas = ["n1:7400", "n2:7400", "n3:7400"]
+    cluster = HookedCluster(5)
+    partition = cluster.add_topic("t", on=cluster.addresses[:3])[0]
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"a")
-        cluster.kill("n1:7400")
-        cluster.elect(partition, "n3:7400")
-        stale = cluster.topic_message("t")
-        stale.partitions[0].leader = "node1"
-        cluster.topic_message = lambda name: stale
+        cluster.kill("node1:7400")
+        cluster.elect(partition, "node3:7400")
+
+        def name_the_dead(address: str, metadata: pb.Metadata) -> None:
+            metadata.topics[0].partitions[0].leader = "node1"
+
+        cluster.intercept("GetMetadata", after=name_the_dead)
         assert (await producer.send(b"b")).offset == 1
 
 
 @simulated
 async def test_a_producer_switches_to_the_new_leader_if_the_old_one_hangs() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"a")
-        cluster.nodes["n1:7400"].hung = True
+        cluster.nodes["node1:7400"].hung = True
         pending = await producer.submit(b"b")
         await asyncio.sleep(1)
-        cluster.elect(partition, "n2:7400")
+        cluster.elect(partition, "node2:7400")
         start_s = asyncio.get_running_loop().time()
         await pending
         assert asyncio.get_running_loop().time() - start_s < 5
@@ -276,17 +282,17 @@ async def test_a_producer_switches_to_the_new_leader_if_the_old_one_hangs() -> N
 
 @simulated
 async def test_a_producer_reconnects_to_a_hanging_leader_after_the_timeout() -> None:
-    cluster = FakeCluster(1)
+    cluster = HookedCluster(1)
     partition = cluster.add_topic("t")[0]
     async with (
         client_of(cluster, request_timeout_s=10.0) as client,
         client.producer("t") as producer,
     ):
         await producer.send(b"a")
-        cluster.nodes["n1:7400"].hung = True
+        cluster.nodes["node1:7400"].hung = True
         pending = await producer.submit(b"b")
         await asyncio.sleep(20)
-        cluster.nodes["n1:7400"].hung = False
+        cluster.nodes["node1:7400"].hung = False
         start_s = asyncio.get_running_loop().time()
         await pending
         assert asyncio.get_running_loop().time() - start_s < 15
@@ -305,7 +311,7 @@ async def test_a_producer_reconnects_to_a_hanging_leader_after_the_timeout() -> 
 )
 @simulated
 async def test_a_retryable_error_neither_loses_nor_duplicates_records(error: Exception) -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.producer("t", batch_bytes=100) as producer:
         await producer.send(b"a")
@@ -318,7 +324,7 @@ async def test_a_retryable_error_neither_loses_nor_duplicates_records(error: Exc
 
 @simulated
 async def test_a_duplicate_with_unknown_offset_is_acknowledged() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     cluster.produce_script.append(DuplicateSequence("long ago"))
     async with client_of(cluster) as client, client.producer("t") as producer:
@@ -328,7 +334,7 @@ async def test_a_duplicate_with_unknown_offset_is_acknowledged() -> None:
 
 @simulated
 async def test_a_refused_batch_fails_alone_and_the_others_get_a_new_producer_id() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.producer("t", batch_bytes=100) as producer:
         await producer.send(b"a")
@@ -347,13 +353,13 @@ async def test_a_refused_batch_fails_alone_and_the_others_get_a_new_producer_id(
 
 @simulated
 async def test_records_can_be_as_large_as_the_nodes_allow() -> None:
-    cluster = FakeCluster()
-    partition = cluster.add_topic("t")[0]
+    cluster = HookedCluster()
+    partition = cluster.add_topic("t", key_index=True)[0]
     large, too_large = bytes(3_000_000), bytes((3 << 20) + 1)
     async with client_of(cluster) as client, client.producer("t") as producer:
         with pytest.raises(RecordTooLarge, match="the limit is 1048576"):
             await producer.send(large)
-        cluster.max_record_bytes = 3 << 20
+        cluster.limit_records(3 << 20)
         await producer.send(large)
         await producer.send_many([b"small", large])
         await client.append_at("t", 0, 3, [large])
@@ -373,8 +379,8 @@ async def test_records_can_be_as_large_as_the_nodes_allow() -> None:
 @simulated
 @pytest.mark.parametrize("compression", [None, "zstd"])
 async def test_a_record_over_the_limit_of_the_nodes_fails_alone(compression: str | None) -> None:
-    cluster = FakeCluster()
-    cluster.max_record_bytes = 300
+    cluster = HookedCluster()
+    cluster.limit_records(300)
     partition = cluster.add_topic("t")[0]
     sent = [*values(40), bytes(400), *values(40, "w"), bytes(500)]
     async with (
@@ -398,18 +404,18 @@ async def test_a_record_over_the_limit_of_the_nodes_fails_alone(compression: str
 
 @simulated
 async def test_batches_get_a_new_producer_id_if_the_log_forgot_the_old_one() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"a")
-        partition.producers.clear()
+        partition.machine.producers.restore(ProducerTable().snapshot())
         await producer.send(b"b")
     assert partition.values() == [b"a", b"b"]
 
 
 @simulated
 async def test_records_without_leader_until_the_timeout_are_unavailable() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     cluster.elect(partition, None)
     async with client_of(cluster) as client:
@@ -418,7 +424,7 @@ async def test_records_without_leader_until_the_timeout_are_unavailable() -> Non
         with pytest.raises(Unavailable, match="not acknowledged within 60 s"):
             await producer.send(b"v")
         assert 60 <= asyncio.get_running_loop().time() - start_s < 61
-        cluster.elect(partition, "n2:7400")
+        cluster.elect(partition, "node2:7400")
         assert (await producer.send(b"w")).offset == 0
         await producer.close()
     assert partition.values() == [b"w"]
@@ -426,25 +432,25 @@ async def test_records_without_leader_until_the_timeout_are_unavailable() -> Non
 
 @simulated
 async def test_records_without_response_until_the_timeout_are_outcome_unknown() -> None:
-    cluster = FakeCluster(1)
+    cluster = HookedCluster(1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client:
         producer = client.producer("t", delivery_timeout_s=40.0, batch_bytes=100)
         await producer.send(b"a")
-        cluster.nodes["n1:7400"].hung = True
+        cluster.nodes["node1:7400"].hung = True
         futures = [await producer.submit(bytes(90)) for _ in range(8)]
         outcomes = await asyncio.gather(*futures, return_exceptions=True)
         kinds = [type(outcome) for outcome in outcomes]
         assert kinds[:5] == [OutcomeUnknown] * 5
         assert set(kinds[5:]) <= {OutcomeUnknown, Unavailable}
-        cluster.nodes["n1:7400"].hung = False
+        cluster.nodes["node1:7400"].hung = False
         assert (await producer.send(b"b")).offset is not None
     assert [value for value in partition.values() if value in (b"a", b"b")] == [b"a", b"b"]
 
 
 @simulated
 async def test_a_full_buffer_makes_calls_wait_in_order() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.delay_s = 1.0
     partition = cluster.add_topic("t")[0]
     async with (
@@ -467,7 +473,7 @@ async def test_a_full_buffer_makes_calls_wait_in_order() -> None:
 
 @simulated
 async def test_a_cancelled_wait_for_buffer_space_releases_it() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.delay_s = 1.0
     partition = cluster.add_topic("t")[0]
     async with (
@@ -486,7 +492,7 @@ async def test_a_cancelled_wait_for_buffer_space_releases_it() -> None:
 
 @simulated
 async def test_a_record_is_appended_if_its_send_is_cancelled() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"a")
@@ -499,7 +505,7 @@ async def test_a_record_is_appended_if_its_send_is_cancelled() -> None:
 
 @simulated
 async def test_close_flushes_can_be_repeated_and_refuses_later_records() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client:
         producer = client.producer("t")
@@ -514,7 +520,7 @@ async def test_close_flushes_can_be_repeated_and_refuses_later_records() -> None
 
 @simulated
 async def test_an_exception_in_the_with_block_aborts_the_producer() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     cluster.elect(partition, None)
     start_s = asyncio.get_running_loop().time()
@@ -534,7 +540,7 @@ async def test_an_exception_in_the_with_block_aborts_the_producer() -> None:
 
 @simulated
 async def test_close_raises_an_error_that_no_call_has_raised() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     cluster.elect(partition, None)
     async with client_of(cluster) as client:
@@ -550,7 +556,7 @@ async def test_close_raises_an_error_that_no_call_has_raised() -> None:
 
 @simulated
 async def test_time_in_which_the_event_loop_was_blocked_does_not_count() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"a")
@@ -559,13 +565,13 @@ async def test_time_in_which_the_event_loop_was_blocked_does_not_count() -> None
         await asyncio.sleep(1)
         block(1000)
         await asyncio.sleep(1)
-        cluster.elect(partition, "n2:7400")
+        cluster.elect(partition, "node2:7400")
         assert (await pending).offset == 1
 
 
 @simulated
 async def test_closing_the_client_fails_pending_records_and_closes_all_streams() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t", 3)
     client = client_of(cluster)
     producer = client.producer("t")
@@ -585,7 +591,7 @@ async def test_closing_the_client_fails_pending_records_and_closes_all_streams()
 
 @simulated
 async def test_all_partitions_and_producers_of_a_client_share_one_stream_per_node() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t", 9)
     cluster.add_topic("u", 9)
     async with (
@@ -605,14 +611,14 @@ async def test_all_partitions_and_producers_of_a_client_share_one_stream_per_nod
 )
 @simulated
 async def test_invalid_options_of_a_producer_are_refused(name: str, value: int) -> None:
-    async with client_of(FakeCluster()) as client:
+    async with client_of(HookedCluster(nodes=1)) as client:
         with pytest.raises(InvalidArgument, match=name):
             client.producer("t", **{name: value})
 
 
 @simulated
 async def test_a_failure_after_an_attempt_with_unknown_outcome_is_outcome_unknown() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client:
         producer = client.producer("t", delivery_timeout_s=5.0)
@@ -628,7 +634,7 @@ async def test_a_failure_after_an_attempt_with_unknown_outcome_is_outcome_unknow
 
 @simulated
 async def test_a_small_record_does_not_overtake_a_large_one_that_waits_for_buffer_space() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.delay_s = 1.0
     partition = cluster.add_topic("t")[0]
     async with (
@@ -646,7 +652,7 @@ async def test_a_small_record_does_not_overtake_a_large_one_that_waits_for_buffe
 
 @simulated
 async def test_buffer_space_of_a_cancelled_call_goes_to_the_next() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.elect(cluster.add_topic("t")[0], None)
     async with client_of(cluster) as client:
         producer = client.producer("t", batch_bytes=1000, buffer_bytes=1000)

@@ -8,8 +8,7 @@ import pytest
 
 from quorumlog import JSON, Client, InvalidArgument, OffsetOutOfRange, UnknownTopic
 from quorumlog.errors import TimedOut
-from support.fake_cluster import FakeCluster, client_of
-from support.fake_log import fill, filled
+from support.hooked_cluster import HookedCluster, client_of, fill, filled
 from support.virtual_time import run, simulated
 
 
@@ -30,7 +29,7 @@ from support.virtual_time import run, simulated
 )
 @simulated
 async def test_a_consumer_stops_before_its_end(end: object, expected: int, follow: bool) -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     filled(cluster.add_topic("t")[0])
     async with (
         client_of(cluster) as client,
@@ -44,7 +43,7 @@ async def test_a_consumer_stops_before_its_end(end: object, expected: int, follo
 
 @simulated
 async def test_only_a_following_consumer_waits_for_an_end_in_the_future() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partitions = cluster.add_topic("t", 2)
     filled(partitions[0])
     async with client_of(cluster) as client:
@@ -64,7 +63,7 @@ async def _offsets(consumer: object) -> list[int]:
 
 @simulated
 async def test_a_consumer_with_an_end_does_not_read_added_partitions() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     filled(cluster.add_topic("t")[0])
     async with client_of(cluster) as client, client.consumer("t", end=101) as consumer:
         assert (await anext(consumer)).offset == 0
@@ -75,7 +74,7 @@ async def test_a_consumer_with_an_end_does_not_read_added_partitions() -> None:
 
 @simulated
 async def test_next_batch_with_a_timeout_loses_no_records() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     loop = asyncio.get_running_loop()
     async with client_of(cluster) as client, client.consumer("t") as consumer:
@@ -97,7 +96,7 @@ async def test_next_batch_with_a_timeout_loses_no_records() -> None:
 
 @simulated
 async def test_repeated_next_batch_calls_without_waiting_open_the_consumer() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     filled(cluster.add_topic("t")[0])
     async with client_of(cluster) as client:
         consumer = client.consumer("t", follow=False)
@@ -116,7 +115,7 @@ async def test_repeated_next_batch_calls_without_waiting_open_the_consumer() -> 
 
 
 def test_next_batch_of_a_synchronous_consumer_has_a_timeout() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     with Client(*cluster.addresses, connector=cluster) as client, client.consumer("t") as consumer:
         for timeout_s in (0, 0.05):
@@ -132,7 +131,7 @@ def test_next_batch_of_a_synchronous_consumer_has_a_timeout() -> None:
 
 @simulated
 async def test_a_multi_topic_consumer_reads_and_commits_all_topics() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     filled(cluster.add_topic("a", 2)[1])
     filled(cluster.add_topic("b")[0], batches=2)
     cluster.add_topic("c")
@@ -161,7 +160,7 @@ async def test_a_multi_topic_consumer_reads_and_commits_all_topics() -> None:
 
 @simulated
 async def test_a_checkpoint_with_deleted_records_is_an_error_with_topic_and_partition() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("a")
     partition = cluster.add_topic("b")[0]
     filled(partition)
@@ -177,7 +176,7 @@ async def test_a_checkpoint_with_deleted_records_is_an_error_with_topic_and_part
 
 
 def test_a_synchronous_client_reads_several_topics() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     for topic in ("a", "b"):
         cluster.add_topic(topic)
     with Client(*cluster.addresses, connector=cluster) as client:
@@ -198,7 +197,7 @@ def test_a_synchronous_client_reads_several_topics() -> None:
 
 @simulated
 async def test_a_batch_is_iterated_for_its_records_and_can_be_pickled() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     filled(cluster.add_topic("t")[0])
     async with (
         client_of(cluster) as client,
@@ -214,7 +213,7 @@ async def test_a_batch_is_iterated_for_its_records_and_can_be_pickled() -> None:
 
 def test_methods_with_the_names_of_kafka_clients_work_as_there() -> None:
     async def scenario() -> None:
-        cluster = FakeCluster()
+        cluster = HookedCluster(nodes=1)
         filled(cluster.add_topic("t")[0], batches=2)
         async with client_of(cluster) as client, client.consumer("t", start=15) as consumer:
             assert await consumer.end_offsets() == {0: 20}
@@ -224,7 +223,7 @@ def test_methods_with_the_names_of_kafka_clients_work_as_there() -> None:
             assert consumer.position(0) == 0
 
     run(scenario())
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     with Client(*cluster.addresses, connector=cluster) as client, client.consumer("t") as consumer:
         with client.producer("t") as producer:

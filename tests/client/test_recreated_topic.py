@@ -18,11 +18,11 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.protocol.topic_id import text_of
-from support.fake_cluster import FakeCluster, client_of
+from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import run, simulated
 
 
-async def fill(cluster: FakeCluster, word: str, count: int, partition: int = 0) -> None:
+async def fill(cluster: HookedCluster, word: str, count: int, partition: int = 0) -> None:
     """Append with a separate client."""
     async with client_of(cluster) as other, other.producer("t") as producer:
         await producer.send_many(
@@ -38,8 +38,9 @@ async def fill(cluster: FakeCluster, word: str, count: int, partition: int = 0) 
 async def test_a_consumer_raises_topic_recreated_and_returns_no_records_of_the_new_topic(
     checks_ids: bool,
 ) -> None:
-    cluster = FakeCluster()
-    cluster.checks_ids = checks_ids
+    cluster = HookedCluster()
+    if not checks_ids:
+        cluster.hide_topic_ids()
     cluster.add_topic("t")
     await fill(cluster, "old", 6)
     async with client_of(cluster) as client, client.consumer("t") as consumer:
@@ -48,6 +49,8 @@ async def test_a_consumer_raises_topic_recreated_and_returns_no_records_of_the_n
         cluster.recreate("t")
         if checks_ids:
             await fill(cluster, "new", 9)
+        else:
+            cluster.break_streams()  # release 0.1 does not end them with TopicRecreated
         with pytest.raises(TopicRecreated, match="create a new consumer"):
             async with asyncio.timeout(2 * LAYOUT_CHECK_S + 1):
                 await anext(consumer)
@@ -61,8 +64,8 @@ async def test_a_consumer_raises_topic_recreated_and_returns_no_records_of_the_n
 
 def test_a_consumer_distinguishes_a_deleted_from_a_recreated_topic() -> None:
     async def scenario(exists_again: bool) -> None:
-        cluster = FakeCluster()
-        partition = cluster.add_topic("t")[0]
+        cluster = HookedCluster()
+        cluster.add_topic("t")
         await fill(cluster, "old", 1)
         async with client_of(cluster) as client, client.consumer("t") as consumer:
             await anext(consumer)
@@ -71,9 +74,8 @@ def test_a_consumer_distinguishes_a_deleted_from_a_recreated_topic() -> None:
             if exists_again:
                 cluster.recreate("t")
             else:
-                del cluster.topics["t"]
-            cluster.nodes[cluster.addresses[0]].behind = True
-            partition.changed.set()
+                cluster.delete_topic("t")
+            cluster.fall_behind(cluster.addresses[0])
             cluster.break_streams()
             with pytest.raises(TopicRecreated if exists_again else UnknownTopic):
                 await waiting
@@ -84,7 +86,7 @@ def test_a_consumer_distinguishes_a_deleted_from_a_recreated_topic() -> None:
 
 @simulated
 async def test_positions_of_a_deleted_topic_are_not_committed_in_the_new_one() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t", 2)
     await fill(cluster, "old", 3)
     async with client_of(cluster) as client:
@@ -105,15 +107,15 @@ async def test_positions_of_a_deleted_topic_are_not_committed_in_the_new_one() -
 
 @simulated
 async def test_a_consumer_that_opens_during_a_recreation_commits_in_the_new_topic() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     await fill(cluster, "old", 3)
     async with client_of(cluster) as client:
         await client.commit_checkpoint("t", "billing", {0: 3})
-        cluster.unary_script.append(("GetNotes", Unavailable("not now"), False))
+        cluster.fail("GetNotes", Unavailable("not now"))
         consumer = client.consumer("t", checkpoint="billing")
         opening = asyncio.ensure_future(consumer.open())
-        while ("n1:7400", "ListOffsets") not in cluster.calls:
+        while ("node1:7400", "ListOffsets") not in cluster.calls:
             await asyncio.sleep(0.0001)
         cluster.recreate("t")
         await fill(cluster, "new", 3)
@@ -126,7 +128,7 @@ async def test_a_consumer_that_opens_during_a_recreation_commits_in_the_new_topi
 
 @simulated
 async def test_a_consumer_with_offsets_of_a_deleted_topic_does_not_open() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     await fill(cluster, "old", 5)
     async with client_of(cluster) as client:
@@ -168,7 +170,7 @@ async def test_a_call_with_an_offset_of_a_deleted_topic_does_not_change_the_new_
     name: str,
 ) -> None:
     call = CALLS_WITH_OFFSETS[name]
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     await fill(cluster, "old", 3)
     async with client_of(cluster) as client:
@@ -182,7 +184,10 @@ async def test_a_call_with_an_offset_of_a_deleted_topic_does_not_change_the_new_
         new_id = (await client.describe_topic("t")).id
         assert (refusal.value.topic_id, refusal.value.current_id) == (old_id, new_id)
         assert created.values() == [b"new 0", b"new 1", b"new 2"]
-        assert (created.start_offset, dict(created.client_state.checkpoints)) == (0, {})
+        assert (
+            created.replica.log.start_offset,
+            dict(created.machine.client_state.checkpoints),
+        ) == (0, {})
         await call(client, new_id)
         with pytest.raises(TopicRecreated):
             await call(client, old_id)
@@ -190,7 +195,7 @@ async def test_a_call_with_an_offset_of_a_deleted_topic_does_not_change_the_new_
 
 @simulated
 async def test_an_offset_that_a_producer_returned_belongs_to_its_topic() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client, client.producer("t") as producer:
         await client.offsets("t")
@@ -204,7 +209,7 @@ async def test_an_offset_that_a_producer_returned_belongs_to_its_topic() -> None
 
 @simulated
 async def test_calls_without_an_offset_use_the_new_topic() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     await fill(cluster, "old", 3)
     async with client_of(cluster) as client:
@@ -223,17 +228,17 @@ async def test_calls_without_an_offset_use_the_new_topic() -> None:
 
 @simulated
 async def test_a_repeated_deletion_or_alteration_does_not_affect_a_recreated_topic() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client:
-        cluster.unary_script.append(("DeleteTopic", OutcomeUnknown("no answer"), True))
+        cluster.fail("DeleteTopic", OutcomeUnknown("no answer"), is_done=True)
         deleting = asyncio.ensure_future(client.delete_topic("t"))
         while "t" in cluster.topics:
             await asyncio.sleep(0.0001)
         cluster.add_topic("t")
         await deleting
         assert "t" in cluster.topics
-        cluster.unary_script.append(("AlterTopic", OutcomeUnknown("no answer"), True))
+        cluster.fail("AlterTopic", OutcomeUnknown("no answer"), is_done=True)
         altering = asyncio.ensure_future(client.alter_topic("t", partitions=3))
         while len(cluster.topics["t"]) < 3:
             await asyncio.sleep(0.0001)
@@ -247,7 +252,7 @@ async def test_a_repeated_deletion_or_alteration_does_not_affect_a_recreated_top
 
 @simulated
 async def test_an_invalid_topic_id_is_refused() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client:
         for wrong in ("", "t", "5f3a9c1e", "5f3a9c1e-0", "5f3a9c1e-99999999999"):
@@ -260,7 +265,7 @@ async def test_an_invalid_topic_id_is_refused() -> None:
 
 @simulated
 async def test_a_producer_continues_in_the_new_topic_with_a_new_sequence() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client, client.producer("t", batch_bytes=1) as producer:
         for number in range(3):
@@ -273,7 +278,7 @@ async def test_a_producer_continues_in_the_new_topic_with_a_new_sequence() -> No
 
 @simulated
 async def test_a_record_that_a_deleted_topic_may_have_stored_is_not_sent_again() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     old = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.producer("t", batch_bytes=1) as producer:
         await producer.send(b"first")
@@ -294,7 +299,7 @@ async def test_a_record_that_a_deleted_topic_may_have_stored_is_not_sent_again()
 
 @simulated
 async def test_records_for_a_partition_that_the_new_topic_does_not_have_fail() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t", 3)
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"old", partition=2)
@@ -313,8 +318,9 @@ async def test_records_for_a_partition_that_the_new_topic_does_not_have_fail() -
 async def test_a_producer_with_a_fencing_token_does_not_write_to_the_new_topic(
     named: str, checks_ids: bool
 ) -> None:
-    cluster = FakeCluster()
-    cluster.checks_ids = checks_ids
+    cluster = HookedCluster()
+    if not checks_ids:
+        cluster.hide_topic_ids()
     cluster.add_topic("t")
     async with client_of(cluster) as client:
         producer = client.producer(
@@ -335,7 +341,7 @@ async def test_a_producer_with_a_fencing_token_does_not_write_to_the_new_topic(
 
 @simulated
 async def test_an_unused_fencing_token_is_valid_in_the_new_topic() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     async with client_of(cluster) as client:
         await client.offsets("t")
@@ -349,39 +355,42 @@ async def test_an_unused_fencing_token_is_valid_in_the_new_topic() -> None:
 async def test_outdated_metadata_does_not_return_a_client_to_the_deleted_topic(
     answer: type[QuorumlogError],
 ) -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
-    old = cluster.topics["t"]
-    old_id = text_of(cluster.topic_id("t"))
+    old = cluster.metadata.snapshot()
+    old_id = text_of(cluster.metadata.topic_id("t"))
     async with client_of(cluster) as client, client.producer("t") as producer:
         await producer.send(b"old")
         cluster.recreate("t")
         await producer.send(b"new")
-        created = cluster.topics["t"]
+        cluster.produced.clear()
         cluster.produce_script.append(
             NotLeader() if answer is NotLeader else TopicRecreated("t", "5f3a9c1e-1", old_id)
         )
         sent = await producer.submit(b"new too")
         while cluster.produce_script:
             await asyncio.sleep(0.0001)
-        cluster.topics["t"] = old
+        for address in cluster.addresses:
+            cluster.fall_behind(address, old)
         await asyncio.sleep(3)
         assert not sent.done()
-        cluster.topics["t"] = created
+        for address in cluster.addresses:
+            cluster.catch_up(address)
         assert (await sent).offset == 1
-        assert old[0].values() == [b"old"]
+        named = {request.topic_id for _, request in cluster.produced}
+        assert named == {cluster.metadata.topic_id("t")}
 
 
 @simulated
 async def test_a_topic_in_a_new_cluster_has_another_id() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t")
     await fill(cluster, "old", 2)
     async with client_of(cluster) as client, client.consumer("t") as consumer:
         await anext(consumer)
         await anext(consumer)
-        cluster.cluster_id, cluster.next_group = "another", 1
-        cluster.recreate("t")
+        cluster.form("another")
+        cluster.add_topic("t")
         cluster.break_streams()
         with pytest.raises((TopicRecreated, Unavailable)) as raised:
             await anext(consumer)

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from sim.process import Process
-from support.fake_cluster import FakeCluster, client_of
+from support.hooked_cluster import HookedCluster, client_of
 from support.moving_cluster import RECORDS, TOPIC, MovingCluster
 from support.virtual_time import simulated
 
@@ -94,8 +94,9 @@ def test_a_late_commit_of_the_predecessor_does_not_warn() -> None:
 
 @simulated
 async def test_nodes_that_ignore_the_consumer_id_cause_no_warning() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster()
     cluster.add_topic("t", 1)
+    cluster.intercept("SetCheckpoint", before=lambda _, request: request.ClearField("consumer_id"))
     async with client_of(cluster) as client:
         async with client.producer("t") as producer:
             await producer.send_many([b"a", b"b", b"c"])

@@ -10,28 +10,28 @@ import pytest
 from quorumlog.client.blocking.client import Client
 from quorumlog.errors import Closed, InvalidArgument, OutcomeUnknown, RecordTooLarge, UnknownTopic
 from quorumlog.types import RecordData
-from support.fake_cluster import FakeCluster
+from support.hooked_cluster import HookedCluster
 
 
 @pytest.fixture
-def cluster() -> FakeCluster:
-    cluster = FakeCluster()
+def cluster() -> HookedCluster:
+    cluster = HookedCluster()
     cluster.delay_s = 0.0
     return cluster
 
 
 @pytest.fixture
-def client(cluster: FakeCluster) -> Iterator[Client]:
+def client(cluster: HookedCluster) -> Iterator[Client]:
     with Client(*cluster.addresses, connector=cluster) as client:
         yield client
 
 
-def test_topics_and_status(client: Client, cluster: FakeCluster) -> None:
+def test_topics_and_status(client: Client, cluster: HookedCluster) -> None:
     assert len(client.create_topic("t", partitions=2).partitions) == 2
     assert len(client.alter_topic("t", partitions=3).partitions) == 3
     assert client.describe_topic("t").name == "t"
     assert [topic.name for topic in client.list_topics()] == ["t"]
-    assert client.cluster_status().cluster_id == "fake"
+    assert client.cluster_status().cluster_id == "cluster-1"
     assert client.can_stop("node1").can_stop
     assert client.transfer_leadership("t", 0, "node2") == "node2"
     assert client.offset("t", 0, "latest") == 0
@@ -50,7 +50,7 @@ def test_submit_many_returns_futures_for_threads(client: Client) -> None:
         assert run.acknowledged.result(10).last_offset == 1
 
 
-def test_produced_records_are_consumed(client: Client, cluster: FakeCluster) -> None:
+def test_produced_records_are_consumed(client: Client, cluster: HookedCluster) -> None:
     cluster.add_topic("t", 3)
     with client.producer("t") as producer:
         assert producer.send(b"a", partition=0).offset == 0
@@ -66,7 +66,7 @@ def test_produced_records_are_consumed(client: Client, cluster: FakeCluster) -> 
 
 
 def test_positions_and_seeks_are_exact_if_records_and_batches_are_mixed(
-    client: Client, cluster: FakeCluster
+    client: Client, cluster: HookedCluster
 ) -> None:
     cluster.add_topic("t")
     with client.producer("t") as producer:
@@ -89,7 +89,7 @@ class _Late(Exception):
 
 
 def test_an_interrupted_call_loses_no_batch_and_commit_skips_none(
-    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    client: Client, cluster: HookedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.add_topic("t", 2)
     with client.producer("t") as producer:
@@ -130,7 +130,7 @@ def test_an_interrupted_call_loses_no_batch_and_commit_skips_none(
 
 
 def test_a_seek_also_drops_the_batch_of_an_interrupted_call(
-    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    client: Client, cluster: HookedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.add_topic("t")
     with client.producer("t") as producer:
@@ -156,7 +156,7 @@ def test_a_seek_also_drops_the_batch_of_an_interrupted_call(
         assert next(consumer).offset == target
 
 
-def test_a_time_of_a_wrong_type_is_a_typed_error(client: Client, cluster: FakeCluster) -> None:
+def test_a_time_of_a_wrong_type_is_a_typed_error(client: Client, cluster: HookedCluster) -> None:
     cluster.add_topic("t")
     with client.consumer("t") as consumer:
         with pytest.raises(InvalidArgument, match="timeout_s must be a number of seconds, not str"):
@@ -168,7 +168,7 @@ def test_a_time_of_a_wrong_type_is_a_typed_error(client: Client, cluster: FakeCl
 
 
 def test_records_that_cannot_be_iterated_are_a_typed_error(
-    client: Client, cluster: FakeCluster
+    client: Client, cluster: HookedCluster
 ) -> None:
     cluster.add_topic("t")
     with (
@@ -179,7 +179,7 @@ def test_records_that_cannot_be_iterated_are_a_typed_error(
 
 
 def test_errors_of_the_synchronous_client_have_their_types(
-    client: Client, cluster: FakeCluster
+    client: Client, cluster: HookedCluster
 ) -> None:
     cluster.add_topic("t")
     with client.producer("t") as producer:
@@ -189,7 +189,7 @@ def test_errors_of_the_synchronous_client_have_their_types(
             producer.submit("text")
 
 
-def test_many_threads_share_one_producer(client: Client, cluster: FakeCluster) -> None:
+def test_many_threads_share_one_producer(client: Client, cluster: HookedCluster) -> None:
     partition = cluster.add_topic("t")[0]
     with client.producer("t") as producer, ThreadPoolExecutor(8) as pool:
 
@@ -206,7 +206,7 @@ def test_many_threads_share_one_producer(client: Client, cluster: FakeCluster) -
         assert numbers == list(range(50))
 
 
-def test_close_ends_the_calls_of_other_threads(cluster: FakeCluster) -> None:
+def test_close_ends_the_calls_of_other_threads(cluster: HookedCluster) -> None:
     cluster.add_topic("t")
     client = Client(*cluster.addresses, connector=cluster)
     consumer = client.consumer("t")
@@ -225,7 +225,7 @@ def test_close_ends_the_calls_of_other_threads(cluster: FakeCluster) -> None:
             waiting.result(10)
 
 
-def test_close_can_be_repeated_and_ends_the_thread(cluster: FakeCluster) -> None:
+def test_close_can_be_repeated_and_ends_the_thread(cluster: HookedCluster) -> None:
     before = threading.active_count()
     cluster.add_topic("t")
     client = Client(*cluster.addresses, connector=cluster)
@@ -243,7 +243,7 @@ def test_close_can_be_repeated_and_ends_the_thread(cluster: FakeCluster) -> None
 
 
 def test_an_exception_in_a_with_block_aborts_the_synchronous_producer(
-    client: Client, cluster: FakeCluster
+    client: Client, cluster: HookedCluster
 ) -> None:
     partition = cluster.add_topic("t")[0]
     cluster.elect(partition, None)

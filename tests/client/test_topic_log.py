@@ -7,7 +7,7 @@ import pytest
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import InvalidArgument
 from quorumlog.eventstore import AsyncEventStore, CaughtUp, Event, NewEvent
-from support.fake_cluster import FakeCluster, client_of
+from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
 
 
@@ -19,7 +19,7 @@ async def store_with_an_event(client: AsyncClient) -> AsyncEventStore:
 
 @simulated
 async def test_a_subscription_that_is_abandoned_sends_no_more_requests() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     async with client_of(cluster) as client:
         store = await store_with_an_event(client)
         with pytest.raises(TimeoutError):
@@ -31,7 +31,7 @@ async def test_a_subscription_that_is_abandoned_sends_no_more_requests() -> None
 
 @simulated
 async def test_a_subscription_is_not_caught_up_when_the_store_is_closed() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     async with client_of(cluster) as client:
         store = await store_with_an_event(client)
         async with store.subscribe() as subscription:
@@ -44,7 +44,7 @@ async def test_a_subscription_is_not_caught_up_when_the_store_is_closed() -> Non
 
 @simulated
 async def test_a_cancelled_task_loses_no_event() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     async with client_of(cluster) as client:
         store = await store_with_an_event(client)
         subscription = store.subscribe("latest")
@@ -64,7 +64,7 @@ async def test_a_cancelled_task_loses_no_event() -> None:
 
 @simulated
 async def test_a_topic_that_would_lose_the_history_of_streams_is_refused() -> None:
-    async with client_of(FakeCluster()) as client:
+    async with client_of(HookedCluster(nodes=1)) as client:
         for cleanup in ("delete", "scavenge", "compact"):
             await client.create_topic(cleanup, config={"key_index": True, "cleanup": cleanup})
         for topic in ("delete", "scavenge"):

@@ -9,13 +9,13 @@ import warnings
 import pytest
 
 from quorumlog import Client, Closed
-from support.fake_cluster import FakeCluster, client_of
+from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import run, simulated
 
 
 @simulated
 async def test_closing_a_client_with_submitted_records_warns() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     client = client_of(cluster)
     producer = client.producer("t")
@@ -28,7 +28,7 @@ async def test_closing_a_client_with_submitted_records_warns() -> None:
 @pytest.mark.parametrize("way", ["flush", "close", "abort", "await", "send"])
 def test_there_is_no_warning_after_waiting_or_aborting(way: str) -> None:
     async def scenario() -> None:
-        cluster = FakeCluster()
+        cluster = HookedCluster(nodes=1)
         cluster.add_topic("t")
         async with client_of(cluster) as client:
             producer = client.producer("t")
@@ -54,10 +54,10 @@ def test_there_is_no_warning_after_waiting_or_aborting(way: str) -> None:
 
 
 def test_the_synchronous_client_warns_as_well() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     client = Client(*cluster.addresses, connector=cluster)
-    cluster.topics["t"][0].leader = None
+    cluster.elect(cluster.topics["t"][0], None)
     client.producer("t").submit(b"x")
     with pytest.warns(RuntimeWarning, match="1 record for topic 't'"):
         client.close()
@@ -65,14 +65,14 @@ def test_the_synchronous_client_warns_as_well() -> None:
 
 def test_a_warning_at_the_end_of_the_program_names_unacknowledged_records() -> None:
     program = """
-from support.fake_cluster import FakeCluster
+from support.hooked_cluster import HookedCluster
 from quorumlog import Client
-cluster = FakeCluster()
+cluster = HookedCluster(nodes=1)
 cluster.add_topic("t")
 client = Client(*cluster.addresses, connector=cluster)
 producer = client.producer("t")
 producer.send(b"x")
-cluster.topics["t"][0].leader = None
+cluster.elect(cluster.topics["t"][0], None)
 producer.submit(b"x")
 print("end")
 """

@@ -16,8 +16,7 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.errors import Closed, WrongContext
 from quorumlog.net import channels
 from quorumlog.runtime import affinity
-from support.fake_cluster import FakeCluster, client_of
-from support.fake_log import fill, filled
+from support.hooked_cluster import HookedCluster, client_of, fill, filled
 from support.replicated_group import Ledger
 from support.virtual_time import run, simulated
 from support.waiting import wait_for
@@ -35,7 +34,7 @@ async def _consume(client: AsyncClient) -> None:
 
 @pytest.mark.parametrize("use", [_produce, _consume, AsyncClient.list_topics])
 def test_a_client_works_in_one_event_loop(use: Callable[[AsyncClient], Awaitable[object]]) -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     client = client_of(cluster)
 
     async def first() -> None:
@@ -52,7 +51,7 @@ def test_a_client_works_in_one_event_loop(use: Callable[[AsyncClient], Awaitable
 
 
 def test_producers_and_consumers_cannot_be_used_in_another_event_loop() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     client = client_of(cluster)
     producer, consumer = client.producer("t"), client.consumer("t")
 
@@ -74,7 +73,7 @@ def test_producers_and_consumers_cannot_be_used_in_another_event_loop() -> None:
 
 @simulated
 async def test_a_second_task_cannot_iterate_the_same_consumer() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     partition = cluster.add_topic("t")[0]
     async with client_of(cluster) as client, client.consumer("t") as consumer:
         first = asyncio.ensure_future(anext(consumer))
@@ -87,7 +86,7 @@ async def test_a_second_task_cannot_iterate_the_same_consumer() -> None:
 
 
 def test_a_second_thread_cannot_iterate_the_same_consumer() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     with Client(*cluster.addresses, connector=cluster) as client, ThreadPoolExecutor(1) as pool:
         consumer = client.consumer("t")
@@ -103,7 +102,7 @@ def test_a_second_thread_cannot_iterate_the_same_consumer() -> None:
 
 @simulated
 async def test_two_tasks_can_open_a_consumer_concurrently() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     filled(cluster.add_topic("t")[0], batches=2)
     async with client_of(cluster) as client:
         consumer = client.consumer("t", follow=False)
@@ -114,7 +113,7 @@ async def test_two_tasks_can_open_a_consumer_concurrently() -> None:
 def test_a_client_can_be_closed_after_a_fork(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     with Client(*cluster.addresses, connector=cluster) as client:
         producer, consumer = client.producer("t"), client.consumer("t")
@@ -148,7 +147,7 @@ def test_a_client_raises_an_error_if_threads_are_patched(
 
 
 def test_a_client_cannot_be_used_in_its_own_callbacks() -> None:
-    cluster = FakeCluster()
+    cluster = HookedCluster(nodes=1)
     cluster.add_topic("t")
     with Client(*cluster.addresses, connector=cluster) as client, client.producer("t") as producer:
         outcome: list[BaseException | None] = []

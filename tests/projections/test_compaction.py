@@ -9,16 +9,16 @@ from projections.read_models import counting_orders, orders_in, place_orders
 from quorumlog import Client
 from quorumlog.eventstore import EventStore
 from quorumlog.projections import AsyncProjectionRunner, ProjectionRunner
-from support.fake_cluster import FakeCluster, client_of
+from support.hooked_cluster import HookedCluster, client_of
 
 
 @pytest.fixture
-def cluster() -> FakeCluster:
-    return FakeCluster()
+def cluster() -> HookedCluster:
+    return HookedCluster()
 
 
 @pytest.fixture
-def store(cluster: FakeCluster, path: Path) -> Iterator[EventStore]:
+def store(cluster: HookedCluster, path: Path) -> Iterator[EventStore]:
     """Version 1 of the read model has three events. Then the last two were removed."""
     with Client(*cluster.addresses, connector=cluster) as client:
         store = client.event_store("t")
@@ -45,7 +45,7 @@ def test_a_new_version_passes_removed_positions_and_takes_over(
 
 
 @pytest.mark.usefixtures("store")
-async def test_the_runner_for_asyncio_does_the_same(cluster: FakeCluster, path: Path) -> None:
+async def test_the_runner_for_asyncio_does_the_same(cluster: HookedCluster, path: Path) -> None:
     async with client_of(cluster) as client:
         for version, orders in ((1, 3), (2, 1)):
             runner = AsyncProjectionRunner(counting_orders(version), client.event_store("t"), path)

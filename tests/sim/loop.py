@@ -158,7 +158,7 @@ class SimLoop(asyncio.BaseEventLoop):
         if self.after_turn is not None and ran:
             self.after_turn(ran)
 
-    def _collect_due(self) -> None:
+    def _drop_cancelled(self) -> None:
         timers = self._timers
         if self._timer_cancelled_count > _PURGE_AT < len(timers) / 2:
             timers[:] = [entry for entry in timers if not entry[2]._cancelled]
@@ -167,7 +167,10 @@ class SimLoop(asyncio.BaseEventLoop):
         while timers and timers[0][2]._cancelled:
             heapq.heappop(timers)[2]._scheduled = False
             self._timer_cancelled_count -= 1
-        ready = self._ready
+
+    def _collect_due(self) -> None:
+        self._drop_cancelled()
+        ready, timers = self._ready, self._timers
         if not ready:
             if not timers:
                 raise Deadlock(f"nothing is ready and no timer is set at {self._now_s:.6f} s")

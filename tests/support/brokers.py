@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections import defaultdict, deque
 from contextlib import AsyncExitStack
+from dataclasses import replace
 
 from quorumlog.api.services import Services
 from quorumlog.broker._pb import metadata_pb2
@@ -45,6 +46,10 @@ class Brokers:
         holds_acks: ``broker`` reports the outcome of a batch only after :meth:`acknowledge`.
     """
 
+    cluster_id, name_prefix = CLUSTER_ID, "node-"
+    replication = ReplicationConfig(reserve_bytes=0)
+    balance = BalanceConfig(settle_s=3600.0)
+
     def __init__(self, names="abc", level=NEWEST):
         self.names, self._level = names, level
         self.now_ms = 1001
@@ -55,12 +60,15 @@ class Brokers:
         self._held = {}
         self._stack = AsyncExitStack()
 
-    async def __aenter__(self):
+    async def start(self):
         self._failures = []
         self.nodes = {name: _Node(self, name, self._failures.append) for name in self.names}
         for node in self.nodes.values():
             self._stack.push_async_callback(node.close)
-            await node.controller.start(CLUSTER_ID, Members(tuple(self.names)), self._level)
+            await node.controller.start(self.cluster_id, Members(tuple(self.names)), self._level)
+
+    async def __aenter__(self):
+        await self.start()
         self.broker, self.services = self.nodes["a"].broker, self.nodes["a"].services
         self.metadata = self.broker.known_metadata
         await _until(lambda: len(self.metadata.nodes()) == len(self.nodes))
@@ -224,7 +232,7 @@ class _Node:
             worker=self,
             transport=self,
             rng=rng,
-            config=ReplicationConfig(reserve_bytes=0, is_alone=len(cluster.names) == 1),
+            config=replace(cluster.replication, is_alone=len(cluster.names) == 1),
             events=lambda replica, event: self.controller.replica_event(replica, event),
         )
         self.controller = Controller(
@@ -234,7 +242,7 @@ class _Node:
             calls=self,
             log_config=lambda topic: LogConfig(fsync=topic.fsync),
             clock=self,
-            balance=BalanceConfig(settle_s=3600.0),
+            balance=cluster.balance,
             on_failure=on_failure,
             key_stores=SimKeyStores(rng),
             index_worker=self,
@@ -272,9 +280,9 @@ class _Node:
 
     def member(self):
         name, cluster = self.name, self._cluster
-        tags = {"id": name, "rpc": f"{name}:7400", "cluster": CLUSTER_ID, "ver": "1.0"}
+        tags = {"id": name, "rpc": f"{name}:7400", "cluster": cluster.cluster_id, "ver": "1.0"}
         state = cluster.states.get(name, MemberState.ALIVE)
-        return Member(f"node-{name}", name, 7946, state, tags | cluster.tags[name])
+        return Member(cluster.name_prefix + name, name, 7946, state, tags | cluster.tags[name])
 
     def on_change(self, handler):
         """The reconcilers find changes of gossip within a second."""
@@ -298,7 +306,7 @@ class _Node:
         return await self._peer(peer).controller.survey.states_here(groups)
 
     async def identify(self, address, caller=None):
-        return Introduction(self._peer(address).name, CLUSTER_ID, address)
+        return Introduction(self._peer(address).name, self._cluster.cluster_id, address)
 
     async def call_log(self, address, method, request, timeout_s):
         self._cluster.forwarded.append((address, method))
