@@ -84,6 +84,7 @@ def test_describe_gets_exact_offsets_from_the_leaders(
 
     def inexact(address: str, topic: pb.Topic) -> None:
         topic.partitions[0].exact = False
+        topic.partitions[0].ClearField("replica_states")
         topic.partitions[0].high_watermark = 0
 
     cluster.intercept("DescribeTopic", after=inexact)
@@ -230,6 +231,8 @@ def test_status_and_members_print_the_nodes(cluster: HookedCluster) -> None:
     assert status["nodes"][2]["address"] == "node3:7400"
     members = json_of(cluster, "cluster", "members")
     assert [member["state"] for member in members] == ["alive"] * 3
+    change_status(cluster, partitions_under_replicated=None)
+    assert "1 topic, 3 partitions, 3 with a leader\n" in invoke(cluster, "cluster", "status").out
 
 
 def test_status_lists_problems_and_keeps_its_exit_code(cluster: HookedCluster) -> None:

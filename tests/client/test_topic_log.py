@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorumlog.client.client import AsyncClient
-from quorumlog.errors import InvalidArgument
+from quorumlog.errors import InvalidArgument, ProtocolError
 from quorumlog.eventstore import AsyncEventStore, CaughtUp, Event, NewEvent
 from support.hooked_cluster import HookedCluster, client_of
 from support.virtual_time import simulated
@@ -17,16 +17,20 @@ async def store_with_an_event(client: AsyncClient) -> AsyncEventStore:
     return store
 
 
+@pytest.mark.parametrize("polls", [False, True])
 @simulated
-async def test_a_subscription_that_is_abandoned_sends_no_more_requests() -> None:
+async def test_a_subscription_that_is_abandoned_sends_no_more_requests(polls: bool) -> None:
     cluster = HookedCluster(nodes=1)
+    sent = cluster.record("*")
+    if polls:
+        cluster.fail("ConsumeSelected", ProtocolError("release 0.2 lacks the method"), times=1000)
     async with client_of(cluster) as client:
         store = await store_with_an_event(client)
         with pytest.raises(TimeoutError):
             await store.wait_for(types=["other"], timeout_s=1)
-        requests = len(cluster.calls)
+        requests = len(sent)
         await asyncio.sleep(60)
-        assert len(cluster.calls) == requests
+        assert len(sent) == requests
 
 
 @simulated
