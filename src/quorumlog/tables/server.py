@@ -18,6 +18,7 @@ from quorumlog.errors import (
     QuorumlogError,
     RevisionCompacted,
     StaleFencingToken,
+    StorageError,
     TableFull,
     Unavailable,
 )
@@ -96,6 +97,7 @@ class TableServer:
         self.replica = TableReplica(name, group, log, targets, clock, writers, self._wake_waiters)
         self._commands = commands.Commands(name, group)
         self.first_token = self._commands.first_token
+        self._maintained_term = 0
         self.expired_leases = 0
         """The number of leases that this server has ended. Its owner may reset it."""
         self._events = Events(log)
@@ -263,7 +265,16 @@ class TableServer:
                 raise Unavailable(f"this replica of table {self._name!r} is catching up")
         else:
             await self._log.confirm()
-            await self.replica.lead()
+            await self._lead()
+
+    async def _lead(self) -> None:
+        """As ``TableReplica.lead``. The first call of a term may come before :meth:`run` has had a
+        turn, and must not find what has expired while the table had no leader."""
+        await self.replica.lead()
+        if self._maintained_term != self.replica.term:
+            self._maintained_term = self.replica.term
+            with suppress(Unavailable, StorageError):  # reads must work on a full disk
+                self._maintain()
 
     async def _read_is_committed(self) -> None:
         """Wait until a response that was made from the state just now can be sent."""
@@ -284,7 +295,7 @@ class TableServer:
         """
         limits.check_count(len(requested), "commands in one call")
         replica = self.replica
-        await replica.lead()
+        await self._lead()
         if admission is not None:
             admission.check(replica.term)
         start, courier = replica.state.end, replica.courier
@@ -376,7 +387,7 @@ class TableServer:
         """Apply the parts of another table's transactions, and return when they are committed."""
         for part in request.parts:
             limits.check_changes(part.changes)
-        await self.replica.lead()
+        await self._lead()
         changes = self.replica.new_changes()
         for revision, part in zip(request.revisions, request.parts, strict=True):
             commands.deliver(changes, request.source, revision, part)
