@@ -1,6 +1,7 @@
 """Calls that share a connection: flow control, cancellation, and what an error says of a write."""
 
 import asyncio
+import re
 from types import SimpleNamespace
 
 import pytest
@@ -10,7 +11,7 @@ from quorumlog import InvalidArgument, NodeTooOld, OutcomeUnknown, Unavailable
 from quorumlog.broker.access.call_rules import RULES
 from quorumlog.client.local_transport import LocalConnector
 from quorumlog.local.memory import serve_link
-from quorumlog.local.sessions import READING, Session
+from quorumlog.local.sessions import Session
 from quorumlog.net.local_calls import WINDOW_BYTES
 from quorumlog.types import MAX_MESSAGE_BYTES
 
@@ -94,5 +95,8 @@ async def test_refused_calls_leave_the_connection_usable(echo):
     assert await echo.call(b"a") == b"a"
 
 
-def test_the_methods_of_readers_exist():
-    assert RULES.keys() > READING
+def test_readers_may_call_nothing_that_changes_data():
+    verbs = "Fetch|Consume|Tail|List|Get|Read|Describe|Status|CanStop|History|Watch|WhoAmI"
+    reading = [path for path, rule in RULES.items() if rule.only_reads]
+    assert reading
+    assert [path for path in reading if not re.search(rf"/({verbs})\w*$", path)] == []

@@ -15,7 +15,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 
 from quorumlog.api.unknown_fields import FIRST_HINT
-from quorumlog.client.routing.older_nodes import CALLS, CHECKED_SERVICES, FIELDS
+from quorumlog.client.routing.older_nodes import CHECKED_SERVICES, FIELDS, release_of_call
 from quorumlog.protocol import group_keys as keys
 from upgrade.release import RELEASES, source_of
 
@@ -134,10 +134,10 @@ def test_no_decision_is_about_a_field_that_all_releases_have():
 @pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_the_client_knows_which_calls_a_release_lacks(release):
     for method in _methods():
-        if not method.startswith(_NOT_FOR_THE_CLIENT):
-            added = CALLS.get(method) or CALLS.get(method.rpartition("/")[0] + "/", (0, 1))
+        if method.startswith("/quorumlog.") and not method.startswith(_NOT_FOR_THE_CLIENT):
+            added = release_of_call(method)
             assert (added <= release) == (method in _methods(release)), (
-                f"give {method} its release in CALLS in client/older_nodes.py"
+                f"give {method} its release in client/routing/older_nodes.py"
             )
 
 

@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from quorumlog.api.methods import Method
+from quorumlog.broker.access.call_rules import rule_of
 from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.errors import (
     NodeTooOld,
@@ -22,18 +23,6 @@ _log = get_logger(__name__)
 
 MAX_CALLS: Final = 100_000
 """That one client has open."""
-
-READING: Final = frozenset(
-    f"/quorumlog.{service}/{name}"
-    for service, names in {
-        "v1.Log": "Fetch Consume Tail ConsumeSelected ListOffsets GetNotes ReadKey ListKeys",
-        "v1.Admin": "DescribeTopic ListTopics GetMetadata Status CanStop",
-        "tables.v1.Tables": "Get GetStream List History Watch ReadLock ListLocks",
-        "permissions.v1.Permissions": "WhoAmI",
-    }.items()
-    for name in names.split()
-)
-"""The methods that a user without write permission may call."""
 
 
 class Session(Link):
@@ -131,7 +120,7 @@ class Session(Link):
                 f"the process that serves this directory lacks the call {path}: end it with "
                 "`kill`, and the next one runs the installed release"
             )
-        if not (self._may_write or path in READING):
+        if not (self._may_write or rule_of(path).only_reads):
             raise PermissionDenied(
                 f"{path.rpartition('/')[2]} needs write permission for the directory and its "
                 "files, and this user can only read them"

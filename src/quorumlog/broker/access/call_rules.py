@@ -37,6 +37,9 @@ NODES_KEY: Final = "key of nodes"
 """A key of a table that only nodes write. No rule allows it."""
 
 
+_READS: Final = (READ, DESCRIBE)
+
+
 class Callers(Enum):
     """The callers whose requests are looked at."""
 
@@ -61,6 +64,7 @@ class CallRule:
         is_about_permissions: it is audited even while permissions are off.
         lists_topics: the topics that the caller may not describe are removed from the response.
         checks_itself: the service checks each request, so that a refusal does not end the stream.
+        only_reads: a user that can only read a shared directory may call it.
     """
 
     needs: Callable[[Any], Iterable[Need]] = lambda request: ()
@@ -71,6 +75,7 @@ class CallRule:
     is_about_permissions: bool = False
     lists_topics: bool = False
     checks_itself: bool = False
+    only_reads: bool = False
 
 
 def rule_of(method: str) -> CallRule:
@@ -78,19 +83,27 @@ def rule_of(method: str) -> CallRule:
 
 
 def _topic(operation: str, **options: Any) -> CallRule:
-    return CallRule(lambda request: ((operation, STORED, request.topic),), **options)
+    return CallRule(
+        lambda request: ((operation, STORED, request.topic),),
+        only_reads=operation in _READS,
+        **options,
+    )
 
 
 def _named(operation: str, **options: Any) -> CallRule:
-    return CallRule(lambda request: ((operation, STORED, request.name),), **options)
+    return CallRule(
+        lambda request: ((operation, STORED, request.name),),
+        only_reads=operation in _READS,
+        **options,
+    )
 
 
 def _read_table(**options: Any) -> CallRule:
-    return CallRule(lambda request: ((READ, TABLE, request.table),), **options)
+    return CallRule(lambda request: ((READ, TABLE, request.table),), only_reads=True, **options)
 
 
 def _cluster(operation: str, **options: Any) -> CallRule:
-    return CallRule(always=((operation, CLUSTER, ""),), **options)
+    return CallRule(always=((operation, CLUSTER, ""),), only_reads=operation in _READS, **options)
 
 
 def _default_topic(operation: str, **options: Any) -> CallRule:
@@ -188,7 +201,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "ProduceStream": _topic(WRITE, checks_itself=True),
         "Fetch": _topic(READ, waits=True),
         "Consume": _topic(READ, waits=True),
-        "Tail": CallRule(_subscription, waits=True),
+        "Tail": CallRule(_subscription, waits=True, only_reads=True),
         "ConsumeSelected": _topic(READ, waits=True),
         "ListOffsets": _topic(DESCRIBE),
         "InitProducer": _PRODUCER_ID,
@@ -213,8 +226,8 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "AlterTopic": _named(MANAGE, is_audited=True),
         "DeleteTopic": _named(MANAGE, is_audited=True),
         "DescribeTopic": _named(DESCRIBE),
-        "ListTopics": CallRule(lists_topics=True),
-        "GetMetadata": CallRule(_metadata, lists_topics=True),
+        "ListTopics": CallRule(lists_topics=True, only_reads=True),
+        "GetMetadata": CallRule(_metadata, lists_topics=True, only_reads=True),
         "DeleteBefore": _topic(MANAGE, is_audited=True),
         "Status": _cluster(DESCRIBE),
         "CanStop": _cluster(DESCRIBE),
@@ -242,7 +255,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "Seal": _NODES,
     },
     "quorumlog.permissions.v1.Permissions": {
-        "WhoAmI": CallRule(callers=Callers.IDENTIFIED),
+        "WhoAmI": CallRule(callers=Callers.IDENTIFIED, only_reads=True),
         "Decide": CallRule(_decide, callers=Callers.IDENTIFIED),
         "Describe": _cluster(GRANT),
         "CreateToken": _GRANT,

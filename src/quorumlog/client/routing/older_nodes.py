@@ -21,22 +21,30 @@ from quorumlog.errors import NodeTooOld
 from quorumlog.protocol.releases import Level, level_text, release_of
 from quorumlog.protocol.topic_config import SETTINGS_BY_LEVEL, TopicConfig
 
-CALLS: Final[Mapping[str, Level]] = {
-    ADMIN_SERVICE + "CanStop": (0, 2),
-    LOG_SERVICE + "AppendKeyed": (0, 2),
-    LOG_SERVICE + "AppendKeyedGroup": (0, 2),
-    LOG_SERVICE + "ListKeys": (0, 2),
-    LOG_SERVICE + "ReadKey": (0, 2),
-    LOG_SERVICE + "SetFencedCheckpoint": (0, 2),
-    LOG_SERVICE + "Tail": (0, 2),
-    LOG_SERVICE + "TruncateKey": (0, 2),
-    PERMISSIONS_SERVICE: (0, 2),
-    TABLES_SERVICE: (0, 2),
-    ADMIN_SERVICE + "RaiseFeatureLevel": (0, 3),
-    LOG_SERVICE + "ConsumeSelected": (0, 3),
-    TABLES_SERVICE + "Seal": (0, 3),
+_RELEASED_CALLS: Final = {
+    ((0, 1), ADMIN_SERVICE): (
+        "AddVoter AlterCluster AlterTopic AssignReplicas CreateTopic DeleteBefore DeleteTopic"
+        " DescribeTopic DrainNode GetMetadata ListTopics RemoveNode Status TransferLeadership"
+    ),
+    ((0, 1), LOG_SERVICE): (
+        "Consume Fence Fetch ForgetCheckpoint GetNotes InitProducer ListOffsets Produce "
+        "ProduceAt ProduceStream SetCheckpoint"
+    ),
+    ((0, 2), ADMIN_SERVICE): ("CanStop"),
+    ((0, 2), LOG_SERVICE): (
+        "AppendKeyed AppendKeyedGroup ListKeys ReadKey SetFencedCheckpoint Tail TruncateKey"
+    ),
+    ((0, 2), PERMISSIONS_SERVICE): (
+        "AddRules AwaitChange CreateToken Decide Describe RemoveRules RevokeToken SetEnabled "
+        "SetSubjectRules WhoAmI"
+    ),
+    ((0, 2), TABLES_SERVICE): (
+        "Deliver Get GetStream History List ListLocks ReadLock Receive Settle Watch Write "
+        "WriteStream"
+    ),
 }
-"""The release that added each call, or all other calls of a service. Without those of 0.1."""
+"""The calls that each release has added. All others are of ``_NEXT_RELEASE``."""
+_NEXT_RELEASE: Final = (0, 3)
 
 CHECKED_SERVICES: Final = (ADMIN_SERVICE, PERMISSIONS_SERVICE)
 """Their calls are rare, so that a further round trip does no harm, and no node forwards them."""
@@ -86,11 +94,17 @@ def need_of(request: Message) -> Need | None:
     return max(_needs_in(request), key=lambda need: need.release, default=None)
 
 
+def release_of_call(method: str) -> Level:
+    for (release, service), names in _RELEASED_CALLS.items():
+        if method.removeprefix(service) in names.split():
+            return release
+    return _NEXT_RELEASE
+
+
 def lacks_call(address: str, method: str) -> NodeTooOld | None:
     """Return the error for a node without ``method``, or None if all releases have that."""
     service, _, name = method.rpartition("/")
-    release = CALLS.get(method) or CALLS.get(f"{service}/")
-    if release is None:
+    if (release := release_of_call(method)) == (0, 1):
         return None
     call = f"the call {service.rpartition('.')[2]}/{name}"
     return Need(call, release).refusal(address, "an older release")
