@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -88,9 +89,11 @@ def test_a_pool_beside_a_parent_that_never_closes_its_client(tmp_path, method):
 def test_a_node_does_not_write_to_the_successor_of_its_directory(tmp_path):
     with quorumlog.connect(tmp_path / "data") as client:
         client.create_topic("old")
+        client.append_at("old", 0, 0, [b"a"])
         (tmp_path / "data").rename(tmp_path / "moved")
+        client.create_topic("new", exist_ok=True)
         wait_for("the end of the process", lambda: not is_served(tmp_path / "moved"))
-        assert not client.list_topics()
+        assert "old" not in [topic.name for topic in client.list_topics()]
 
 
 @pytest.mark.parametrize("kind", ["log", "tables", "file"])
@@ -161,3 +164,46 @@ def test_a_directory_in_use_is_backed_up_and_restored(tmp_path):
     quorumlog.restore_node([tmp_path / "backup"], tmp_path / "restored")
     with quorumlog.connect(tmp_path / "restored") as client:
         assert client.table("t").get("k").value == b"v"
+
+
+@pytest.mark.slow
+def test_the_first_calls_find_no_key_that_has_expired_without_a_node(tmp_path):
+    with quorumlog.connect(tmp_path) as client:
+        for name in ("read", "written"):
+            client.table(name).put("k", b"", ttl_s=0.5)
+    time.sleep(0.7)  # nothing runs that could be asked
+    with quorumlog.connect(tmp_path) as client:
+        assert client.table("read").get("k") is None
+        client.table("written").put("k", b"", if_absent=True)
+
+
+@pytest.mark.slow
+def test_a_removed_socket_is_replaced_and_close_resumes_the_node(tmp_path):
+    with quorumlog.connect(tmp_path) as first, quorumlog.connect(tmp_path) as second:
+        first.create_topic("t")
+        (tmp_path / "write.sock").unlink()
+        assert second.list_topics()
+        os.killpg(signature(tmp_path).process_group, signal.SIGSTOP)
+    wait_for("the end of the process", lambda: not is_served(tmp_path))
+
+
+@pytest.mark.slow
+def test_a_partition_that_does_not_open_names_where_its_cause_is(tmp_path):
+    with quorumlog.connect(tmp_path) as client:
+        client.create_topic("t")
+        client.append_at("t", 0, 0, [b"a"])
+    next((tmp_path / "groups" / "1").glob("*.log")).unlink()
+    with quorumlog.connect(tmp_path) as client:
+        client.create_topic("other")
+        with (
+            quorumlog.connect(tmp_path, request_timeout_s=3) as hasty,
+            pytest.raises(quorumlog.Unavailable, match=r"messages\.txt"),
+        ):
+            hasty.fetch("t", 0, 0)
+    assert "partition_damaged" in (tmp_path / "messages.txt").read_text()
+
+
+@pytest.mark.slow
+def test_a_program_without_standard_input(tmp_path):
+    program = "import os, quorumlog\nos.close(0)\nwith quorumlog.connect('file:d') as c: c.whoami()"
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True)

@@ -34,7 +34,9 @@ _sockets: Final[WeakSet[socket.socket]] = WeakSet()
 
 def directory_connector(path: str) -> LocalConnector:
     """``path`` is absolute. Nothing is opened before the first call."""
-    return LocalConnector(shared.SCHEME + path, _Directory(path).attach)
+    connector = LocalConnector(shared.SCHEME + path, _Directory(path).attach)
+    connector.messages = f"{path}/{shared.LOG_NAME}"
+    return connector
 
 
 class _Directory:
@@ -141,7 +143,9 @@ class _Directory:
         while True:
             await asyncio.sleep(_WAKE_S)
             with suppress(OSError):
-                is_needed = (link.responses or link.streams) and self._is_served()
+                is_needed = (
+                    link.responses or link.streams or link.is_leaving
+                ) and self._is_served()
                 if is_needed and (serving := shared.signature(self._path)):
                     os.killpg(serving.process_group, signal.SIGCONT)
 

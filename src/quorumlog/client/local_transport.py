@@ -25,6 +25,7 @@ class ClientLink(Link):
         self.responses: dict[int, asyncio.Future[bytes | QuorumlogError]] = {}
         self.streams: dict[int, Messages] = {}
         self.describe_node: Callable[[], str] = lambda: "the node"
+        self.is_leaving = False
         self._unsent: dict[int, bytes] = {}
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -139,6 +140,7 @@ class LocalConnector(AddressedConnector):
         link.fail_calls(Closed("this client is closed"))
         try:
             if link.transport is not None:
+                link.is_leaving = True
                 link.send(calls.LEAVE)
                 await asyncio.wait(self._tasks, timeout=_LEAVE_S)
         finally:

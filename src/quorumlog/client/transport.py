@@ -74,3 +74,5 @@ class AddressedConnector:
     """The base of connectors that lead to one node, whose ``address`` is not ``host:port``."""
 
     address: str
+    messages: str = "the log of this program"
+    """Where that node logs its errors."""

@@ -29,7 +29,7 @@ from quorumlog.ports import Disk
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.runtime.background_loop import new_event_loop
 from quorumlog.runtime.logger import set_level
-from quorumlog.runtime.system import SystemClock, SystemDisk, descriptor_limit
+from quorumlog.runtime.system import SystemClock, SystemDisk, SystemFile, descriptor_limit
 
 _CHECK_S: Final = 0.1
 _RETURN_S: Final = 2.0
@@ -77,7 +77,8 @@ async def _serve_all(config: NodeConfig, first: socket.socket | None) -> None:
         # It was deleted or moved. Closing the logs would write into whatever has its path now.
         os._exit(0)
 
-    node = LocalNode(config, _machine(SystemDisk(), SqliteKeyStores(f"{path}/{KEY_INDEXES}")))
+    disk = _CheckedDisk(check_directory)
+    node = LocalNode(config, _machine(disk, SqliteKeyStores(f"{path}/{KEY_INDEXES}")))
     clients = _Clients(node, check_directory)
     await node.start()
     loop = asyncio.get_running_loop()
@@ -95,6 +96,7 @@ async def _serve_all(config: NodeConfig, first: socket.socket | None) -> None:
             accept = partial(clients.new_session, may_write=may_write)
             server = await loop.create_unix_server(accept, sock=listener, backlog=_BACKLOG)
             listening.enter_context(closing(server))
+            clients.sockets.append(name)
         await clients.serve(first, may_write=True)
     check_directory()
     await node.close()
@@ -119,6 +121,22 @@ async def _serve_reader(config: NodeConfig, first: socket.socket | None) -> None
         finally:
             check_directory()  # a writer may have caused the error
         await clients.serve(first, may_write=False)
+
+
+class _CheckedDisk(SystemDisk):
+    """Calls ``check`` before it creates or opens anything for writing."""
+
+    def __init__(self, check: Callable[[], None]) -> None:
+        super().__init__()
+        self._check = check
+
+    def open(self, path: str, *, create: bool = False) -> SystemFile:
+        self._check()
+        return super().open(path, create=create)
+
+    def make_directory(self, path: str) -> None:
+        self._check()
+        super().make_directory(path)
 
 
 def _machine(disk: Disk, key_stores: KeyStores) -> Machine:
@@ -156,6 +174,7 @@ class _Clients:
         check: Callable[[], None],
         before_sending: Callable[[], None] | None = None,
     ) -> None:
+        self.sockets: list[str] = []
         self._node = node
         self._check = check
         self._before_sending = before_sending
@@ -200,6 +219,8 @@ class _Clients:
     def _check_again(self) -> None:
         self._loop.call_later(_CHECK_S, self._check_again)
         self._check()
+        if not all(map(os.path.exists, self.sockets)):
+            self._stop.set()  # the next node creates them again
 
 
 class _Greeting(Session):

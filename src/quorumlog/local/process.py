@@ -50,12 +50,12 @@ def main(path: str, first: socket.socket) -> None:
             lock_file(shared.LOCK_NAME)  # until this process ends
         except BlockingIOError:
             return
+        shared.sign(".")
         check_lock(path, shared.LOCK_NAME)
     # The program that has started this process must not have to wait for its end.
     if os.fork():
         return
     if writes:
-        shared.sign(".")
         with suppress(OSError), open(shared.LOG_NAME, "ab") as file:
             os.dup2(file.fileno(), sys.stderr.fileno())
 
@@ -111,8 +111,8 @@ def _become_owner(path: str) -> None:
 def _report(path: str, first: socket.socket, error: Exception) -> None:
     from quorumlog.net.local_calls import ERROR, encode_error, frame
 
+    sys.excepthook(type(error), error, error.__traceback__)
     if not isinstance(error, QuorumlogError):
-        sys.excepthook(type(error), error, error.__traceback__)
         error = UnusableDirectory(f"{path} cannot be served: {type(error).__name__}: {error}")
     first.sendall(frame(ERROR, 0, encode_error(error)))
 

@@ -29,8 +29,8 @@ class Signature(NamedTuple):
 
 def sign(directory: str) -> None:
     """Name this process in the lock. On a full disk, the node has to run without that."""
-    with suppress(OSError), open(f"{directory}/{LOCK_NAME}", "wb") as file:
-        file.write(f"{os.getpid()} {os.getpgrp()} {_namespace()}\n".encode())
+    with suppress(OSError), open(f"{directory}/{LOCK_NAME}", "r+b") as file:
+        file.write(f"{os.getpid()} {os.getpgrp()} {_namespace()}\n".encode().ljust(64))
 
 
 def signature(directory: str) -> Signature | None:

@@ -3,6 +3,7 @@
 import asyncio
 import concurrent.futures
 import contextlib
+import os
 import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from typing import Any, Final, TypeVar
@@ -20,7 +21,9 @@ _ITEMS: Final = 256
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """Return a new event loop, of uvloop if it is installed: streams are a third faster with it."""
-    with contextlib.suppress(ImportError):
+    with contextlib.suppress(ImportError, OSError):
+        for standard in range(3):
+            os.fstat(standard)  # libuv aborts the process if it gets one of these descriptors
         import uvloop
 
         loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()

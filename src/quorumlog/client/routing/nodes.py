@@ -17,6 +17,7 @@ from quorumlog.errors import (
     Closed,
     InvalidArgument,
     NodeTooOld,
+    NotLeader,
     OutcomeUnknown,
     QuorumlogError,
     Unavailable,
@@ -238,6 +239,9 @@ class Nodes:
 
     def exhausted(self, last_error: QuorumlogError, timeout_s: float = 0.0) -> QuorumlogError:
         """Return the error for a call whose attempts have all failed, within ``timeout_s``."""
+        if isinstance(self._connector, AddressedConnector) and isinstance(last_error, NotLeader):
+            what = str(last_error).partition(": check")[0]
+            last_error = NotLeader(f"{what}: see {self._connector.messages} for the cause")
         if self._answered or isinstance(self._connector, AddressedConnector):
             return gave_up(last_error, timeout_s) if timeout_s else last_error
         if self._tls_cause:
