@@ -16,6 +16,7 @@ MOVED: Final = {
     "groups": "broker.groups",
     "client.producer": "client.producing.producer",
     "client.consumer": "client.consuming.consumer",
+    "client.deduplication": "client.producing.deduplication",
     "client.multi_topic": "client.consuming.multi_topic",
     "client.consumed": "client.consuming.consumed",
     "client.sync": "client.blocking.client",

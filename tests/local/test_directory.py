@@ -207,3 +207,33 @@ def test_a_partition_that_does_not_open_names_where_its_cause_is(tmp_path):
 def test_a_program_without_standard_input(tmp_path):
     program = "import os, quorumlog\nos.close(0)\nwith quorumlog.connect('file:d') as c: c.whoami()"
     subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True)
+
+
+_FORK_IN_IMPORT = """
+import os, signal, sys, threading, quorumlog
+
+importing = threading.Event()
+
+def stall(frame, event, argument):
+    if frame.f_globals.get("__name__") == "quorumlog.client.groups.queue":
+        importing.set()
+        threading.Event().wait()
+
+def first_use():
+    sys.settrace(stall)
+    quorumlog.connect_async("file:d").queue("t", group="g")
+
+quorumlog.connect("file:d")
+threading.Thread(target=first_use, daemon=True).start()
+importing.wait()
+if not os.fork():
+    signal.alarm(30)
+    quorumlog.connect_async("file:d").queue("t", group="g")
+    os._exit(0)
+os._exit(os.wait()[1] != 0)
+"""
+
+
+@pytest.mark.slow
+def test_a_fork_while_another_thread_imports_a_part_of_the_client(tmp_path):
+    subprocess.run([sys.executable, "-c", _FORK_IN_IMPORT], cwd=tmp_path, check=True)

@@ -8,7 +8,6 @@ import asyncio
 import os
 import signal
 import socket
-import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
@@ -69,7 +68,7 @@ class _Directory:
         polls = starts = 0
         while True:
             connection = None
-            if self._is_served():
+            if shared.is_served(self._path):
                 name = shared.WRITERS_SOCKET if writes else shared.READERS_SOCKET
                 connection = self._dial(name)
             elif starts == _STARTS:
@@ -95,16 +94,13 @@ class _Directory:
                 f"{self._path} has no data, and this user has no permission to write to it"
             ) from error
 
-    def _is_served(self) -> bool:
-        return self._disk.is_locked(f"{self._path}/{shared.LOCK_NAME}")
-
     def _take_turn(self, turn: ExitStack) -> bool:
         """This only saves work. Of several processes that are started, one gets the directory."""
         try:
             turn.callback(lock_file(self._path).release)
         except OSError as error:
             return not isinstance(error, BlockingIOError)
-        return not self._is_served()
+        return not shared.is_served(self._path)
 
     def _dial(self, name: str) -> socket.socket | None:
         with ExitStack() as undo, _short_path(self._path, name) as path:
@@ -121,20 +117,20 @@ class _Directory:
         own, other = map(_own, socket.socketpair())
         with other, ExitStack() as undo:
             undo.enter_context(own)
-            # Not with asyncio, which would watch for children of the program.
-            process = subprocess.Popen(  # noqa: ASYNC220
-                [*module_command("quorumlog.local.process"), self._path],
-                stdin=other.fileno(),
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.DEVNULL,
-                env=module_environment(),
-                start_new_session=True,
+            command = [*module_command("quorumlog.local.process"), self._path]
+            # Not `subprocess`, which waits for a pipe that the fork of another thread may inherit.
+            process = os.posix_spawn(  # noqa: ASYNC221
+                command[0],
+                command,
+                module_environment(),
+                file_actions=[
+                    (os.POSIX_SPAWN_DUP2, other.fileno(), 0),
+                    (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_RDWR, 0),
+                    (os.POSIX_SPAWN_DUP2, 1, 2),
+                ],
+                setsigmask=(),
             )
-            undo.callback(process.wait)
-            undo.callback(process.kill)
-            while process.poll() is None:
-                await asyncio.sleep(_POLL_S)
-                process.send_signal(signal.SIGCONT)
+            await _wait_for_end(process)
             undo.pop_all()
         return own
 
@@ -145,7 +141,7 @@ class _Directory:
             with suppress(OSError):
                 is_needed = (
                     link.responses or link.streams or link.is_leaving
-                ) and self._is_served()
+                ) and shared.is_served(self._path)
                 if is_needed and (serving := shared.signature(self._path)):
                     os.killpg(serving.process_group, signal.SIGCONT)
 
@@ -154,6 +150,20 @@ class _Directory:
         return f"the process that serves {self._path}" + (
             f" (pid {found.process})" if found else ""
         )
+
+
+async def _wait_for_end(process: int) -> None:
+    gone = ChildProcessError, ProcessLookupError  # the program has waited for it
+    try:
+        with suppress(*gone):
+            while not os.waitpid(process, os.WNOHANG)[0]:  # noqa: ASYNC222  # it does not block
+                os.kill(process, signal.SIGCONT)
+                await asyncio.sleep(_POLL_S)
+    except asyncio.CancelledError:
+        with suppress(*gone):
+            os.kill(process, signal.SIGKILL)
+            os.waitpid(process, 0)  # noqa: ASYNC222  # it has been killed
+        raise
 
 
 async def _is_greeted(connection: socket.socket) -> bool:

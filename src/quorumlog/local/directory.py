@@ -54,7 +54,7 @@ def serve(path: str, first: socket.socket | None, *, writes: bool) -> None:
     gc.enable()
     disk = SystemDisk()
     if disk.is_locked(f"{path}/{LOCK_NAME}"):
-        if not writes and disk.is_locked(shared.LOCK_NAME):
+        if not writes and shared.is_served(path):
             return  # the client finds the writers' process
         raise LogLocked(
             f"a node or a command has {path} for itself: connect to the node with "

@@ -37,7 +37,7 @@ _IMPORTED_LATER: Final = (
 
 
 def main(path: str, first: socket.socket) -> None:
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    os.setsid()
     gc.disable()  # imports leave no garbage
     os.chdir(path)
     raise_descriptor_limit()
@@ -50,12 +50,13 @@ def main(path: str, first: socket.socket) -> None:
             lock_file(shared.LOCK_NAME)  # until this process ends
         except BlockingIOError:
             return
-        shared.sign(".")
         check_lock(path, shared.LOCK_NAME)
+        shared.sign(".")
     # The program that has started this process must not have to wait for its end.
     if os.fork():
         return
     if writes:
+        shared.sign(".")
         with suppress(OSError), open(shared.LOG_NAME, "ab") as file:
             os.dup2(file.fileno(), sys.stderr.fileno())
 
@@ -118,6 +119,7 @@ def _report(path: str, first: socket.socket, error: Exception) -> None:
 
 
 if __name__ == "__main__":
+    os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # such as the sockets of a web server
     # libuv does not close descriptor 0.
     connection = socket.socket(fileno=os.dup(0))
     os.dup2(1, 0)

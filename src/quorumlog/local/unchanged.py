@@ -46,7 +46,7 @@ class UnchangedDirectory:
 
     def has_changed(self) -> bool:
         """Whether a node has the directory, or has had it since this object was created."""
-        is_open = self._real.is_locked(f"{self._path}/{LOCK_NAME}")
+        is_open = shared.is_served(self._path) or self._real.is_locked(f"{self._path}/{LOCK_NAME}")
         return is_open or self._present_stamp() != self._stamp
 
     def _present_stamp(self) -> bytes:

@@ -28,9 +28,26 @@ class Signature(NamedTuple):
 
 
 def sign(directory: str) -> None:
-    """Name this process in the lock. On a full disk, the node has to run without that."""
-    with suppress(OSError), open(f"{directory}/{LOCK_NAME}", "r+b") as file:
-        file.write(f"{os.getpid()} {os.getpgrp()} {_namespace()}\n".encode().ljust(64))
+    """Name this process in the lock, and make :func:`is_served` true until it ends or closes any
+    descriptor of that file."""
+    descriptor = os.open(f"{directory}/{LOCK_NAME}", os.O_RDWR)
+    with suppress(OSError):  # on macOS, the flock conflicts with this lock, and is seen instead
+        os.lseek(descriptor, os.getpid(), os.SEEK_SET)
+        os.lockf(descriptor, os.F_TLOCK, 1)
+    with suppress(OSError):  # a full disk needs a node, which frees space
+        os.pwrite(
+            descriptor, f"{os.getpid()} {os.getpgrp()} {_namespace()}\n".encode().ljust(64), 0
+        )
+
+
+def is_served(directory: str) -> bool:
+    """A flock can only be tested by taking it, and a client may be suspended at that moment."""
+    with suppress(FileNotFoundError), open(f"{directory}/{LOCK_NAME}", "rb") as file:
+        try:
+            os.lockf(file.fileno(), os.F_TEST, 0)
+        except (BlockingIOError, PermissionError):
+            return True
+    return False
 
 
 def signature(directory: str) -> Signature | None:

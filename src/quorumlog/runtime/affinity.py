@@ -6,6 +6,7 @@ does not run. With these checks they raise ``WrongContext`` immediately.
 
 import os
 import sys
+from _thread import get_ident
 from collections.abc import Callable
 from contextlib import suppress
 from typing import NoReturn, Protocol
@@ -27,7 +28,23 @@ def _count_fork() -> None:
     _forks += 1
 
 
+def _forget_unfinished_imports() -> None:
+    """Clients import their parts at the first use, in any thread. If another thread forks
+    meanwhile, Python would let the child wait forever for that import."""
+    with suppress(AttributeError, TypeError):  # these are internals of CPython
+        locks = sys.modules["_frozen_importlib"]._module_locks
+        owners = {name: getattr(lock(), "owner", None) for name, lock in list(locks.items())}
+        gone = {owner for name, owner in owners.items() if name.startswith("quorumlog.")}
+        for name, owner in owners.items():
+            if owner in gone - {None, get_ident()}:
+                del locks[name]
+                spec = getattr(sys.modules.get(name), "__spec__", None)
+                if getattr(spec, "_initializing", False):
+                    del sys.modules[name]
+
+
 at_fork(after_in_child=_count_fork)
+at_fork(after_in_child=_forget_unfinished_imports)
 
 
 def forks() -> int:

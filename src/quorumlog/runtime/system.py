@@ -433,6 +433,7 @@ def _lock_exclusively(descriptor: int) -> None:
         except BlockingIOError:
             fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
             fcntl.flock(descriptor, fcntl.LOCK_UN)
+            time.sleep(0.0002)  # that process may be waiting for a processor
         else:
             return
     raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
