@@ -13,6 +13,7 @@ MOVED: Final = {
     "api._pb": "protocol._pb",
     "tables._pb.table_pb2": "protocol._pb.table_pb2",
     "groups.headers": "protocol.job_headers",
+    "groups.keys": "protocol.group_keys",
     "groups": "broker.groups",
     "client.producer": "client.producing.producer",
     "client.consumer": "client.consuming.consumer",

@@ -17,7 +17,8 @@ from cli.runner import Outcome
 from quorumlog import Client, deliver_after
 from quorumlog.cli.main import run
 from quorumlog.cli.work import work
-from quorumlog.client.groups import joining, worker
+from quorumlog.client.defaults import DEFAULT_TTL_S
+from quorumlog.client.groups import worker
 from quorumlog.protocol.group_keys import QueueSettings
 from quorumlog.testing import Cluster
 from support.waiting import wait_for
@@ -309,7 +310,7 @@ def test_the_defaults_of_work_are_those_of_the_api() -> None:
     assert defaults["retry_delay_s"] == worker.DEFAULT_RETRY_DELAY_S
     assert defaults["max_retry_delay_s"] == worker.DEFAULT_MAX_RETRY_DELAY_S
     assert defaults["grace_s"] == worker.DEFAULT_GRACE_S
-    assert defaults["ttl_s"] == joining.DEFAULT_TTL_S
+    assert defaults["ttl_s"] == DEFAULT_TTL_S
     assert defaults["max_attempts"] == QueueSettings().max_attempts
 
 

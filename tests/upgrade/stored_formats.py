@@ -7,14 +7,16 @@ import re
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
+from importlib import import_module
 
 from quorumlog.broker.partition import client_state, client_state_commands, start_command
 from quorumlog.errors import ProtocolError
 from quorumlog.log.batch import Kind
 from quorumlog.log.key_index import truncation
-from quorumlog.protocol import group_keys as keys
 from quorumlog.tables import rows
 from quorumlog.tables._pb import stored_pb2
+
+keys = import_module("quorumlog.groups.keys")  # the path that all releases have
 
 
 def names() -> Iterator[str]:
