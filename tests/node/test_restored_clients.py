@@ -197,9 +197,8 @@ async def test_a_relay_continues_in_the_restored_cluster(site, tmp_path):
 
 OLD_PROGRAM = """
 import sys, grpc, quorumlog
-from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol._pb import quorumlog_pb2_grpc
-from quorumlog.net.rpc_status import error_from_rpc
+from quorumlog.api._pb import quorumlog_pb2 as pb, quorumlog_pb2_grpc
+from quorumlog.rpc_status import error_from_rpc
 
 assert quorumlog.__version__.startswith("0.2")
 with quorumlog.Client(sys.argv[1]) as client:
@@ -210,7 +209,7 @@ with quorumlog.Client(sys.argv[1]) as client:
         table.put("k", b"")
     except quorumlog.TopicRecreated as error:
         # After a lost connection, this release compares the ids itself, and has its own text.
-        old_id = quorumlog.protocol.topic_id.parse_topic_id(error.topic_id)
+        old_id = quorumlog.broker.topic_id.parse_topic_id(error.topic_id)
 log = quorumlog_pb2_grpc.LogStub(grpc.insecure_channel(sys.argv[1]))
 try:
     log.Fetch(pb.FetchRequest(topic="t", topic_id=old_id))
