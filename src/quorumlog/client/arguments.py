@@ -128,7 +128,7 @@ _CHECKS: Final[dict[Any, Check]] = {
     Conditions: lambda name, value: checked_versions(value),
     Mapping[int, int]: _positions,
     Start | Mapping[int, Start]: _starts,
-    Codec[V]: checks.codec,  # type: ignore[valid-type]
+    Codec[V]: checks.codec,  # type: ignore[valid-type]  # the annotation is a key here
 }
 _OPTIONAL: Final = {kind | None: check for kind, check in _CHECKS.items()}
 

@@ -119,7 +119,7 @@ class _Directory:
             undo.enter_context(own)
             command = [*module_command("quorumlog.local.process"), self._path]
             # Not `subprocess`, which waits for a pipe that the fork of another thread may inherit.
-            process = os.posix_spawn(  # noqa: ASYNC221
+            process = os.posix_spawn(  # noqa: ASYNC221  # it does not wait for the process
                 command[0],
                 command,
                 module_environment(),

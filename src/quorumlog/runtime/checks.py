@@ -29,7 +29,7 @@ def whole_number(name: str, value: object) -> int:
     """Return ``value`` as an int. It may be an integer of numpy. Raises InvalidArgument."""
     try:
         if not isinstance(value, bool):
-            return index(value)  # type: ignore[arg-type]
+            return index(value)  # type: ignore[arg-type]  # other types raise TypeError
     except TypeError:
         pass
     raise wrong_type(name, "a whole number", value)
