@@ -12,6 +12,7 @@ from quorumlog.api.cluster_status import (
 )
 from quorumlog.api.convert import (
     node_message,
+    plan_message,
     replacement_message,
     settings_message,
     settings_of,
@@ -23,9 +24,10 @@ from quorumlog.broker.admin.topics import TopicAdmin
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.level_raise import available_level
-from quorumlog.broker.metadata.model import NodeInfo
+from quorumlog.broker.metadata.model import NodeInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.reports.usage import largest_replicas
 from quorumlog.broker.status.gossip_view import RUNNING, claims_of
 from quorumlog.broker.values import ClusterView
 from quorumlog.errors import Unavailable
@@ -89,6 +91,20 @@ class AdminService:
         await self._topics.delete(request.name, TopicId(request.topic_id), force=request.force)
         return quorumlog_pb2.DeleteTopicResponse()
 
+    async def UndeleteTopic(
+        self, request: quorumlog_pb2.UndeleteTopicRequest, caller: Caller
+    ) -> quorumlog_pb2.Topic:
+        topic = await self._topics.undelete(
+            request.name, TopicId(request.topic_id), request.new_name
+        )
+        return topic_message(self._broker, topic)
+
+    async def PurgeTopic(
+        self, request: quorumlog_pb2.PurgeTopicRequest, caller: Caller
+    ) -> quorumlog_pb2.PurgeTopicResponse:
+        await self._topics.purge(request.name, TopicId(request.topic_id))
+        return quorumlog_pb2.PurgeTopicResponse()
+
     async def DescribeTopic(
         self, request: quorumlog_pb2.DescribeTopicRequest, caller: Caller
     ) -> quorumlog_pb2.Topic:
@@ -101,16 +117,28 @@ class AdminService:
     async def ListTopics(
         self, request: quorumlog_pb2.ListTopicsRequest, caller: Caller
     ) -> quorumlog_pb2.ListTopicsResponse:
-        topics = self._broker.metadata.topics()
+        sizes = largest_replicas((await self._broker.usage()).values()) if request.sizes else {}
+
+        topics, kept_until_ms = self._broker.metadata.topics(), {}
+        if request.deleted:
+            deleted = self._broker.metadata.deleted_topics()
+            topics = [each.topic for each in deleted]
+            kept_until_ms = {each.first_group: each.kept_until_ms for each in deleted}
+
+        def described(topic: Topic) -> quorumlog_pb2.Topic:
+            message = topic_message(self._broker, topic)
+            message.kept_until_ms = kept_until_ms.get(topic.partitions[0].group, 0)
+            if all(each.group in sizes for each in topic.partitions):
+                message.size_bytes = sum(sizes[each.group] for each in topic.partitions)
+            return message
+
         if not request.HasField("cursor"):
-            return quorumlog_pb2.ListTopicsResponse(
-                topics=[topic_message(self._broker, topic) for topic in topics]
-            )
+            return quorumlog_pb2.ListTopicsResponse(topics=map(described, topics))
         # The cursor is not a name, because the caller may not be allowed to see that topic.
         by_group = {topic.partitions[0].group: topic for topic in topics}
         response, size_bytes = quorumlog_pb2.ListTopicsResponse(), 0
         for group in sorted(each for each in by_group if each >= request.cursor):
-            message = topic_message(self._broker, by_group[group])
+            message = described(by_group[group])
             size_bytes += message.ByteSize()
             if response.topics and size_bytes > PAGE_BYTES:
                 response.cursor = group
@@ -147,8 +175,9 @@ class AdminService:
         # Now, because `view` does not have a node that joins during the calls.
         nodes = nodes_of(view, metadata)
         # Concurrently, because they call other nodes, which may hang.
-        states, replacements, problems = await asyncio.gather(
+        states, usage, replacements, problems = await asyncio.gather(
             self._broker.replica_states(may_be_recent=True),
+            self._broker.usage(),
             self._replacements(),
             self._problems(view),
         )
@@ -158,6 +187,10 @@ class AdminService:
             if node.id in replacements:
                 node.replacement.CopyFrom(replacement_message(replacements[node.id]))
             summary.fill_node(node)
+            if (used := usage.get(NodeId(node.id))) is not None:
+                node.stored_bytes = sum(used.sizes.values())
+                if used.space is not None:
+                    node.disk_bytes, node.free_bytes = used.space.total_bytes, used.space.free_bytes
             unreachable = view.unreachable.get(NodeId(node.id))
             if unreachable is not None:
                 node.unreachable = f"{unreachable.address}: {unreachable.reason}"
@@ -203,6 +236,14 @@ class AdminService:
             unavailable_count=check.unavailable_count,
         )
 
+    async def PlanBalance(
+        self, request: quorumlog_pb2.PlanBalanceRequest, caller: Caller
+    ) -> quorumlog_pb2.BalancePlan:
+        message = plan_message(await self._broker.plan_balance())
+        topics = self._broker.metadata.topics()
+        message.pinned = sum(each.is_pinned for topic in topics for each in topic.partitions)
+        return message
+
     async def GetMetadata(
         self, request: quorumlog_pb2.MetadataRequest, caller: Caller
     ) -> quorumlog_pb2.Metadata:
@@ -234,7 +275,9 @@ class AdminService:
     async def AssignReplicas(
         self, request: quorumlog_pb2.AssignReplicasRequest, caller: Caller
     ) -> quorumlog_pb2.Topic:
-        await self._cluster.assign_replicas(request.topic, request.partition, request.replicas)
+        await self._cluster.assign_replicas(
+            request.topic, request.partition, request.replicas, pin=not request.unpinned
+        )
         return self._describe(request.topic)
 
     async def AddVoter(

@@ -9,6 +9,7 @@ from google.protobuf.message import Message
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.model import ClusterSettings, NodeInfo, Topic
+from quorumlog.broker.reconcilers.balance import Plan
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.values import (
     At,
@@ -142,7 +143,23 @@ def settings_message(settings: ClusterSettings) -> quorumlog_pb2.ClusterSettings
     return quorumlog_pb2.ClusterSettings(
         replace_failed_after_s=settings.replace_failed_after_s,
         metadata_voters=settings.metadata_voters,
+        balance=settings.balance,
+        keep_deleted_s=settings.keep_deleted_s,
     )
+
+
+def plan_message(plan: Plan) -> quorumlog_pb2.BalancePlan:
+    message = quorumlog_pb2.BalancePlan(obstacle=plan.obstacle)
+    for move in plan.moves:
+        message.moves.add(
+            topic=move.topic.name,
+            partition=move.partition.partition,
+            replicas=move.partition.replicas,
+            wanted=move.target,
+            reason=move.reason,
+            copied_bytes=move.size_bytes * len({*move.target} - {*move.partition.replicas}),
+        )
+    return message
 
 
 def topic_message(broker: Broker, topic: Topic) -> quorumlog_pb2.Topic:
@@ -161,6 +178,7 @@ def topic_message(broker: Broker, topic: Topic) -> quorumlog_pb2.Topic:
                 high_watermark=status.high_watermark,
                 exact=status.exact,
                 wanted=each.pending_replicas,
+                pinned=each.is_pinned,
             )
         )
     return quorumlog_pb2.Topic(

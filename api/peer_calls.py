@@ -15,12 +15,14 @@ from quorumlog.api.peer_messages import (
     led_groups_of,
     node_report_of,
     replacements_of,
+    usage_of,
 )
 from quorumlog.api.table_service import TABLES
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reports.led_groups import LedGroup
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import NodeReport
+from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.backlogs import Backlog, Position
 from quorumlog.errors import (
     NotLeader,
@@ -145,6 +147,10 @@ class GrpcPeerCalls:
         request = peer_pb2.ReplicaStatesRequest(groups=groups)
         reply = await self.call(address, "ReplicaStates", request, _SURVEY_TIMEOUT_S)
         return node_report_of(peer, reply)
+
+    async def usage(self, peer: NodeId) -> Usage:
+        address, request = self._address_of(peer), peer_pb2.UsageRequest()
+        return usage_of(await self.call(address, "Usage", request, _SURVEY_TIMEOUT_S))
 
     async def backlogs(
         self, peer: NodeId, positions: Sequence[Position]

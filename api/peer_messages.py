@@ -14,7 +14,9 @@ from quorumlog.broker.reports.replica_states import (
     ReplicaState,
     ReplicaView,
 )
+from quorumlog.broker.reports.usage import Usage
 from quorumlog.errors import ProtocolError
+from quorumlog.ports import Space
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.types import GroupId, NodeId
 
@@ -105,6 +107,21 @@ def replica_states_reply(report: NodeReport) -> peer_pb2.ReplicaStatesReply:
         ],
         clock=report.clock,
     )
+
+
+def usage_reply(usage: Usage) -> peer_pb2.UsageReply:
+    space = usage.space or Space(0, 0)
+    return peer_pb2.UsageReply(
+        groups=usage.sizes.keys(),
+        sizes=usage.sizes.values(),
+        total_bytes=space.total_bytes,
+        free_bytes=space.free_bytes,
+    )
+
+
+def usage_of(reply: peer_pb2.UsageReply) -> Usage:
+    space = Space(reply.total_bytes, reply.free_bytes) if reply.total_bytes else None
+    return Usage(dict(zip(map(GroupId, reply.groups), reply.sizes, strict=False)), space)
 
 
 def node_report_of(node: NodeId, reply: peer_pb2.ReplicaStatesReply) -> NodeReport:

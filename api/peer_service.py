@@ -8,12 +8,14 @@ from quorumlog.api.peer_messages import (
     led_groups_reply,
     replacements_reply,
     replica_states_reply,
+    usage_reply,
 )
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reports.led_groups import LedGroup
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import NodeReport
+from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.backlogs import MAX_POSITIONS, Backlog, Position
 from quorumlog.errors import InvalidArgument, OutcomeUnknown
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
@@ -58,6 +60,8 @@ class PeerPort(Protocol):
     def led_groups(self, groups: Sequence[GroupId]) -> Mapping[GroupId, LedGroup]: ...
 
     async def replica_states(self, groups: Sequence[GroupId]) -> NodeReport: ...
+
+    async def usage(self) -> Usage: ...
 
     async def backlogs(self, positions: Sequence[Position]) -> Mapping[Position, Backlog]: ...
 
@@ -130,6 +134,9 @@ class PeerService:
     ) -> peer_pb2.ReplicaStatesReply:
         groups = [GroupId(group) for group in request.groups]
         return replica_states_reply(await self._port.replica_states(groups))
+
+    async def Usage(self, request: peer_pb2.UsageRequest, caller: Caller) -> peer_pb2.UsageReply:
+        return usage_reply(await self._port.usage())
 
     async def Problems(
         self, request: peer_pb2.ProblemsRequest, caller: Caller

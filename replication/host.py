@@ -13,7 +13,7 @@ from quorumlog.log.cleaning.compaction_pass import OnRemoved
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.log import LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot
-from quorumlog.ports import Clock, ClockReading, Disk, PeerTransport, Worker
+from quorumlog.ports import Clock, ClockReading, Disk, PeerTransport, Space, Worker
 from quorumlog.replication.catch_up.clean_points import FIRST_CLEAN_TYPE, CleanPoints
 from quorumlog.replication.catch_up.messages import is_repair_message
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
@@ -89,6 +89,7 @@ class GroupHost:
         self.replicas: dict[GroupId, Replica] = {}
         self._files = GroupFiles(disk, directory, clock, node_id)
         self._disk = disk
+        self._directory = directory
         self._has_spare_handles = True
         self.worker = worker
         self._config = config or ReplicationConfig()
@@ -281,6 +282,10 @@ class GroupHost:
         if had_spare and not has_spare:
             for replica in self.replicas.values():
                 replica.log.maintenance.close_idle_files()
+
+    def disk_space(self) -> Space | None:
+        """Of the file system with the groups. Blocks."""
+        return self._disk.space(self._directory)
 
     def path_of(self, group: GroupId) -> str:
         return self._files.path_of(group)

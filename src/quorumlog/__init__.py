@@ -140,11 +140,13 @@ if TYPE_CHECKING:
     from quorumlog.client.groups.queue import Queue as AsyncQueue
     from quorumlog.client.metrics import ClientMetrics
     from quorumlog.client.models import (
+        BalanceInfo,
         ClosedReplicaInfo,
         ClusterInfo,
         ClusterSettings,
         ConsumedRecord,
         GossipMemberInfo,
+        MoveInfo,
         NodeInfo,
         OffsetRange,
         PartitionInfo,
@@ -230,6 +232,7 @@ __all__ = [
     "AsyncProducer",
     "AsyncQueue",
     "AsyncTopicEventStore",
+    "BalanceInfo",
     "CheckpointMove",
     "Client",
     "ClientMetrics",
@@ -294,6 +297,7 @@ __all__ = [
     "LogRead",
     "Machine",
     "MaintenanceReport",
+    "MoveInfo",
     "Node",
     "NodeBackup",
     "NodeConfig",
@@ -490,6 +494,8 @@ _LAZY = {
     "Severity": "quorumlog.log.inspection.damage",
     "Span": "quorumlog.log.inspection.damage",
     "StopInfo": "quorumlog.client.models",
+    "BalanceInfo": "quorumlog.client.models",
+    "MoveInfo": "quorumlog.client.models",
     "SubjectRule": "quorumlog.permissions.subjects",
     "SubmittedRun": "quorumlog.client.producing.producer",
     "SyncConsumer": "quorumlog.client.blocking.consumer",

@@ -39,8 +39,9 @@ REQUESTS: dict[str, Any] = {
     for service in pb.DESCRIPTOR.services_by_name.values()
     for method in service.methods
     if "topic_id" in method.input_type.fields_by_name
+    and method.name not in ("UndeleteTopic", "PurgeTopic")
 }
-"""A request for each call that has a topic id."""
+"""A request for each call that has the id of a topic that exists."""
 
 
 async def error_of(cluster: Brokers, name: str, request: Any) -> QuorumlogError | None:
@@ -84,7 +85,7 @@ async def test_a_request_for_a_topic_that_was_created_again_is_refused(
     assert isinstance(error, TopicRecreated)
     assert (error.topic_id, error.current_id) == (text_of(old_id), text_of(new_id))
     # A node that does not know the newest topic yet returns a retryable error.
-    request.topic_id = new_id + 1
+    request.topic_id = new_id + 2  # the topic has two groups
     assert isinstance(await error_of(cluster, name, request), NotLeader)
     request.topic_id = new_id
     assert await error_of(cluster, name, request) is None

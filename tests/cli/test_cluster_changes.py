@@ -259,13 +259,18 @@ def test_settings_shows_and_changes_the_settings_of_the_cluster(cluster: HookedC
     assert shown() == {
         "replace_failed_after_s": "0 (never)",
         "metadata_voters": "0 (the cluster chooses)",
+        "balance": "off",
+        "keep_deleted_s": "0",
     }
     assert requests == []
     assert shown("--replace-failed-after-s", "600")["replace_failed_after_s"] == "600"
     assert shown("--metadata-voters", "5")["metadata_voters"] == "5"
+    assert shown("--balance", "on", "--keep-deleted-s", "60")["balance"] == "on"
     assert json.loads(invoke(cluster, "cluster", "settings", "--json").out) == {
         "replace_failed_after_s": 600,
         "metadata_voters": 5,
+        "balance": True,
+        "keep_deleted_s": 60,
     }
     assert shown("--replace-failed-after-s", "0")["replace_failed_after_s"] == "0 (never)"
     assert invoke(cluster, "cluster", "settings", "--metadata-voters", "4").code == 2

@@ -158,7 +158,7 @@ def test_topic_list_hides_only_the_tables_that_quorumlog_creates(cli: Cli, clien
 def test_other_commands_show_a_table_and_its_own_records(cli: Cli, node: Cluster) -> None:
     assert cli("lock a -- true").code == 0
     assert ", table on" in cli("topic describe", LOCKS_TABLE).out
-    rows = [line.split() for line in cli("topic list --all").out.splitlines()]
+    rows = [line.split()[:5] for line in cli("topic list --all").out.splitlines()]
     assert [LOCKS_TABLE, "1", "1", "always", "table"] in rows
     consumed = cli("consume --json --count 1", LOCKS_TABLE).out
     assert base64.b64decode(json.loads(consumed)["key_base64"]) == b"\xffl1"

@@ -43,12 +43,38 @@ def test_list_prints_a_table_or_json(cluster: HookedCluster) -> None:
     cluster.add_topic("a", 2)
     cluster.add_topic("b")
     outcome = invoke(cluster, "topic", "list")
-    assert [line.split() for line in outcome.out.splitlines()] == [
+    assert [line.split()[:5] for line in outcome.out.splitlines()] == [
         ["TOPIC", "PARTITIONS", "REPLICAS", "FSYNC", "RETENTION"],
         ["a", "2", "3", "always", "-"],
         ["b", "1", "3", "always", "-"],
     ]
-    assert [item["name"] for item in json_of(cluster, "topic", "list")] == ["a", "b"]
+    assert outcome.out.endswith(" KiB\n")
+    a, b = json_of(cluster, "topic", "list")
+    assert (a["name"], b["name"], a["size_bytes"] > b["size_bytes"] > 0) == ("a", "b", True)
+
+
+def test_a_deleted_topic_is_listed_brought_back_and_purged(cluster: HookedCluster) -> None:
+    cluster.add_topic("t")
+    invoke(cluster, "cluster", "settings", "--keep-deleted-s", "60")
+    invoke(cluster, "produce", "t", stdin=b"kept\n")
+    invoke(cluster, "topic", "delete", "t")
+    [deleted] = json_of(cluster, "topic", "list", "--deleted")
+    assert deleted["id"] in invoke(cluster, "topic", "list", "--deleted").out
+    assert json_of(cluster, "topic", "undelete", "t", "--as", "u")["id"] == deleted["id"]
+    assert invoke(cluster, "consume", "u").out == "kept\n"
+    invoke(cluster, "topic", "delete", "u")
+    assert json_of(cluster, "topic", "purge", "u", "--id", deleted["id"]) == {"purged": "u"}
+    assert "no deleted topic 'u' is kept" in invoke(cluster, "topic", "undelete", "u").err
+
+
+def test_a_move_pins_a_partition_until_it_is_released(cluster: HookedCluster) -> None:
+    cluster.add_topic("t")
+    move = ("cluster", "move", "t", "0", "--to", "node1,node2,node3")
+    invoke(cluster, *move)
+    assert "1 partition pinned" in invoke(cluster, "cluster", "balance").out
+    assert "does not move them: 0" in invoke(cluster, "topic", "describe", "t").out
+    invoke(cluster, *move, "--no-pin")
+    assert json_of(cluster, "cluster", "balance") == {"moves": [], "obstacle": "", "pinned": 0}
 
 
 def test_describe_prints_json_with_stable_fields(cluster: HookedCluster) -> None:
@@ -64,6 +90,7 @@ def test_describe_prints_json_with_stable_fields(cluster: HookedCluster) -> None
         "high_watermark": 1,
         "exact": True,
         "wanted": [],
+        "is_pinned": False,
         "replica_states": [
             {"node": node, "state": "in_sync", "lag_records": 0, "lag_bytes": 0, "reason": ""}
             for node in ("node2", "node3", "node1")
@@ -111,7 +138,7 @@ def test_retention_limits_can_be_shown_set_and_removed(cluster: HookedCluster) -
         "segment_bytes 65536\n"
     )
     listed = invoke(cluster, "topic", "list").out.splitlines()[1]
-    assert listed.split(maxsplit=4)[4] == "1000 ms / 70000 bytes"
+    assert listed.split(maxsplit=4)[4].startswith("1000 ms / 70000 bytes  ")
     changed = json_of(
         cluster, "topic", "alter", "t", "--retention-ms", "-1", "--retention-records", "9"
     )
@@ -123,6 +150,8 @@ def test_retention_limits_can_be_shown_set_and_removed(cluster: HookedCluster) -
         "retention_bytes": 70000,
         "retention_records": 9,
         "segment_bytes": 65536,
+        "size_bytes": None,
+        "kept_until_ms": None,
     }
     described = json_of(cluster, "topic", "describe", "t")
     described["partitions"][0]["replica_states"] = []  # only this command asks for them

@@ -55,11 +55,13 @@ class Roster:
         members: Sequence[Member],
         *,
         reports_failures: bool = False,
+        rack_of: Callable[[str], str] | None = None,
     ) -> None:
         """``reports_failures``: report members as failed when their nodes are down."""
         self._loop = loop
         self._rng = rng
-        self._members = list(members)
+        self._rack_of = rack_of
+        self._members = [*map(self._in_rack, members)]
         self._reports_failures = reports_failures
         self._died_at_s: dict[NodeId, float] = {}
         """The nodes that are down, and the times when they failed."""
@@ -71,8 +73,13 @@ class Roster:
 
     def join(self, newcomer: Member) -> None:
         """Add a member. The handlers of each process are called after a short delay."""
-        self._members.append(newcomer)
+        self._members.append(self._in_rack(newcomer))
         self._notify(newcomer)
+
+    def _in_rack(self, found: Member) -> Member:
+        if self._rack_of is None:
+            return found
+        return replace(found, tags={**found.tags, "rack": self._rack_of(found.name)})
 
     def started(self, node: NodeId) -> None:
         self._died_at_s.pop(node, None)

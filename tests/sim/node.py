@@ -11,7 +11,7 @@ from typing import Any
 
 from google.protobuf.message_factory import GetMessageClass
 
-from quorumlog.api.peer_messages import introduction_of, led_groups_of, node_report_of
+from quorumlog.api.peer_messages import introduction_of, led_groups_of, node_report_of, usage_of
 from quorumlog.api.peer_service import PEER, PeerService
 from quorumlog.api.services import Services
 from quorumlog.api.table_service import TABLES
@@ -27,6 +27,7 @@ from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.broker.reports.led_groups import LedGroup
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import NodeReport
+from quorumlog.broker.reports.usage import Usage
 from quorumlog.errors import NotLeader, QuorumlogError, StorageError
 from quorumlog.log.config import LogConfig
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
@@ -98,6 +99,7 @@ class _PeerPort:
         self._introduction = introduction
         self.led_groups = controller.survey.here
         self.replica_states = controller.survey.states_here
+        self.usage = controller.usage.here
 
     async def propose(self, command: bytes) -> bytes:
         return (await self._controller.propose_here(command)).SerializeToString()
@@ -147,6 +149,12 @@ class SimPeerCalls:
             2.0,
         )
         return node_report_of(peer, reply)
+
+    async def usage(self, peer: NodeId) -> Usage:
+        reply = await self._connector.connect(self._address_of(peer)).unary(
+            "/quorumlog.peer.v1.Peer/Usage", peer_pb2.UsageRequest(), peer_pb2.UsageReply, 2.0
+        )
+        return usage_of(reply)
 
     async def identify(self, address: str, caller: NodeId | None = None) -> Introduction:
         found = await self._connector.connect(address).unary(

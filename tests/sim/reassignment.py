@@ -117,7 +117,7 @@ class MetadataChecker:
 
     def _changed(self, change: Change) -> None:
         if isinstance(change, PartitionAdded):
-            self._first[change.partition.group] = change.partition.replicas
+            self._first.setdefault(change.partition.group, change.partition.replicas)
         if isinstance(change, PartitionAdded | PartitionChanged):
             partition = change.partition
             self._unassigned |= {

@@ -21,6 +21,8 @@ def has_restore(seed: int) -> bool:
     if seed < FIRST_SEED or rng_for(seed, "has restore").random() >= _SHARE:
         return False
     swarm = simulation.swarm_of(seed)
+    if swarm.balances:
+        return False
     return not (swarm.groups or swarm.coordination or swarm.kafka or swarm.real_transport)
 
 

@@ -40,6 +40,7 @@ from sim.machines import Machines, address_of
 from sim.membership import CLUSTER_ID, Roster, member
 from sim.network import SimNetwork
 from sim.node import NodeSettings, SimNode, World
+from sim.operations import Operations, has_operations, rack_of, with_operations
 from sim.reassignment import Operator
 from sim.rpc import RpcFabric
 from sim.slow_disks import SlowDisks
@@ -113,6 +114,8 @@ def swarm_of(seed: int) -> Swarm:
     swarm = with_real_transport(Swarm.drawn(seed))
     if has_kafka(seed):
         return with_kafka(swarm)
+    if has_operations(seed):
+        return with_operations(swarm)
     if seed not in GROUP_SEEDS:
         swarm = with_coordination(swarm)
     if not swarm.coordination:
@@ -147,7 +150,11 @@ class Simulation:
             fabric=RpcFabric(network),
             settings=_settings(swarm),
             roster=Roster(
-                self.loop, rng_for(swarm.seed, "gossip"), members, reports_failures=swarm.replaces
+                self.loop,
+                rng_for(swarm.seed, "gossip"),
+                members,
+                reports_failures=swarm.replaces,
+                rack_of=rack_of if swarm.balances else None,
             ),
             voters=Members(tuple(names)),
             cluster_id=cluster_id,
@@ -236,6 +243,9 @@ class Simulation:
             self.checker.histories,
             self.trace,
         )
+        self.operations = Operations(
+            swarm, self.loop, self._world.fabric, self.machines, self.trace
+        )
         # If replicas can be lost permanently, each partition needs three of them.
         may_lose = "corruption" in swarm.faults or swarm.churns
         self.operator = Operator(
@@ -244,7 +254,7 @@ class Simulation:
             self.machines.addresses,
             lambda: self.machines.metadata,
             sizes=(3,) if may_lose else (3, 3, 3, 2, 1, swarm.nodes),
-            pace_s=swarm.fault_duration_s / 3,
+            pace_s=swarm.fault_duration_s / (1 if swarm.balances else 3),
             rng=rng_for(swarm.seed, "operator"),
             trace=self.trace,
         )
@@ -281,6 +291,7 @@ class Simulation:
                 "operator",
                 "churn",
                 *self.recreation.names,
+                *self.operations.names,
             ],
             rng_for(swarm.seed, "faults"),
             self.trace,
@@ -345,7 +356,7 @@ class Simulation:
         plain = (TOPIC, *self.survey.topics, *self.holders.topics, *self.recreation.topics)
         topics = {topic: {} for topic in plain} | self.keyed.topics | self.compacted.topics
         topics |= self.coordination.topics | self.groups.topics | self.kafka.topics
-        return list(topics.items())
+        return list((topics | self.operations.topics).items())
 
     def _start_clients(self) -> None:
         self.loop.end_s = self.loop.time() + 100 * self.swarm.fault_duration_s
@@ -359,6 +370,7 @@ class Simulation:
         self.groups.start()
         self.kafka.start()
         self.recreation.start()
+        self.operations.start()
         if self.swarm.moves:
             self.operator.start()
         if self.swarm.churns:
@@ -376,6 +388,7 @@ class Simulation:
 
     async def _finish(self) -> None:
         await self.operator.stop_draining()
+        await self.operations.stop()
         await self.churn.finish()
         await self.operator.finish()
         await self.workload.finished()
@@ -387,6 +400,7 @@ class Simulation:
         await self.groups.finish()
         await self.kafka.finish()
         await self.recreation.finish()
+        await self.operations.wait_until_balanced()
         while not (
             self.checker.converged()
             and self.checker.moved()

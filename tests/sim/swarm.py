@@ -133,6 +133,8 @@ class Swarm:
     """The group of each member and worker (:mod:`sim.groups.workload`)."""
     kafka: tuple[str, ...] = ()
     """The kinds of the clients of Kafka's protocol (:mod:`sim.kafka.workload`)."""
+    balances: bool = False
+    """The cluster balances itself, and a topic is brought back (:mod:`sim.operations`)."""
     disk_bytes: int = 0
     """The size of each disk (:mod:`sim.machine_faults`). 0: no limit."""
     wrong_clocks: bool = False

@@ -305,6 +305,9 @@ class _Node:
     async def replica_states(self, peer, groups):
         return await self._peer(peer).controller.survey.states_here(groups)
 
+    async def usage(self, peer):
+        return await self._peer(peer).controller.usage.here()
+
     async def identify(self, address, caller=None):
         return Introduction(self._peer(address).name, self._cluster.cluster_id, address)
 

@@ -60,6 +60,8 @@ HARMLESS = {
     "quorumlog.v1.DeleteTopicRequest.force": _ALWAYS_FORCED,
     "quorumlog.tables.v1.Record.event_time_ms": "Clients send it only at feature level 0.3.",
     "quorumlog.v1.Record.event_time_ms": "The response lacks keeps_event_times. grpc.md says so.",
+    "quorumlog.v1.ListTopicsRequest.sizes": "The topics have no size, which means unknown.",
+    "quorumlog.v1.AssignReplicasRequest.unpinned": "Below level 0.3, nothing is pinned.",
     "quorumlog.v1.ListTopicsRequest.cursor": _ONE_PAGE,
     "quorumlog.permissions.v1.DescribeRequest.after": _ONE_PAGE,
 }

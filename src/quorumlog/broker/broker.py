@@ -18,10 +18,12 @@ from quorumlog.broker.partition.leader import ClientStateHandler, LedPartition
 from quorumlog.broker.partition.producers import Duplicate, InFlight, unwrapped
 from quorumlog.broker.partition.scans import Scans
 from quorumlog.broker.partition.selections import SelectingReader, Selections
+from quorumlog.broker.reconcilers.balance import Plan
 from quorumlog.broker.reconcilers.retention import log_deletion
 from quorumlog.broker.reports.led_groups import LedGroups
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import ReplicaStates
+from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.gossip_view import RUNNING, without_removed
 from quorumlog.broker.status.safety import names_of
 from quorumlog.broker.tables import NodeTables
@@ -625,15 +627,31 @@ class Broker:
 
         All nodes that are up are asked, for two seconds at most. With ``may_be_recent``, the result
         may be up to one second old."""
-        survey, seen = self._controller.survey, self._controller.gossip.states()
-        nodes = [
+        survey, nodes = self._controller.survey, self._running_nodes()
+        if may_be_recent and not groups:
+            return await survey.recent_states(nodes, self._metadata.next_group)
+        return await survey.replica_states(groups, nodes)
+
+    async def usage(self) -> dict[NodeId, Usage]:
+        """The sizes of the replicas of all nodes that report them within two seconds."""
+        return await self._controller.usage.of(sorted({self.node_id, *self._running_nodes()}))
+
+    def cluster_time_ms(self) -> int:
+        """By the clocks of all nodes, if they are known."""
+        found = self._host.cluster_time
+        return self._host.clock.wall_ms() if found is None else found.wall_ms
+
+    async def plan_balance(self) -> Plan:
+        self._controller.check_is_member()
+        return await self._controller.balance.plan()
+
+    def _running_nodes(self) -> list[NodeId]:
+        seen = self._controller.gossip.states()
+        return [
             node.id
             for node in self._metadata.nodes()
             if seen.get(node.id) in RUNNING or self._host.has_contact(node.id)
         ]
-        if may_be_recent and not groups:
-            return await survey.recent_states(nodes, self._metadata.next_group)
-        return await survey.replica_states(groups, nodes)
 
     def partition_status(self, group: GroupId) -> PartitionStatus:
         """Exact if this node is the leader. A follower returns what it last received, and a node

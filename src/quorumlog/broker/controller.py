@@ -13,12 +13,14 @@ from typing import Final
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
-from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2
+from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, LEVEL_0_3
 from quorumlog.broker.metadata.machine import MetadataMachine, trim_draft
+from quorumlog.broker.metadata.model import ClusterSettings
 from quorumlog.broker.metadata.past_groups import is_durable_here
 from quorumlog.broker.metadata.proposer import MetadataProposer
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import PeerCalls, Unreachable
+from quorumlog.broker.reconcilers.balance import BalanceReconciler
 from quorumlog.broker.reconcilers.claim_check import ClaimCheck, is_address
 from quorumlog.broker.reconcilers.compaction import CompactionReconciler
 from quorumlog.broker.reconcilers.drain import DrainReconciler
@@ -31,6 +33,7 @@ from quorumlog.broker.reconcilers.local_compaction import LocalCompactionReconci
 from quorumlog.broker.reconcilers.local_replicas import LocalReplicaReconciler
 from quorumlog.broker.reconcilers.loop import ReconcileLoop, Reconciler
 from quorumlog.broker.reconcilers.metadata_voters import MetadataVoterReconciler
+from quorumlog.broker.reconcilers.purge import PurgeReconciler
 from quorumlog.broker.reconcilers.reachability import Peer, Reachability
 from quorumlog.broker.reconcilers.reassignment import ReassignmentReconciler
 from quorumlog.broker.reconcilers.registration import RegistrationReconciler
@@ -39,6 +42,7 @@ from quorumlog.broker.reconcilers.retention import RetentionConfig, RetentionRec
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.broker.status.survey import GroupSurvey
+from quorumlog.broker.status.usage import UsageSurvey
 from quorumlog.broker.status.warnings import ClusterWatch
 from quorumlog.errors import InvariantViolation, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.log.log import LogConfig
@@ -124,7 +128,7 @@ class Controller:
         self._create_local_replicas(capacity, key_stores, index_worker)
         self._create_cleanup(retention, compaction_worker)
         self._create_partition_duties(membership, balance)
-        self._create_metadata_duties()
+        self._create_metadata_duties(balance)
         self.metadata.on_change(self._metadata_changed)
         membership.on_change(lambda member: self._registration_loop.trigger())
 
@@ -157,6 +161,7 @@ class Controller:
         self.survey = GroupSurvey(
             node_id=self.node_id, host=self._host, calls=self._calls, closed=self.closed_partitions
         )
+        self.usage = UsageSurvey(self.node_id, self._host, self._calls)
         self.watch = ClusterWatch(
             node_id=self.node_id,
             host=self._host,
@@ -175,6 +180,7 @@ class Controller:
             calls=self._calls,
             require_level=require_level,
             limits=self.gossip.descriptor_limits,
+            racks=self.gossip.racks,
         )
         self.propose_here = proposer.propose_here
         self._freshness = MetadataFreshness(
@@ -274,7 +280,7 @@ class Controller:
             is_unreachable=self.reachability.is_unreachable,
         )
 
-    def _create_metadata_duties(self) -> None:
+    def _create_metadata_duties(self, balance: BalanceConfig) -> None:
         """The reconcilers that work only at the metadata's leader."""
         self._replacement = ReplacementReconciler(
             node_id=self.node_id,
@@ -299,6 +305,18 @@ class Controller:
             propose=self._proposer.propose_as_leader,
             clock=self.clock,
         )
+        self.balance = BalanceReconciler(
+            node_id=self.node_id,
+            metadata=self.metadata,
+            gossip=self.gossip,
+            usage=self.usage,
+            replica=lambda: self.replica,
+            is_unreachable=self.reachability.is_unreachable,
+            led_groups=self.survey.led_groups,
+            propose=self._proposer.propose_as_leader,
+            clock=self.clock,
+            calm_s=balance.calm_s,
+        )
         self._liveness = LivenessReconciler(
             metadata=self.metadata,
             gossip=self.gossip,
@@ -318,11 +336,16 @@ class Controller:
         )
 
     async def start(
-        self, cluster_id: str, members: Members, first_level: Level = LEVEL_0_1
+        self,
+        cluster_id: str,
+        members: Members,
+        first_level: Level = LEVEL_0_1,
+        first_settings: metadata_pb2.SetCluster | None = None,
     ) -> None:
         """Open group 0, whose first configuration is ``members``, and run the reconcilers.
 
         ``first_level`` is the feature level with which this node and others formed the cluster.
+        A new cluster with level 0.3 gets ``first_settings``. An upgraded one keeps its behaviour.
         """
         self.cluster_id = self.metadata.cluster_id = cluster_id
         config = self._log_config(TopicConfig())
@@ -342,11 +365,15 @@ class Controller:
             replica=lambda: self.replica,
             propose=self._proposer.propose_as_leader,
         )
-        first = _FirstLevel(self, self._proposer, first_level, then=registration)
+        first = _FirstLevel(self, self._proposer, first_level, first_settings, then=registration)
         periodic: list[Reconciler] = [
             self._liveness,
             self._replacement,
             self._growth,
+            self.balance,
+            PurgeReconciler(
+                node_id=self.node_id, host=self._host, metadata=self.metadata, propose=self.propose
+            ),
             self.reachability,
             self._metadata_voters,
             _IdleFiles(self._host),
@@ -571,21 +598,32 @@ class Controller:
 
 
 class _FirstLevel:
-    """A reconciler that gives a new cluster its feature level before ``then`` registers the first
-    node. So no node is ready at a lower level."""
+    """A reconciler that gives a new cluster its feature level and its settings before ``then``
+    registers the first node. So no node is ready without them."""
 
     def __init__(
-        self, controller: Controller, proposer: MetadataProposer, level: Level, then: Reconciler
+        self,
+        controller: Controller,
+        proposer: MetadataProposer,
+        level: Level,
+        settings: metadata_pb2.SetCluster | None,
+        then: Reconciler,
     ) -> None:
         self._controller = controller
         self._proposer = proposer
         self._level = level
+        self._settings = settings
         self._then = then
 
     async def reconcile(self) -> None:
-        is_due = self._level > max(LEVEL_0_2, self._controller.metadata.level)
+        metadata = self._controller.metadata
+        is_due = self._level > max(LEVEL_0_2, metadata.level)
         if is_due and self._controller.replica.serving:
             await self._proposer.set_first_level(self._level)
+        is_new = not (metadata.nodes() or metadata.restored) and metadata.has_level(LEVEL_0_3)
+        is_due = is_new and self._settings is not None and metadata.settings == ClusterSettings()
+        if is_due and self._controller.replica.serving:
+            await self._proposer.propose_as_leader(metadata_pb2.Command(set_cluster=self._settings))
         await self._then.reconcile()
 
 

@@ -7,6 +7,7 @@ from typing import Protocol
 from quorumlog.broker.reports.led_groups import LedGroup
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import NodeReport
+from quorumlog.broker.reports.usage import Usage
 from quorumlog.protocol.releases import Level
 from quorumlog.types import GroupId, NodeId
 
@@ -67,6 +68,10 @@ class PeerCalls(Protocol):
         Raises what :meth:`replacements` raises, within two seconds; ProtocolError if ``peer`` runs
         release 0.1.
         """
+        ...
+
+    async def usage(self, peer: NodeId) -> Usage:
+        """The sizes of the replicas of ``peer``. Raises what :meth:`replica_states` raises."""
         ...
 
     async def identify(self, address: str, caller: NodeId | None = None) -> Introduction:

@@ -4,10 +4,11 @@ the other commands."""
 import asyncio
 import dataclasses
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from quorumlog.cli.balance import balance
 from quorumlog.cli.cluster_changes import add, drain, move, raise_level, remove
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
@@ -38,7 +39,7 @@ def cluster() -> None:
     """Show the cluster, and manage its nodes, leaderships and replicas."""
 
 
-for each in (add, remove, drain, move, raise_level):
+for each in (add, remove, drain, move, balance, raise_level):
     cluster.add_command(each)
 
 
@@ -217,20 +218,29 @@ def _print_stop(node: str, found: "StopInfo") -> None:
     type=click.Choice(["0", "3", "5"]),
     help=("Number of nodes that vote on the cluster's metadata, 3 or 5. 0: the cluster chooses."),
 )
+@click.option(
+    "--balance",
+    type=bool,
+    metavar="on|off",
+    help="Spread replicas and leaders automatically. `cluster balance` shows the moves.",
+)
+@click.option(
+    "--keep-deleted-s",
+    metavar="SECONDS",
+    type=click.IntRange(0),
+    help="Keep the records of deleted topics for this time, for `topic undelete`.",
+)
 @client_options
 @pass_context
-def settings(
-    context: CliContext, replace_failed_after_s: int | None, metadata_voters: str | None
-) -> None:
+def settings(context: CliContext, /, **options: Any) -> None:
     """Show the settings of the whole cluster, and change those that are given."""
 
     async def work(client: "AsyncClient") -> "ClusterSettings":
-        if replace_failed_after_s is None and metadata_voters is None:
+        if all(value is None for value in options.values()):
             return (await client.cluster_status()).settings
-        return await client.alter_cluster(
-            replace_failed_after_s=replace_failed_after_s,
-            metadata_voters=None if metadata_voters is None else int(metadata_voters),
-        )
+        if options["metadata_voters"] is not None:
+            options["metadata_voters"] = int(options["metadata_voters"])
+        return await client.alter_cluster(**options)
 
     found = with_client(context, work)
     if context.json:
@@ -238,6 +248,8 @@ def settings(
     else:
         print(f"replace_failed_after_s  {found.replace_failed_after_s or '0 (never)'}")
         print(f"metadata_voters         {found.metadata_voters or '0 (the cluster chooses)'}")
+        print(f"balance                 {'on' if found.balance else 'off'}")
+        print(f"keep_deleted_s          {found.keep_deleted_s}")
 
 
 @cluster.command()
@@ -374,7 +386,7 @@ def _print_nodes(info: "ClusterInfo") -> None:
             *("NODE", "ADDRESS", "ROLE", "STATE", "STANDING"),
             *racks,
             *tls,
-            *("LEADS", "REPLICAS", "IN SYNC", "VERSION", "ID"),
+            *("LEADS", "REPLICAS", "IN SYNC", "STORED", "DISK FREE", "VERSION", "ID"),
         ],
         [
             [
@@ -388,6 +400,8 @@ def _print_nodes(info: "ClusterInfo") -> None:
                 node.leads,
                 node.replicas,
                 "?" if node.replicas and node.replicas_in_sync is None else node.replicas_in_sync,
+                None if node.stored_bytes is None else byte_size(node.stored_bytes),
+                None if node.free_bytes is None else byte_size(node.free_bytes),
                 node.version,
                 node.id,
             ]

@@ -167,10 +167,13 @@ def drain(context: CliContext, node: str, replicas: bool, undo: bool, wait_s: fl
     metavar="NODE,NODE...",
     help="Names or ids of the new nodes. The first one is the preferred leader.",
 )
+@click.option("--no-pin", is_flag=True, help="Let balancing move the partition again.")
 @wait_option
 @client_options
 @pass_context
-def move(context: CliContext, topic: str, partition: int, targets: str, wait_s: float) -> None:
+def move(
+    context: CliContext, topic: str, partition: int, targets: str, no_pin: bool, wait_s: float
+) -> None:
     """Move the replicas of a partition to other nodes.
 
     The new replicas catch up first. Then the partition switches to them in one step, without a
@@ -179,7 +182,7 @@ def move(context: CliContext, topic: str, partition: int, targets: str, wait_s: 
     nodes = [name for name in map(str.strip, targets.split(",")) if name]
 
     async def work(client: "AsyncClient") -> None:
-        await client.assign_replicas(topic, partition, nodes)
+        await client.assign_replicas(topic, partition, nodes, pin=not no_pin)
 
         async def is_moved() -> bool:
             return not (await client.describe_topic(topic)).partitions[partition].wanted

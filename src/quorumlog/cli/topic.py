@@ -14,7 +14,7 @@ from quorumlog.cli.connect import (
     topic_id_option,
     with_client,
 )
-from quorumlog.cli.output import byte_size, plural, print_json, print_table
+from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
 from quorumlog.client.exact_offsets import with_exact_offsets
 from quorumlog.protocol.names import is_internal_table
 
@@ -67,6 +67,12 @@ _SETTING_OPTIONS = (
         type=bool,
         metavar="on|off",
         help="Make the topic a table for `quorumlog kv` and locks. It cannot be turned off.",
+    ),
+    click.option(
+        "--protected",
+        type=bool,
+        metavar="on|off",
+        help="Refuse to delete the topic, also with --force.",
     ),
     click.option(
         "--cleanup",
@@ -190,18 +196,34 @@ def create(
     is_flag=True,
     help="Include the tables that quorumlog creates for locks, groups, message ids and outboxes.",
 )
+@click.option("--deleted", is_flag=True, help="List the deleted topics that can be brought back.")
 @client_options
 @pass_context
-def list_topics(context: CliContext, everything: bool) -> None:
+def list_topics(context: CliContext, everything: bool, deleted: bool) -> None:
     """List the topics. With --json, the list always has all of them."""
-    topics = with_client(context, lambda client: client.list_topics())
+    topics = with_client(
+        context, lambda client: client.list_topics(sizes=not deleted, deleted=deleted)
+    )
     if context.json:
         print_json([dataclasses.asdict(item) for item in topics])
         return
+    if deleted:
+        rows = [
+            [it.name, len(it.partitions), local_time(it.kept_until_ms or 0), it.id] for it in topics
+        ]
+        print_table(["TOPIC", "PARTITIONS", "KEPT UNTIL", "ID"], rows)
+        return
     print_table(
-        ["TOPIC", "PARTITIONS", "REPLICAS", "FSYNC", "RETENTION"],
+        ["TOPIC", "PARTITIONS", "REPLICAS", "FSYNC", "RETENTION", "SIZE"],
         [
-            [item.name, len(item.partitions), item.replicas, item.fsync, _retention(item)]
+            [
+                item.name,
+                len(item.partitions),
+                item.replicas,
+                item.fsync,
+                _retention(item),
+                None if item.size_bytes is None else byte_size(item.size_bytes),
+            ]
             for item in topics
             if everything or not (item.config.table and is_internal_table(item.name))
         ],
@@ -235,6 +257,8 @@ def describe(context: CliContext, name: str) -> None:
             for item in described.partitions
         ],
     )
+    if pinned := [str(item.partition) for item in described.partitions if item.is_pinned]:
+        print(f"pinned, so balancing does not move them: {', '.join(pinned)}")
     for item in described.partitions:
         for replica in item.replica_states:
             if replica.state in _LAGGING:
@@ -342,14 +366,54 @@ def alter(
 @client_options
 @pass_context
 def delete(context: CliContext, name: str, yes: bool, force: bool) -> None:
-    """Delete a topic and all of its records permanently."""
+    """Delete a topic and all of its records.
+
+    `topic undelete` can bring it back within `cluster settings --keep-deleted-s`, unless it is a
+    table.
+    """
     if not yes and sys.stdin.isatty():
-        click.confirm(f"Delete topic {name} and all its records permanently?", abort=True, err=True)
+        click.confirm(f"Delete topic {name} and all its records?", abort=True, err=True)
     with_client(context, lambda client: client.delete_topic(name, force=force))
     if context.json:
         print_json({"deleted": name})
     else:
         print(f"topic {name} is deleted")
+
+
+_deleted_id_option = click.option(
+    "--id", "topic_id", metavar="ID", help="Choose one of `topic list --deleted` with this name."
+)
+
+
+@topic.command()
+@click.argument("name")
+@_deleted_id_option
+@click.option("--as", "new_name", metavar="NAME", help="Give it this name, if its own is taken.")
+@client_options
+@pass_context
+def undelete(context: CliContext, name: str, topic_id: str | None, new_name: str | None) -> None:
+    """Bring back the topic with this name that was deleted last, with its records."""
+    found = with_client(
+        context, lambda client: client.undelete_topic(name, topic_id=topic_id, new_name=new_name)
+    )
+    _print_topic(context, found)
+
+
+@topic.command()
+@click.argument("name")
+@_deleted_id_option
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@client_options
+@pass_context
+def purge(context: CliContext, name: str, topic_id: str | None, yes: bool) -> None:
+    """Delete the records of the deleted topics with this name now, and permanently."""
+    if not yes and sys.stdin.isatty():
+        click.confirm(f"Purge the deleted topic {name} permanently?", abort=True, err=True)
+    with_client(context, lambda client: client.purge_topic(name, topic_id=topic_id))
+    if context.json:
+        print_json({"purged": name})
+    else:
+        print(f"the deleted topic {name} is purged")
 
 
 @topic.command()

@@ -11,10 +11,12 @@ from typing import Final, TypeVar
 
 from quorumlog.client.arguments import checked_offset, checks_arguments, count_of
 from quorumlog.client.models import (
+    BalanceInfo,
     ClusterInfo,
     ClusterSettings,
     StopInfo,
     TopicInfo,
+    balance_info,
     cluster_settings,
     stop_info,
     topic_info,
@@ -35,7 +37,7 @@ from quorumlog.errors import (
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.topic_config import TopicConfig
-from quorumlog.protocol.topic_id import TopicId
+from quorumlog.protocol.topic_id import TopicId, parse_topic_id
 
 T = TypeVar("T")
 
@@ -48,6 +50,9 @@ know it."""
 
 _RAISE_S: Final = 10.0
 """Before it raises the feature level, the leader waits twice for up to 5 s for the other nodes."""
+
+_PLAN_S: Final = 20.0
+"""A plan for 50,000 partitions takes some seconds."""
 
 TRANSFER_S: Final = 5.0
 """A leader that transfers its leadership responds when the new leader is elected, or after this
@@ -201,12 +206,15 @@ class AdminClient:
         return topic_info(topic)
 
     async def delete_topic(self, name: str, *, force: bool = False) -> None:
-        """Delete a topic and all of its records permanently.
+        """Delete a topic and all of its records.
+
+        :meth:`undelete_topic` can bring it back within the cluster's ``keep_deleted_s``, unless it
+        is a table.
 
         Raises:
             UnknownTopic.
-            UnsafeChange: without ``force``, if the topic is a table on which something depends,
-                such as a transaction with undelivered parts, or the holder of a lock.
+            UnsafeChange: the topic is protected. Without ``force``, also if it is a table on which
+                something depends, such as an undelivered transaction or the holder of a lock.
         """
 
         async def work(topic_id: TopicId, doubt: Doubt) -> None:
@@ -225,6 +233,40 @@ class AdminClient:
 
         await self._change_topic(name, work)
         self._routes.forget(name)
+
+    async def undelete_topic(
+        self, name: str, *, topic_id: str | None = None, new_name: str | None = None
+    ) -> TopicInfo:
+        """Bring back a deleted topic with its records, settings and id.
+
+        Args:
+            topic_id: chooses among deleted topics with this name. None: the one deleted last.
+            new_name: for when another topic has its name now. Groups then have no positions in it.
+
+        Raises:
+            NotFound: no such topic is kept. TopicExists.
+            UnsafeChange: too many of its nodes were removed since.
+        """
+        request = pb.UndeleteTopicRequest(
+            name=name, topic_id=parse_topic_id(topic_id), new_name=new_name
+        )
+        topic = await self._nodes.write(
+            ADMIN_SERVICE + "UndeleteTopic", request, pb.Topic, self._request_timeout_s
+        )
+        self._routes.brought_back(topic.name, TopicId(topic.id))
+        return topic_info(topic)
+
+    async def purge_topic(self, name: str, *, topic_id: str | None = None) -> None:
+        """Delete the records of the deleted topics with this name permanently, or of the one with
+        ``topic_id``. A topic that exists is not changed.
+
+        Raises:
+            NotFound: no such topic is kept.
+        """
+        request = pb.PurgeTopicRequest(name=name, topic_id=parse_topic_id(topic_id))
+        await self._nodes.write(
+            ADMIN_SERVICE + "PurgeTopic", request, pb.PurgeTopicResponse, self._request_timeout_s
+        )
 
     async def _change_topic(self, name: str, work: Callable[[TopicId, Doubt], Awaitable[T]]) -> T:
         """Change the topic that has the name now.
@@ -308,9 +350,16 @@ class AdminClient:
             topic = await describe()
         return topic_info(topic)
 
-    async def list_topics(self) -> list[TopicInfo]:
-        """Return all topics, sorted by name."""
-        return [*map(topic_info, await topic_messages(self._nodes, self._request_timeout_s))]
+    async def list_topics(self, *, sizes: bool = False, deleted: bool = False) -> list[TopicInfo]:
+        """Return all topics, sorted by name.
+
+        Args:
+            sizes: ask all nodes for the ``size_bytes`` of the topics, for two seconds at most.
+            deleted: return the deleted topics that can be brought back instead.
+        """
+        timeout_s = self._request_timeout_s
+        found = await topic_messages(self._nodes, timeout_s, sizes=sizes, deleted=deleted)
+        return [*map(topic_info, found)]
 
     # ------------------------------------------------------------------------------ the cluster
 
@@ -367,13 +416,31 @@ class AdminClient:
         )
         return stop_info(answer)
 
+    async def plan_balance(self) -> BalanceInfo:
+        """Return the moves that would spread replicas and leaders evenly. This changes nothing.
+
+        The cluster makes them by itself while its setting ``balance`` is on.
+
+        Raises:
+            NodeTooOld: only nodes before release 0.3 answer.
+        """
+        answer = await self._nodes.call(
+            ADMIN_SERVICE + "PlanBalance",
+            pb.PlanBalanceRequest(),
+            pb.BalancePlan,
+            self._request_timeout_s,
+            held_s=_PLAN_S,
+        )
+        return balance_info(answer)
+
     async def assign_replicas(
-        self, topic: str, partition: int, replicas: Sequence[str]
+        self, topic: str, partition: int, replicas: Sequence[str], *, pin: bool = True
     ) -> TopicInfo:
         """Move the replicas of a partition to these nodes (names or ids). The first one becomes the
         leader.
 
         Returns when the move is recorded. ``describe_topic`` shows ``wanted`` until it is complete.
+        With ``pin``, balancing leaves the partition there.
 
         Raises:
             UnknownTopic, PartitionOutOfRange, NotFound, InvalidArgument.
@@ -382,7 +449,10 @@ class AdminClient:
         answer = await self._nodes.write(
             ADMIN_SERVICE + "AssignReplicas",
             pb.AssignReplicasRequest(
-                topic=topic, partition=count_of(partition, "partition"), replicas=replicas
+                topic=topic,
+                partition=count_of(partition, "partition"),
+                replicas=replicas,
+                unpinned=not pin,
             ),
             pb.Topic,
             self._request_timeout_s,
@@ -438,7 +508,12 @@ class AdminClient:
         return answer.moving
 
     async def alter_cluster(
-        self, *, replace_failed_after_s: int | None = None, metadata_voters: int | None = None
+        self,
+        *,
+        replace_failed_after_s: int | None = None,
+        metadata_voters: int | None = None,
+        balance: bool | None = None,
+        keep_deleted_s: int | None = None,
     ) -> ClusterSettings:
         """Change the settings of the cluster that are given. Returns all settings.
 
@@ -447,14 +522,21 @@ class AdminClient:
                 time, 5 to 604800. 0: never.
             metadata_voters: number of nodes that vote on the cluster's metadata, 3 or 5. 0: the
                 cluster chooses.
+            balance: whether the cluster spreads replicas and preferred leaders by itself.
+            keep_deleted_s: the time for which a topic that is deleted from now on can be brought
+                back, up to a year.
 
         Raises:
             InvalidArgument: a value is out of range, or a node runs a release without this setting.
         """
         request = pb.AlterClusterRequest()
+        if balance is not None:
+            request.balance = balance
         if replace_failed_after_s is not None:
             seconds = count_of(replace_failed_after_s, "replace_failed_after_s")
             request.replace_failed_after_s = seconds
+        if keep_deleted_s is not None:
+            request.keep_deleted_s = count_of(keep_deleted_s, "keep_deleted_s")
         if metadata_voters is not None:
             request.metadata_voters = count_of(metadata_voters, "metadata_voters")
         answer = await self._nodes.write(
@@ -534,16 +616,18 @@ def _config_message(config: Config | None, **given: int | str | None) -> pb.Topi
     return message
 
 
-async def topic_messages(nodes: Nodes, timeout_s: float) -> list[pb.Topic]:
+async def topic_messages(
+    nodes: Nodes, timeout_s: float, *, sizes: bool = False, deleted: bool = False
+) -> list[pb.Topic]:
     """Return all topics, sorted by name."""
-    topics: dict[str, pb.Topic] = {}
-    request = pb.ListTopicsRequest(cursor=0)
+    topics: dict[tuple[str, int], pb.Topic] = {}
+    request = pb.ListTopicsRequest(cursor=0, sizes=sizes, deleted=deleted)
     while True:
         page = await nodes.call(
             ADMIN_SERVICE + "ListTopics", request, pb.ListTopicsResponse, timeout_s
         )
         # A topic that is created again meanwhile comes a second time.
-        topics.update((topic.name, topic) for topic in page.topics)
+        topics.update(((topic.name, topic.kept_until_ms), topic) for topic in page.topics)
         if not page.cursor:
             return [topics[name] for name in sorted(topics)]
         request.cursor = page.cursor

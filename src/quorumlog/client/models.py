@@ -141,7 +141,7 @@ class PartitionInfo:
     ``leader``, ``replicas`` and ``wanted`` are node ids. ``leader`` is None if no leader is known.
     ``wanted`` are the nodes that the replicas move to, and empty if there is no reassignment.
     ``replica_states`` has the replicas on ``replicas`` and ``wanted``. Only ``describe_topic``
-    returns it.
+    returns it. ``is_pinned``: balancing leaves the partition as it is.
     """
 
     partition: int
@@ -153,6 +153,7 @@ class PartitionInfo:
     exact: bool
     wanted: tuple[str, ...] = ()
     replica_states: tuple[ReplicaInfo, ...] = ()
+    is_pinned: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +161,8 @@ class TopicInfo:
     """A topic. All settings are in ``config``. Those of release 0.1 are attributes as well.
 
     ``id`` distinguishes the topic from deleted topics of the same name. It is empty if a node of
-    release 0.1 responded.
+    release 0.1 responded. ``size_bytes`` is that of one replica of all partitions, or None: see
+    ``list_topics``. ``kept_until_ms`` is the time until which a deleted topic can be brought back.
     """
 
     name: str
@@ -173,6 +175,8 @@ class TopicInfo:
     segment_bytes: int = -1
     id: str = ""
     config: TopicConfig = field(default_factory=TopicConfig)
+    size_bytes: int | None = field(default=None, kw_only=True)
+    kept_until_ms: int | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,6 +219,8 @@ class NodeInfo:
     - ``tls_mode``: accept, prefer or require; empty without TLS. ``exposed``: whether it accepts
       clear text at an address beyond loopback. ``unauthenticated``: whether callers need neither a
       certificate nor a token there. These are from gossip.
+    - ``stored_bytes``: the size of its replicas. ``disk_bytes``, ``free_bytes``: the size and the
+      free space of its file system. None if it does not report them.
     """
 
     id: str
@@ -242,6 +248,9 @@ class NodeInfo:
     tls_mode: str = ""
     exposed: bool = False
     unauthenticated: bool = False
+    stored_bytes: int | None = field(default=None, kw_only=True)
+    disk_bytes: int | None = field(default=None, kw_only=True)
+    free_bytes: int | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,10 +274,40 @@ class GossipMemberInfo:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:
-    """The settings of the cluster, which ``AsyncClient.alter_cluster`` changes."""
+    """The settings of the cluster, which ``AsyncClient.alter_cluster`` changes and describes:
+    ``replace_failed_after_s``, ``metadata_voters``, ``balance`` and ``keep_deleted_s``."""
 
     replace_failed_after_s: int = 0
     metadata_voters: int = 0
+    balance: bool = field(default=False, kw_only=True)
+    keep_deleted_s: int = field(default=0, kw_only=True)
+
+
+@dataclass(frozen=True, slots=True)
+class MoveInfo:
+    """A partition that should move from the nodes ``replicas`` to ``wanted`` (ids, the preferred
+    leader first). ``reason`` is rack, disk, count, bytes or leader. ``copied_bytes`` is the size of
+    its new replicas."""
+
+    topic: str
+    partition: int
+    replicas: tuple[str, ...]
+    wanted: tuple[str, ...]
+    reason: str
+    copied_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class BalanceInfo:
+    """The result of ``AsyncClient.plan_balance``.
+
+    ``moves`` has at most 1,000 entries. ``obstacle`` tells why no plan can be made now, or is
+    empty. ``pinned`` is the number of partitions that balancing leaves as they are.
+    """
+
+    moves: tuple[MoveInfo, ...]
+    obstacle: str
+    pinned: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -377,6 +416,7 @@ def partition_info(message: pb.Partition) -> PartitionInfo:
             ReplicaInfo(each.node, each.state, each.lag_records, each.lag_bytes, each.reason)
             for each in message.replica_states
         ),
+        is_pinned=message.pinned,
     )
 
 
@@ -393,6 +433,8 @@ def topic_info(message: pb.Topic) -> TopicInfo:
         config.segment_bytes,
         text_of(TopicId(message.id)),
         config,
+        size_bytes=message.size_bytes if message.HasField("size_bytes") else None,
+        kept_until_ms=message.kept_until_ms or None,
     )
 
 
@@ -434,6 +476,9 @@ def cluster_info(message: pb.ClusterStatus) -> ClusterInfo:
                 node.tls_mode,
                 node.exposed,
                 node.unauthenticated,
+                stored_bytes=node.stored_bytes if node.HasField("stored_bytes") else None,
+                disk_bytes=node.disk_bytes if node.HasField("disk_bytes") else None,
+                free_bytes=node.free_bytes if node.HasField("free_bytes") else None,
             )
             for node in message.nodes
         ),
@@ -485,7 +530,20 @@ def _gossip_member_info(message: pb.GossipMember) -> GossipMemberInfo:
 
 
 def cluster_settings(message: pb.ClusterSettings) -> ClusterSettings:
-    return ClusterSettings(message.replace_failed_after_s, message.metadata_voters)
+    return ClusterSettings(
+        message.replace_failed_after_s,
+        message.metadata_voters,
+        balance=message.balance,
+        keep_deleted_s=message.keep_deleted_s,
+    )
+
+
+def balance_info(message: pb.BalancePlan) -> BalanceInfo:
+    moves = (
+        MoveInfo(it.topic, it.partition, (*it.replicas,), (*it.wanted,), it.reason, it.copied_bytes)
+        for it in message.moves
+    )
+    return BalanceInfo(tuple(moves), message.obstacle, message.pinned)
 
 
 def _replacement_info(message: pb.Replacement) -> ReplacementInfo:

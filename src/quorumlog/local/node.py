@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import quorumlog
 from quorumlog.api.services import Services
+from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.audit import AuditLog
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.limits import Limits
@@ -33,6 +34,8 @@ ADDRESS: Final = "local:0"
 _SCRUB_AFTER_S: Final = 60.0
 _PARTITIONS_S: Final = 0.5
 _POLL_S: Final = 0.002
+_FIRST_SETTINGS: Final = metadata_pb2.SetCluster(balance=True)
+"""The directory may become the first node of a cluster."""
 
 
 class LocalNode:
@@ -129,7 +132,7 @@ class LocalNode:
             release=quorumlog.__version__,
         )
         voters = Members((identity.node_id,))
-        await controller.start(identity.cluster_id, voters, identity.first_level)
+        await controller.start(identity.cluster_id, voters, identity.first_level, _FIRST_SETTINGS)
         self._check_alone(controller.replica.core.members.all_nodes)
 
     def _form_cluster(self) -> None:
@@ -225,4 +228,4 @@ class _NoPeers:
 
     send = on_message = on_change = set_tags = _ignore
     propose = require_level = replacements = led_groups = replica_states = identify = _refuse
-    call_log = call_tables = await_change = backlogs = problems = _refuse
+    call_log = call_tables = await_change = backlogs = problems = usage = _refuse

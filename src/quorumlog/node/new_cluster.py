@@ -75,6 +75,7 @@ class NewCluster:
             voters=(),
             voters_index=0,
             level=NEWEST,
+            deleted=(),
             topics=tuple(
                 self._owned(with_target(topic, len(metadata.nodes))) for topic in metadata.topics
             ),

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Self
 import quorumlog
 from quorumlog.api.peer_calls import GrpcPeerCalls
 from quorumlog.api.peers import GrpcPeers
+from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.audit import AuditLog
 from quorumlog.broker.access.callers import Credentials
 from quorumlog.broker.access.gate import Gate
@@ -93,6 +94,7 @@ _LEVEL_RETRY_S = 10.0
 _LEADERLESS_S = 10.0
 """A node that has not heard from a leader of the metadata for this time is not ready any more."""
 _MAX_UNREGISTERED = 256
+_FIRST_SETTINGS = metadata_pb2.SetCluster(balance=True, keep_deleted_s=86_400)
 """Maximum number of peers that this node connects to although only gossip knows them. Gossip may be
 wrong."""
 
@@ -487,7 +489,9 @@ class Node(KeepsFormerNames):
             lost = await loss_tags(self._host)
             self._gossip.set_tags(self._tags(identity.cluster_id) | lost)
             voters = Members(tuple(seat.node_id for seat in identity.voters))
-            await self._controller.start(identity.cluster_id, voters, identity.first_level)
+            await self._controller.start(
+                identity.cluster_id, voters, identity.first_level, _FIRST_SETTINGS
+            )
             self._access.check_can_enforce(self._gate.is_on)
             self._controller.metadata.on_change(self._metadata_changed)
             self._nodes_changed()

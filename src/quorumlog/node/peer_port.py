@@ -43,6 +43,7 @@ class NodePeerPort:
         self._membership = membership
         self.led_groups = controller.survey.here
         self.replica_states = controller.survey.states_here
+        self.usage = controller.usage.here
         self.backlogs = partial(backlogs_here, host)
         self.problems = problems
         self.announce = peers.answer

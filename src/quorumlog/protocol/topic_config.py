@@ -1,6 +1,6 @@
 """The settings of a topic, and the checks of their values."""
 
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final
 
 from google.protobuf.message import Message
@@ -70,6 +70,7 @@ class TopicConfig(KeepsFormerNames):
             -1: no limit.
         table: the topic is a table: only ``client.table`` and its locks write to it. A table has
             one partition, is compacted, and has no retention limit. It cannot be turned off.
+        protected: the topic cannot be deleted, also not with ``force``.
     """
 
     _former_names = ("changed_by", "of_new_topic")
@@ -86,6 +87,7 @@ class TopicConfig(KeepsFormerNames):
     tombstone_retention_ms: int = _DAY_MS
     max_tombstone_retention_ms: int = 7 * _DAY_MS
     table: bool = False
+    protected: bool = field(default=False, kw_only=True)
 
     @staticmethod
     def _of_new_topic(message: Message) -> "TopicConfig":
@@ -114,7 +116,7 @@ class TopicConfig(KeepsFormerNames):
     def _changed_by(self, message: Message) -> "TopicConfig":
         """This configuration with the fields that are set in ``message``, a TopicConfig message of
         the metadata or of the API."""
-        named = {field.name: value for field, value in message.ListFields()}
+        named = {each.name: value for each, value in message.ListFields()}
         return replace(
             self, **{each.name: named[each.name] for each in _FIELDS if each.name in named}
         )
@@ -126,6 +128,7 @@ SETTINGS_BY_LEVEL: Final = {
     (0, 1): "fsync retention_ms retention_bytes retention_records segment_bytes",
     (0, 2): "key_index cleanup min_compaction_lag_ms max_compaction_lag_ms "
     "tombstone_retention_ms max_tombstone_retention_ms table",
+    (0, 3): "protected",
 }
 """The settings that each feature level has added."""
 

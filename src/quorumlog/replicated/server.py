@@ -14,6 +14,7 @@ from quorumlog.broker.reconcilers.reachability import Reachability
 from quorumlog.broker.reports.led_groups import LedGroup
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import NodeReport
+from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.backlogs import Backlog, Position
 from quorumlog.errors import IdentityError, Unavailable, WrongCluster
 from quorumlog.net.channels import Endpoint
@@ -57,6 +58,9 @@ class GroupPeerPort:
     async def replica_states(self, groups: Sequence[GroupId]) -> NodeReport:
         """Return nothing: only a cluster reports the state of replicas."""
         return NodeReport()
+
+    async def usage(self) -> Usage:
+        return Usage()
 
     async def problems(self) -> Sequence[quorumlog_pb2.Problem]:
         return ()

@@ -25,7 +25,7 @@ class RegisterNode(_message.Message):
     def __init__(self, node: _Optional[_Union[Node, _Mapping]] = ...) -> None: ...
 
 class TopicConfig(_message.Message):
-    __slots__ = ("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes", "key_index", "cleanup", "min_compaction_lag_ms", "max_compaction_lag_ms", "tombstone_retention_ms", "max_tombstone_retention_ms", "table")
+    __slots__ = ("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes", "key_index", "cleanup", "min_compaction_lag_ms", "max_compaction_lag_ms", "tombstone_retention_ms", "max_tombstone_retention_ms", "table", "protected")
     FSYNC_FIELD_NUMBER: _ClassVar[int]
     RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     RETENTION_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -38,6 +38,7 @@ class TopicConfig(_message.Message):
     TOMBSTONE_RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     MAX_TOMBSTONE_RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     TABLE_FIELD_NUMBER: _ClassVar[int]
+    PROTECTED_FIELD_NUMBER: _ClassVar[int]
     fsync: str
     retention_ms: int
     retention_bytes: int
@@ -50,7 +51,8 @@ class TopicConfig(_message.Message):
     tombstone_retention_ms: int
     max_tombstone_retention_ms: int
     table: bool
-    def __init__(self, fsync: _Optional[str] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., retention_records: _Optional[int] = ..., segment_bytes: _Optional[int] = ..., key_index: bool = ..., cleanup: _Optional[str] = ..., min_compaction_lag_ms: _Optional[int] = ..., max_compaction_lag_ms: _Optional[int] = ..., tombstone_retention_ms: _Optional[int] = ..., max_tombstone_retention_ms: _Optional[int] = ..., table: bool = ...) -> None: ...
+    protected: bool
+    def __init__(self, fsync: _Optional[str] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., retention_records: _Optional[int] = ..., segment_bytes: _Optional[int] = ..., key_index: bool = ..., cleanup: _Optional[str] = ..., min_compaction_lag_ms: _Optional[int] = ..., max_compaction_lag_ms: _Optional[int] = ..., tombstone_retention_ms: _Optional[int] = ..., max_tombstone_retention_ms: _Optional[int] = ..., table: bool = ..., protected: bool = ...) -> None: ...
 
 class CreateTopic(_message.Message):
     __slots__ = ("name", "partitions", "replicas", "config", "candidates", "target_replicas")
@@ -85,24 +87,66 @@ class AlterTopic(_message.Message):
     def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., config: _Optional[_Union[TopicConfig, _Mapping]] = ..., candidates: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., first_group: _Optional[int] = ...) -> None: ...
 
 class DeleteTopic(_message.Message):
-    __slots__ = ("name", "first_group")
+    __slots__ = ("name", "first_group", "kept_until_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     FIRST_GROUP_FIELD_NUMBER: _ClassVar[int]
+    KEPT_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     first_group: int
-    def __init__(self, name: _Optional[str] = ..., first_group: _Optional[int] = ...) -> None: ...
+    kept_until_ms: int
+    def __init__(self, name: _Optional[str] = ..., first_group: _Optional[int] = ..., kept_until_ms: _Optional[int] = ...) -> None: ...
+
+class UndeleteTopic(_message.Message):
+    __slots__ = ("first_group", "name", "candidates")
+    FIRST_GROUP_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    CANDIDATES_FIELD_NUMBER: _ClassVar[int]
+    first_group: int
+    name: str
+    candidates: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, first_group: _Optional[int] = ..., name: _Optional[str] = ..., candidates: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class PurgeTopics(_message.Message):
+    __slots__ = ("deletions",)
+    class Deletion(_message.Message):
+        __slots__ = ("first_group", "kept_until_ms")
+        FIRST_GROUP_FIELD_NUMBER: _ClassVar[int]
+        KEPT_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
+        first_group: int
+        kept_until_ms: int
+        def __init__(self, first_group: _Optional[int] = ..., kept_until_ms: _Optional[int] = ...) -> None: ...
+    DELETIONS_FIELD_NUMBER: _ClassVar[int]
+    deletions: _containers.RepeatedCompositeFieldContainer[PurgeTopics.Deletion]
+    def __init__(self, deletions: _Optional[_Iterable[_Union[PurgeTopics.Deletion, _Mapping]]] = ...) -> None: ...
 
 class AllocateProducer(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class AssignReplicas(_message.Message):
-    __slots__ = ("group", "wanted")
+    __slots__ = ("group", "wanted", "pin")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     WANTED_FIELD_NUMBER: _ClassVar[int]
+    PIN_FIELD_NUMBER: _ClassVar[int]
     group: int
     wanted: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, group: _Optional[int] = ..., wanted: _Optional[_Iterable[str]] = ...) -> None: ...
+    pin: bool
+    def __init__(self, group: _Optional[int] = ..., wanted: _Optional[_Iterable[str]] = ..., pin: bool = ...) -> None: ...
+
+class BalanceReplicas(_message.Message):
+    __slots__ = ("moves",)
+    class Move(_message.Message):
+        __slots__ = ("group", "present", "wanted")
+        GROUP_FIELD_NUMBER: _ClassVar[int]
+        PRESENT_FIELD_NUMBER: _ClassVar[int]
+        WANTED_FIELD_NUMBER: _ClassVar[int]
+        group: int
+        present: _containers.RepeatedScalarFieldContainer[str]
+        wanted: _containers.RepeatedScalarFieldContainer[str]
+        def __init__(self, group: _Optional[int] = ..., present: _Optional[_Iterable[str]] = ..., wanted: _Optional[_Iterable[str]] = ...) -> None: ...
+    MOVES_FIELD_NUMBER: _ClassVar[int]
+    moves: _containers.RepeatedCompositeFieldContainer[BalanceReplicas.Move]
+    def __init__(self, moves: _Optional[_Iterable[_Union[BalanceReplicas.Move, _Mapping]]] = ...) -> None: ...
 
 class AddReplicas(_message.Message):
     __slots__ = ("partitions",)
@@ -168,14 +212,18 @@ class SetVoters(_message.Message):
     def __init__(self, voters: _Optional[_Iterable[str]] = ..., voters_index: _Optional[int] = ...) -> None: ...
 
 class SetCluster(_message.Message):
-    __slots__ = ("replace_failed_after_s", "metadata_voters", "named_voters")
+    __slots__ = ("replace_failed_after_s", "metadata_voters", "named_voters", "balance", "keep_deleted_s")
     REPLACE_FAILED_AFTER_S_FIELD_NUMBER: _ClassVar[int]
     METADATA_VOTERS_FIELD_NUMBER: _ClassVar[int]
     NAMED_VOTERS_FIELD_NUMBER: _ClassVar[int]
+    BALANCE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_DELETED_S_FIELD_NUMBER: _ClassVar[int]
     replace_failed_after_s: int
     metadata_voters: int
     named_voters: NamedVoters
-    def __init__(self, replace_failed_after_s: _Optional[int] = ..., metadata_voters: _Optional[int] = ..., named_voters: _Optional[_Union[NamedVoters, _Mapping]] = ...) -> None: ...
+    balance: bool
+    keep_deleted_s: int
+    def __init__(self, replace_failed_after_s: _Optional[int] = ..., metadata_voters: _Optional[int] = ..., named_voters: _Optional[_Union[NamedVoters, _Mapping]] = ..., balance: bool = ..., keep_deleted_s: _Optional[int] = ...) -> None: ...
 
 class NamedVoters(_message.Message):
     __slots__ = ("nodes",)
@@ -263,8 +311,16 @@ class RaiseLevel(_message.Message):
     level: str
     def __init__(self, level: _Optional[str] = ...) -> None: ...
 
+class Rack(_message.Message):
+    __slots__ = ("node", "rack")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    RACK_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    rack: str
+    def __init__(self, node: _Optional[str] = ..., rack: _Optional[str] = ...) -> None: ...
+
 class Command(_message.Message):
-    __slots__ = ("register_node", "create_topic", "alter_topic", "delete_topic", "allocate_producer", "assign_replicas", "replicas_moved", "drain_node", "remove_node", "forget_node", "set_voters", "set_cluster", "trim_log", "note_presence", "change_permissions", "raise_level", "add_replicas")
+    __slots__ = ("register_node", "create_topic", "alter_topic", "delete_topic", "allocate_producer", "assign_replicas", "replicas_moved", "drain_node", "remove_node", "forget_node", "set_voters", "set_cluster", "trim_log", "note_presence", "change_permissions", "raise_level", "add_replicas", "balance_replicas", "undelete_topic", "purge_topics", "racks")
     REGISTER_NODE_FIELD_NUMBER: _ClassVar[int]
     CREATE_TOPIC_FIELD_NUMBER: _ClassVar[int]
     ALTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -282,6 +338,10 @@ class Command(_message.Message):
     CHANGE_PERMISSIONS_FIELD_NUMBER: _ClassVar[int]
     RAISE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     ADD_REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    BALANCE_REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    UNDELETE_TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PURGE_TOPICS_FIELD_NUMBER: _ClassVar[int]
+    RACKS_FIELD_NUMBER: _ClassVar[int]
     register_node: RegisterNode
     create_topic: CreateTopic
     alter_topic: AlterTopic
@@ -299,7 +359,11 @@ class Command(_message.Message):
     change_permissions: ChangePermissions
     raise_level: RaiseLevel
     add_replicas: AddReplicas
-    def __init__(self, register_node: _Optional[_Union[RegisterNode, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., alter_topic: _Optional[_Union[AlterTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., allocate_producer: _Optional[_Union[AllocateProducer, _Mapping]] = ..., assign_replicas: _Optional[_Union[AssignReplicas, _Mapping]] = ..., replicas_moved: _Optional[_Union[ReplicasMoved, _Mapping]] = ..., drain_node: _Optional[_Union[DrainNode, _Mapping]] = ..., remove_node: _Optional[_Union[RemoveNode, _Mapping]] = ..., forget_node: _Optional[_Union[ForgetNode, _Mapping]] = ..., set_voters: _Optional[_Union[SetVoters, _Mapping]] = ..., set_cluster: _Optional[_Union[SetCluster, _Mapping]] = ..., trim_log: _Optional[_Union[TrimLog, _Mapping]] = ..., note_presence: _Optional[_Union[NotePresence, _Mapping]] = ..., change_permissions: _Optional[_Union[ChangePermissions, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_replicas: _Optional[_Union[AddReplicas, _Mapping]] = ...) -> None: ...
+    balance_replicas: BalanceReplicas
+    undelete_topic: UndeleteTopic
+    purge_topics: PurgeTopics
+    racks: _containers.RepeatedCompositeFieldContainer[Rack]
+    def __init__(self, register_node: _Optional[_Union[RegisterNode, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., alter_topic: _Optional[_Union[AlterTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., allocate_producer: _Optional[_Union[AllocateProducer, _Mapping]] = ..., assign_replicas: _Optional[_Union[AssignReplicas, _Mapping]] = ..., replicas_moved: _Optional[_Union[ReplicasMoved, _Mapping]] = ..., drain_node: _Optional[_Union[DrainNode, _Mapping]] = ..., remove_node: _Optional[_Union[RemoveNode, _Mapping]] = ..., forget_node: _Optional[_Union[ForgetNode, _Mapping]] = ..., set_voters: _Optional[_Union[SetVoters, _Mapping]] = ..., set_cluster: _Optional[_Union[SetCluster, _Mapping]] = ..., trim_log: _Optional[_Union[TrimLog, _Mapping]] = ..., note_presence: _Optional[_Union[NotePresence, _Mapping]] = ..., change_permissions: _Optional[_Union[ChangePermissions, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_replicas: _Optional[_Union[AddReplicas, _Mapping]] = ..., balance_replicas: _Optional[_Union[BalanceReplicas, _Mapping]] = ..., undelete_topic: _Optional[_Union[UndeleteTopic, _Mapping]] = ..., purge_topics: _Optional[_Union[PurgeTopics, _Mapping]] = ..., racks: _Optional[_Iterable[_Union[Rack, _Mapping]]] = ...) -> None: ...
 
 class Result(_message.Message):
     __slots__ = ("error", "message", "details", "producer_id", "index")

@@ -20,6 +20,7 @@ from quorumlog.permissions.rules import (
     TOPIC,
     WRITE,
 )
+from quorumlog.protocol._pb.quorumlog_pb2 import CreateTopicRequest
 from quorumlog.protocol.group_keys import DEAD
 from quorumlog.protocol.names import QUEUE_TABLE, dead_letter_topic, is_internal_table
 from quorumlog.types import DEFAULT_TOPIC
@@ -118,6 +119,13 @@ def _create_topic(request: Any) -> Sequence[Need]:
     if is_internal_table(request.name):
         return ((MANAGE, TABLE, request.name),)  # a plain topic would block that table
     return ((CREATE, TOPIC, request.name),)
+
+
+def _undelete_topic(request: Any) -> Iterator[Need]:
+    yield MANAGE, STORED, request.name
+    if request.new_name not in ("", request.name):
+        yield READ, STORED, request.name  # the caller may read the other name
+    yield from _create_topic(CreateTopicRequest(name=request.new_name or request.name))
 
 
 def _metadata(request: Any) -> Iterator[Need]:
@@ -226,12 +234,15 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "CreateTopic": CallRule(_create_topic, is_audited=True),
         "AlterTopic": _named(MANAGE, is_audited=True),
         "DeleteTopic": _named(MANAGE, is_audited=True),
+        "UndeleteTopic": CallRule(_undelete_topic, is_audited=True),
+        "PurgeTopic": _named(MANAGE, is_audited=True),
         "DescribeTopic": _named(DESCRIBE),
         "ListTopics": CallRule(lists_topics=True, only_reads=True),
         "GetMetadata": CallRule(_metadata, lists_topics=True, only_reads=True),
         "DeleteBefore": _topic(MANAGE, is_audited=True),
         "Status": _cluster(DESCRIBE),
         "CanStop": _cluster(DESCRIBE),
+        "PlanBalance": _cluster(DESCRIBE),
         "TransferLeadership": _MANAGE_CLUSTER,
         "AssignReplicas": _MANAGE_CLUSTER,
         "AddVoter": _MANAGE_CLUSTER,
@@ -281,7 +292,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         (
             *("Announce", "Identify", "Join", "Propose", "RequireLevel"),
             *("BootstrapPrepare", "BootstrapDecide", "BootstrapAbort", "BootstrapStatus"),
-            *("Replacements", "LedGroups", "ReplicaStates", "Backlogs", "Problems"),
+            *("Replacements", "LedGroups", "ReplicaStates", "Backlogs", "Problems", "Usage"),
         ),
         _NODES,
     ),

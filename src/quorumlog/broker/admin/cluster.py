@@ -2,13 +2,13 @@
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import Any, Final
 
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, raise_command
+from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, NEWEST, raise_command
 from quorumlog.broker.metadata.model import (
     MAX_NAMED_VOTERS,
     ClusterSettings,
@@ -59,7 +59,9 @@ class ClusterAdmin:
         states = await self._broker.replica_states()
         return check_stop(metadata, states, node.id, allow_unavailable=allow_unavailable)
 
-    async def assign_replicas(self, name: str, number: int, replicas: Sequence[str]) -> None:
+    async def assign_replicas(
+        self, name: str, number: int, replicas: Sequence[str], *, pin: bool = True
+    ) -> None:
         """Move partition ``number`` of the topic ``name`` to these nodes."""
         metadata = self._broker.metadata
         partition = metadata.partition(name, number)
@@ -73,7 +75,12 @@ class ClusterAdmin:
         topic = metadata.topic(name)
         led = await self._broker.led_groups([partition.group])
         check_reassignments(metadata, [(topic, partition, wanted)], self._broker.alive_nodes(), led)
-        message = metadata_pb2.AssignReplicas(group=partition.group, wanted=wanted)
+        await self._assign(partition.group, wanted, pin=pin)
+
+    async def _assign(self, group: GroupId, wanted: Sequence[NodeId], *, pin: bool) -> None:
+        message = metadata_pb2.AssignReplicas(group=group, wanted=wanted)
+        if self._broker.metadata.has_level(LEVEL_0_3):
+            message.pin = pin
         await apply_command(self._broker, metadata_pb2.Command(assign_replicas=message))
 
     async def add_voter(self, name: str) -> tuple[NodeId, ...]:
@@ -148,12 +155,8 @@ class ClusterAdmin:
         await apply_command(self._broker, metadata_pb2.Command(drain_node=message))
         return len(moves)
 
-    async def alter(
-        self, *, replace_failed_after_s: int | None = None, metadata_voters: int | None = None
-    ) -> ClusterSettings:
-        message = metadata_pb2.SetCluster(
-            replace_failed_after_s=replace_failed_after_s, metadata_voters=metadata_voters
-        )
+    async def alter(self, **settings: Any) -> ClusterSettings:
+        message = metadata_pb2.SetCluster(**settings)
         await apply_command(self._broker, metadata_pb2.Command(set_cluster=message))
         return self._broker.metadata.settings
 
@@ -192,8 +195,7 @@ class ClusterAdmin:
                 target = partition.target if partition is not None else ()
                 if leader in target[1:]:
                     wanted = (leader, *(node for node in target if node != leader))
-                    command = metadata_pb2.AssignReplicas(group=group, wanted=wanted)
-                    await apply_command(self._broker, metadata_pb2.Command(assign_replicas=command))
+                    await self._assign(group, wanted, pin=True)
         except (QuorumlogError, TimeoutError) as error:
             _log.warning("leader_not_preferred", group=group, error=str(error))
 

@@ -8,13 +8,16 @@ from quorumlog.broker.admin.cluster import eligible_nodes
 from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.admin.topic_guard import TopicGuard
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.metadata.commands import BARRIER
+from quorumlog.broker.metadata.deleted import DeletedTopic, check_deletable
 from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS
 from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.placement import resized, within_reach
+from quorumlog.broker.reconcilers.purge import purge_command
 from quorumlog.broker.status.safety import check_reassignments
-from quorumlog.errors import Unavailable
-from quorumlog.protocol.topic_id import TopicId
+from quorumlog.errors import NotFound, Unavailable
+from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, text_of, topic_id_of
 
 Settings = Mapping[str, Any]
 """Some fields of ``TopicConfig``, by name."""
@@ -74,15 +77,53 @@ class TopicAdmin:
         return self._broker.metadata.topic(name)
 
     async def delete(self, name: str, topic_id: TopicId, *, force: bool = False) -> None:
-        if not force:
+        metadata = self._broker.metadata
+        # Also with force, because older metadata could have another time for keeping the topic.
+        if not force or metadata.has_level(LEVEL_0_3):
             topic_id = await self._guard.identify(name, topic_id)
-            if (topic := self._broker.metadata.topic(name)).config.table:
-                await self._guard.delete_table(topic, topic_id)
-                return
-        command = metadata_pb2.DeleteTopic(
-            name=name, first_group=self._broker.metadata.first_group(name, topic_id)
-        )
+        is_table = metadata.has_topic(name) and metadata.topic(name).config.table
+        if is_table and not force:
+            check_deletable(metadata.topic(name))
+            await self._guard.delete_table(metadata.topic(name), topic_id)
+            return
+        first_group = metadata.first_group(name, topic_id)
+        command = metadata_pb2.DeleteTopic(name=name, first_group=first_group)
+        # The tokens of a table that came back would be below those of its successor.
+        if (keep_s := metadata.settings.keep_deleted_s) and not is_table:
+            command.kept_until_ms = self._broker.cluster_time_ms() + 1000 * keep_s
         await apply_command(self._broker, metadata_pb2.Command(delete_topic=command))
+
+    async def undelete(self, name: str, topic_id: TopicId, new_name: str) -> Topic:
+        """Without a ``topic_id``, bring back the topic with this name that was deleted last."""
+        new_name = new_name or name
+        deleted = (await self._deleted(name, topic_id))[-1]
+        command = metadata_pb2.UndeleteTopic(
+            first_group=deleted.first_group,
+            name=new_name,
+            candidates=eligible_nodes(self._broker, self._broker.alive_nodes(), 1),
+        )
+        await apply_command(self._broker, metadata_pb2.Command(undelete_topic=command))
+        return self._broker.metadata.topic(new_name)
+
+    async def purge(self, name: str, topic_id: TopicId) -> None:
+        """Without a ``topic_id``, purge all deleted topics with this name."""
+        await apply_command(self._broker, purge_command(await self._deleted(name, topic_id)))
+
+    async def _deleted(self, name: str, topic_id: TopicId) -> list[DeletedTopic]:
+        await apply_command(self._broker, BARRIER)
+        metadata = self._broker.metadata
+        found = [
+            each
+            for each in metadata.deleted_topics()
+            if each.topic.name == name
+            and topic_id in (ANY_TOPIC, topic_id_of(metadata.cluster_id, each.first_group))
+        ]
+        if not found:
+            which = f" with the id {text_of(topic_id)}" if topic_id else ""
+            raise NotFound(
+                f"no deleted topic {name!r}{which} is kept: see `quorumlog topic list --deleted`"
+            )
+        return found
 
     async def delete_before(
         self, name: str, partition: int, offset: int, topic_id: TopicId, *, force: bool = False

@@ -35,9 +35,11 @@ REMEDY: Final = (
     "again"
 )
 
-_PLACING: Final = frozenset(
-    {"create_topic", "alter_topic", "assign_replicas", "add_replicas", "drain_node", "remove_node"}
+CHOOSING_NODES: Final = frozenset(
+    {"create_topic", "alter_topic", "undelete_topic", "drain_node", "remove_node"}
 )
+"""The commands for which the state machine chooses among candidates."""
+_PLACING: Final = CHOOSING_NODES | {"assign_replicas", "add_replicas", "balance_replicas"}
 
 
 def descriptors_of(config: TopicConfig) -> int:

@@ -71,6 +71,8 @@ def check_command(command: metadata_pb2.Command) -> None:
             check_topic_config(command.alter_topic.config)
         case "delete_topic":
             check_topic_name(command.delete_topic.name)
+        case "undelete_topic":
+            check_topic_name(command.undelete_topic.name)
         case "assign_replicas":
             check_replica_count(len(command.assign_replicas.wanted), MAX_REPLICAS)
         case "set_cluster":

@@ -32,7 +32,8 @@ class PartitionAdded:
 
 @dataclass(frozen=True, slots=True)
 class PartitionRemoved:
-    """``topic`` is the last state of the topic."""
+    """``topic`` is the last state of the topic. For a topic that is kept after its deletion, this
+    comes again when it is purged."""
 
     topic: Topic
     partition: PartitionInfo

@@ -28,14 +28,15 @@ FIELDS: Final[dict[str, dict[Level, str]]] = {
         "assign_replicas replicas_moved drain_node remove_node forget_node set_voters set_cluster "
         "trim_log note_presence",
         LEVEL_0_2: "change_permissions",
-        LEVEL_0_3: "raise_level add_replicas",
+        LEVEL_0_3: "raise_level add_replicas balance_replicas undelete_topic purge_topics racks",
     },
     "AddReplicas": {LEVEL_0_3: "partitions"},
     "AlterTopic": {
         LEVEL_0_1: "name partitions config candidates replicas",
         LEVEL_0_2: "first_group",
     },
-    "AssignReplicas": {LEVEL_0_1: "group wanted"},
+    "AssignReplicas": {LEVEL_0_1: "group wanted", LEVEL_0_3: "pin"},
+    "BalanceReplicas": {LEVEL_0_3: "moves"},
     "ChangePermissions": {
         LEVEL_0_2: "now_ms subject enabled add_rules remove_rules add_token revoke_token "
         "subject_rules"
@@ -44,14 +45,18 @@ FIELDS: Final[dict[str, dict[Level, str]]] = {
         LEVEL_0_1: "name partitions replicas config candidates",
         LEVEL_0_3: "target_replicas",
     },
-    "DeleteTopic": {LEVEL_0_1: "name", LEVEL_0_2: "first_group"},
+    "DeleteTopic": {LEVEL_0_1: "name", LEVEL_0_2: "first_group", LEVEL_0_3: "kept_until_ms"},
+    "Deletion": {LEVEL_0_3: "first_group kept_until_ms"},
     "DrainNode": {LEVEL_0_1: "node undo replicas candidates"},
     "ForgetNode": {LEVEL_0_1: "node"},
+    "Move": {LEVEL_0_3: "group present wanted"},
     "Moved": {LEVEL_0_1: "group move replicas settled_index"},
     "NamedVoters": {LEVEL_0_2: "nodes"},
     "NewToken": {LEVEL_0_2: "name principal digest ttl_ms"},
     "Node": {LEVEL_0_1: "id name address version"},
     "NotePresence": {LEVEL_0_1: "node presence absent_since_ms"},
+    "PurgeTopics": {LEVEL_0_3: "deletions"},
+    "Rack": {LEVEL_0_3: "node rack"},
     "RaiseLevel": {LEVEL_0_3: "level"},
     "RegisterNode": {LEVEL_0_1: "node"},
     "RemoveNode": {LEVEL_0_1: "node replacement candidates voters voters_index"},
@@ -60,12 +65,14 @@ FIELDS: Final[dict[str, dict[Level, str]]] = {
     "SetCluster": {
         LEVEL_0_1: "replace_failed_after_s",
         LEVEL_0_2: "metadata_voters named_voters",
+        LEVEL_0_3: "balance keep_deleted_s",
     },
     "SetVoters": {LEVEL_0_1: "voters voters_index"},
     "SubjectRule": {LEVEL_0_2: "pattern principal"},
     "SubjectRules": {LEVEL_0_2: "rules"},
     "TopicConfig": SETTINGS_BY_LEVEL,
     "TrimLog": {LEVEL_0_1: "free_index"},
+    "UndeleteTopic": {LEVEL_0_3: "first_group name candidates"},
 }
 """For each message of ``metadata.proto``, the fields that each level has added. A node stops at a
 command with a field that it does not know, so no command above the cluster's level is proposed."""

@@ -80,6 +80,8 @@ class PartitionInfo:
     config_index: int = 0
     """Through this index of the group's log, ``replicas`` is the newest configuration; 0: the
     replicas are those with which the partition was created."""
+    is_pinned: bool = False
+    """An operator has chosen its nodes, so balancing leaves it as it is."""
 
     @property
     def target(self) -> tuple[NodeId, ...]:
@@ -131,6 +133,8 @@ MIN_REPLACE_FAILED_S: Final = 5
 
 MAX_REPLACE_FAILED_S: Final = 604_800
 
+MAX_KEEP_DELETED_S: Final = 366 * 86_400
+
 VOTER_COUNTS: Final = (0, 3, 5)
 """The valid values of ``metadata_voters``."""
 
@@ -154,6 +158,10 @@ class ClusterSettings:
     or five if the cluster was formed with more than three voters or an operator added some."""
     named_voters: tuple[NodeId, ...] = ()
     """The nodes that operators named as voters, the newest last: the cluster prefers them."""
+    balance: bool = False
+    """The cluster spreads replicas and preferred leaders by itself."""
+    keep_deleted_s: int = 0
+    """The time for which a deleted topic can be brought back, up to a year."""
 
     def changed_by(self, message: metadata_pb2.SetCluster) -> "ClusterSettings":
         """These settings with the fields that are set in ``message``."""
@@ -162,6 +170,10 @@ class ClusterSettings:
             changed = replace(changed, replace_failed_after_s=message.replace_failed_after_s)
         if message.HasField("metadata_voters"):
             changed = replace(changed, metadata_voters=message.metadata_voters)
+        if message.HasField("keep_deleted_s"):
+            changed = replace(changed, keep_deleted_s=message.keep_deleted_s)
+        if message.HasField("balance"):
+            changed = replace(changed, balance=message.balance)
         if message.HasField("named_voters"):
             named = tuple(NodeId(node) for node in message.named_voters.nodes)
             changed = replace(changed, named_voters=named)
@@ -175,6 +187,10 @@ def check_cluster_settings(message: metadata_pb2.SetCluster) -> None:
         raise InvalidArgument(
             f"replace_failed_after_s must be {MIN_REPLACE_FAILED_S} to {MAX_REPLACE_FAILED_S}, "
             f"or 0 to never replace a failed node, not {seconds}"
+        )
+    if message.keep_deleted_s > MAX_KEEP_DELETED_S:
+        raise InvalidArgument(
+            f"keep_deleted_s must be 0 to {MAX_KEEP_DELETED_S}, not {message.keep_deleted_s}"
         )
     if message.metadata_voters not in VOTER_COUNTS:
         raise InvalidArgument(

@@ -6,12 +6,18 @@ committed. Another command may replace a reassignment that is not complete. The 
 one may already be members, so they keep their data until the report (``superseded_replicas``).
 """
 
-from collections.abc import Container, Iterable, Sequence
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from types import MappingProxyType
+from typing import Final
 
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.errors import InvalidArgument, InvariantViolation, UnsafeChange
 from quorumlog.types import NodeId
+
+Racks = Mapping[NodeId, str]
+NO_RACKS: Final[Racks] = MappingProxyType({})
 
 
 @dataclass(slots=True)
@@ -36,16 +42,36 @@ def within_reach(
     return reachable if len(reachable) >= replicas else list(candidates)
 
 
+def _spread(
+    kept: Iterable[NodeId], preferred: Sequence[NodeId], count: int, racks: Racks
+) -> list[NodeId]:
+    """Up to ``count`` nodes to join ``kept``: each time the first of the ``preferred`` ones in a
+    rack with the fewest replicas. Nodes without a rack share one."""
+    if not racks:
+        return list(preferred[:count])
+    in_rack, left, chosen = Counter(map(racks.get, kept)), list(preferred), list[NodeId]()
+    while left and len(chosen) < count:
+        best = min(left, key=lambda node: in_rack[racks.get(node)])
+        left.remove(best)
+        chosen.append(best)
+        in_rack[racks.get(best)] += 1
+    return chosen
+
+
 def place(
-    partitions: int, replicas: int, candidates: Iterable[NodeId], load: Load
+    partitions: int,
+    replicas: int,
+    candidates: Iterable[NodeId],
+    load: Load,
+    racks: Racks = NO_RACKS,
 ) -> list[tuple[NodeId, ...]]:
     """Choose the replicas of ``partitions`` new partitions, and add them to ``load``.
 
     The preferred leader comes first: it is the candidate that leads the fewest partitions. The
-    followers are the candidates with the fewest replicas. Among equally loaded nodes, the next ones
-    after the leader in the order of their ids are chosen, so that different leaders have different
-    followers. Equal inputs give equal results, whatever the order of ``candidates``. The cost is
-    partitions x candidates.
+    followers are in other racks if possible, and then the candidates with the fewest replicas.
+    Among equally loaded nodes, the next ones after the leader in the order of their ids are chosen,
+    so that different leaders have different followers. Equal inputs give equal results, whatever
+    the order of ``candidates``. The cost is partitions x candidates.
     """
     nodes = sorted(set(candidates))
     if not 1 <= replicas <= len(nodes):
@@ -59,7 +85,7 @@ def place(
         others = nodes[leader_at + 1 :] + nodes[:leader_at]
         # sort() is stable: equally loaded nodes remain in the order that begins after the leader.
         others.sort(key=lambda node: load.replicas.get(node, 0))
-        chosen = (nodes[leader_at], *others[: replicas - 1])
+        chosen = (nodes[leader_at], *_spread([nodes[leader_at]], others, replicas - 1, racks))
         load.add(chosen)
         placed.append(chosen)
     return placed
@@ -141,12 +167,13 @@ def evacuation(
     node: NodeId,
     eligible: Iterable[NodeId],
     replacement: NodeId | None,
+    racks: Racks = NO_RACKS,
 ) -> list[Reassignment]:
     """The reassignments that move all replicas off ``node``.
 
     A replica moves to ``replacement``, if that is given and has no replica of the partition yet.
-    Otherwise it moves to the eligible node with the fewest replicas. Replicas on other nodes do not
-    move.
+    Otherwise it moves to the eligible node with the fewest replicas, if possible in another rack
+    than the other replicas. These do not move.
 
     Raises:
         UnsafeChange: every eligible node already has a replica of a partition.
@@ -169,7 +196,8 @@ def evacuation(
                     f"of replicas with `quorumlog topic alter {topic.name} --replicas "
                     f"{max(1, len(target) - 1)}`"
                 )
-            successor = min(free, key=lambda each: load.replicas.get(each, 0))
+            free.sort(key=lambda each: load.replicas.get(each, 0))
+            [successor] = _spread((each for each in target if each != node), free, 1, racks)
             new_target = tuple(successor if each == node else each for each in target)
             load.replicas[successor] = load.replicas.get(successor, 0) + 1
             found.append((topic, partition, new_target))
@@ -177,7 +205,11 @@ def evacuation(
 
 
 def resized(
-    topics: Sequence[Topic], topic: Topic, replicas: int, eligible: Iterable[NodeId]
+    topics: Sequence[Topic],
+    topic: Topic,
+    replicas: int,
+    eligible: Iterable[NodeId],
+    racks: Racks = NO_RACKS,
 ) -> list[Reassignment]:
     """The reassignments that give every partition of ``topic`` the new number of replicas.
 
@@ -196,7 +228,7 @@ def resized(
             (node for node in candidates if node not in target),
             key=lambda node: load.replicas.get(node, 0),
         )
-        added = free[: max(0, replicas - len(target))]
+        added = _spread(target, free, max(0, replicas - len(target)), racks)
         kept = sorted(target, key=lambda node: node not in candidates)[:replicas]
         new_target = (*(node for node in target if node in kept), *added)
         if len(new_target) < replicas:

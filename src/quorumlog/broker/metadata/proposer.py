@@ -5,11 +5,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.capacity import may_take_descriptors, within_capacity
+from quorumlog.broker.metadata.capacity import CHOOSING_NODES, may_take_descriptors, within_capacity
 from quorumlog.broker.metadata.commands import BARRIER, check_command, parse_command, raise_for
 from quorumlog.broker.metadata.events import Change
 from quorumlog.broker.metadata.level_raise import mark_directories
-from quorumlog.broker.metadata.levels import check_level, parse_level, raise_command
+from quorumlog.broker.metadata.levels import LEVEL_0_3, check_level, parse_level, raise_command
+from quorumlog.broker.metadata.placement import Racks
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.errors import NotLeader, OutcomeUnknown, Unavailable
@@ -32,6 +33,7 @@ class MetadataProposer:
         calls: PeerCalls,
         limits: Callable[[], Mapping[NodeId, int]],
         require_level: Callable[[Level], Awaitable[None]],
+        racks: Callable[[], Racks] = dict,
     ) -> None:
         """``replica`` returns the replica of group 0, or raises Unavailable. ``require_level``
         makes the releases before a level refuse the directory of this node. ``limits`` returns the
@@ -42,6 +44,7 @@ class MetadataProposer:
         self._calls = calls
         self._require_level_here = require_level
         self._limits = limits
+        self._racks = racks
         self._placing = asyncio.Lock()
 
     async def propose(self, command: metadata_pb2.Command) -> metadata_pb2.Result:
@@ -89,6 +92,10 @@ class MetadataProposer:
             async with asyncio.timeout(_TIMEOUT_S):
                 await self._replica().read_barrier()
             return metadata_pb2.Result(index=self._metadata.applied_index)
+        if command.WhichOneof("command") in CHOOSING_NODES and self._metadata.has_level(LEVEL_0_3):
+            for node, rack in sorted(self._racks().items()):
+                command.racks.add(node=node, rack=rack)
+            encoded = command.SerializeToString(deterministic=True)
         if not may_take_descriptors(command) or not (limits := self._limits()):
             return await self._commit(encoded)
         # One at a time, because commands that fit alone may not fit together.

@@ -13,11 +13,13 @@ key                   value
 ``topics``            ``[{name, replicas, config, partitions}, ...]``; ``config`` has the fields of
                       :class:`TopicConfig`. With ``target_replicas`` if that is stored
 ``partitions``        ``[[group, replicas, pending_replicas, superseded_replicas,
-                      reassignment_index, config_index], ...]``, in the order of their numbers
+                      reassignment_index, config_index], ...]``, in the order of their numbers.
+                      A pinned one has ``true`` as a seventh element
 ``permissions``       ``{on, rules, tokens, subjects}``; only if any of them is set. Releases that
                       would ignore it do not read format 6
 ``level``             the feature level, such as ``0.3``; only after it was raised
 ``restored``          ``[cluster_id, backup_ms, restore_ms]``; only in a restored cluster
+``deleted``           ``[[topic, kept_until_ms], ...]``, the oldest deletion first; not if empty
 ====================  ==========================================================================
 
 ``settings`` and ``config`` contain the settings that release 0.1 does not have only if they differ
@@ -39,6 +41,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import asdict, astuple, dataclass, field
 from typing import Any, Final
 
+from quorumlog.broker.metadata.deleted import DeletedTopic
 from quorumlog.broker.metadata.levels import FIELDS, LEVEL_0_1, parse_level
 from quorumlog.broker.metadata.model import (
     ClusterSettings,
@@ -65,6 +68,7 @@ _READABLE: Final = (1, 2, 3, 4, FORMAT, _WITH_PERMISSIONS, _WITH_LEVEL)
 _KEYS: Final = {
     *("format", "applied_index", "next_group", "next_producer_id", "free_index"),
     *("nodes", "removed", "voters", "settings", "topics", "permissions", "level", "restored"),
+    "deleted",
 }
 _TOPIC_KEYS: Final = {"name", "replicas", "config", "partitions", "fsync", "target_replicas"}
 _SETTINGS_OF_0_1: Final = {
@@ -93,6 +97,7 @@ class Contents:
     level: Level | None = None
     """None: no command has raised the feature level."""
     restored: RestoreInfo | None = None
+    deleted: tuple[DeletedTopic, ...] = ()
 
 
 def encode(contents: Contents) -> bytes:
@@ -112,16 +117,7 @@ def encode(contents: Contents) -> bytes:
         "voters": [contents.voters_index, list(contents.voters)],
         "settings": _encode_settings(contents.settings, _CLUSTER_DEFAULTS),
         "free_index": contents.free_index,
-        "topics": [
-            {
-                "name": topic.name,
-                "replicas": topic.replicas,
-                "config": _encode_settings(topic.config, _TOPIC_DEFAULTS),
-                "partitions": [_encode_partition(each) for each in topic.partitions],
-            }
-            | ({"target_replicas": topic.target_replicas} if topic.target_replicas else {})
-            for topic in contents.topics
-        ],
+        "topics": [_encode_topic(topic) for topic in contents.topics],
     }
     if contents.policy != Policy():
         tree |= {"format": _WITH_PERMISSIONS, "permissions": encode_policy(contents.policy)}
@@ -129,7 +125,18 @@ def encode(contents: Contents) -> bytes:
         tree |= {"format": _WITH_LEVEL, "level": level_text(contents.level)}
     if contents.restored is not None:
         tree["restored"] = astuple(contents.restored)
+    if contents.deleted:
+        tree["deleted"] = [[_encode_topic(it.topic), it.kept_until_ms] for it in contents.deleted]
     return json.dumps(tree, sort_keys=True, separators=(",", ":")).encode()
+
+
+def _encode_topic(topic: Topic) -> dict[str, Any]:
+    return {
+        "name": topic.name,
+        "replicas": topic.replicas,
+        "config": _encode_settings(topic.config, _TOPIC_DEFAULTS),
+        "partitions": [_encode_partition(each) for each in topic.partitions],
+    } | ({"target_replicas": topic.target_replicas} if topic.target_replicas else {})
 
 
 def _encode_settings(
@@ -167,6 +174,7 @@ def _encode_partition(partition: PartitionInfo) -> list[Any]:
         list(partition.superseded_replicas),
         partition.reassignment_index,
         partition.config_index,
+        *([True] if partition.is_pinned else []),
     ]
 
 
@@ -198,6 +206,10 @@ def decode(encoded: bytes) -> Contents:
             decode_policy(tree["permissions"]) if has_permissions else Policy(),
             parse_level(tree["level"]) if tree["format"] == _WITH_LEVEL else None,
             _decode_restore(*tree["restored"]) if "restored" in tree else None,
+            tuple(
+                DeletedTopic(_decode_topic(topic, tree["format"]), int(kept_until_ms))
+                for topic, kept_until_ms in tree.get("deleted", ())
+            ),
         )
     except (ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
         raise ProtocolError(f"not a metadata snapshot: {error!r}") from error
@@ -250,6 +262,7 @@ def _decode_partition(
     superseded_replicas: Sequence[str] = (),
     reassignment_index: int = 0,
     config_index: int = 0,
+    is_pinned: bool = False,
 ) -> PartitionInfo:
     return PartitionInfo(
         number,
@@ -259,6 +272,7 @@ def _decode_partition(
         _ids(superseded_replicas),
         int(reassignment_index),
         int(config_index),
+        bool(is_pinned),
     )
 
 

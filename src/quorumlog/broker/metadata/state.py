@@ -12,6 +12,13 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata import permissions
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.commands import check_command, parse_command
+from quorumlog.broker.metadata.deleted import (
+    DeletedTable,
+    DeletedTopic,
+    check_deletable,
+    check_survives,
+    removals,
+)
 from quorumlog.broker.metadata.events import (
     Applied,
     Change,
@@ -35,6 +42,7 @@ from quorumlog.broker.metadata.model import (
     check_replica_count,
 )
 from quorumlog.broker.metadata.placement import (
+    Racks,
     Reassignment,
     evacuation,
     load_of,
@@ -64,6 +72,7 @@ from quorumlog.protocol.topic_id import (
     ANY_TOPIC,
     TopicId,
     changed_id,
+    first_group_of,
     is_newer,
     text_of,
     topic_id_of,
@@ -97,6 +106,7 @@ class MetadataState:
         self._raised_level: Level | None = None
         self._nodes = NodeTable()
         self._partitions = PartitionTable()
+        self._deleted = DeletedTable()
         self._observers: list[Callable[[Change], None]] = []
 
     # ------------------------------------------------------------------------------------- reads
@@ -148,7 +158,8 @@ class MetadataState:
         current = topic_id_of(self.cluster_id, first_group)
         if topic_id == current:
             return
-        if is_newer(topic_id, current):
+        # A topic that was brought back is older than those that had its name meanwhile.
+        if is_newer(topic_id, current) and first_group_of(topic_id) >= self.next_group:
             raise NotLeader(
                 f"this node knows topic {topic!r} with the id {text_of(current)}, which is older "
                 f"than {text_of(topic_id)}: its metadata is not up to date yet"
@@ -171,6 +182,14 @@ class MetadataState:
     def topics(self) -> list[Topic]:
         """Sorted by name."""
         return self._partitions.all()
+
+    def deleted_topics(self) -> list[DeletedTopic]:
+        """Those that can be brought back, in the order of their deletion."""
+        return list(self._deleted.topics.values())
+
+    def is_kept(self, group: GroupId) -> bool:
+        """Whether ``group`` belongs to one of the :meth:`deleted_topics`."""
+        return group in self._deleted.groups
 
     def node(self, node_id: NodeId) -> NodeInfo | None:
         return self._nodes.get(node_id)
@@ -233,7 +252,7 @@ class MetadataState:
         """The topics as they would be after ``command``; None if it would be refused."""
         trial = copy(self)
         trial._nodes, trial._partitions = deepcopy(self._nodes), PartitionTable(self.topics())
-        trial._observers = []
+        trial._deleted, trial._observers = DeletedTable(self.deleted_topics()), []
         result = trial.apply(command.SerializeToString(), self.applied_index + 1)
         return None if result.error else trial.topics()
 
@@ -276,17 +295,22 @@ class MetadataState:
     def _dispatch(
         self, command: metadata_pb2.Command, result: metadata_pb2.Result, index: int
     ) -> list[Change]:
+        racks = {NodeId(each.node): each.rack for each in command.racks}
         match command.WhichOneof("command"):
             case "register_node":
                 return self._register_node(command.register_node.node)
             case "note_presence":
                 return self._note_presence(command.note_presence)
             case "create_topic":
-                return self._create_topic(command.create_topic)
+                return self._create_topic(command.create_topic, racks)
             case "alter_topic":
-                return self._alter_topic(command.alter_topic, index)
+                return self._alter_topic(command.alter_topic, index, racks)
             case "delete_topic":
                 return self._delete_topic(command.delete_topic)
+            case "undelete_topic":
+                return self._undelete_topic(command.undelete_topic, index, racks)
+            case "purge_topics":
+                return self._purge_topics(command.purge_topics)
             case "allocate_producer":
                 result.producer_id = self.next_producer_id
                 self.next_producer_id += 1
@@ -295,12 +319,14 @@ class MetadataState:
                 return self._assign_replicas(command.assign_replicas, index)
             case "add_replicas":
                 return self._add_replicas(command.add_replicas, index)
+            case "balance_replicas":
+                return self._balance_replicas(command.balance_replicas, index)
             case "replicas_moved":
                 return self._replicas_moved(command.replicas_moved)
             case "drain_node":
-                return self._drain_node(command.drain_node, index)
+                return self._drain_node(command.drain_node, index, racks)
             case "remove_node":
-                return self._remove_node(command.remove_node, index)
+                return self._remove_node(command.remove_node, index, racks)
             case "forget_node":
                 return self._forget_node(command.forget_node)
             case "set_voters":
@@ -340,19 +366,23 @@ class MetadataState:
         node = NodeId(message.node)
         return node_change(self._nodes.record_liveness(node, liveness, message.absent_since_ms))
 
-    def _drain_node(self, message: metadata_pb2.DrainNode, index: int) -> list[Change]:
+    def _drain_node(
+        self, message: metadata_pb2.DrainNode, index: int, racks: Racks
+    ) -> list[Change]:
         node = self._nodes.registered(NodeId(message.node))
         if message.undo:
             return self._set_status(node.id, MembershipStatus.ACTIVE)
         reassignments: list[Reassignment] = []
         if message.replicas:
             eligible = self._nodes.eligible_nodes(message.candidates)
-            reassignments = evacuation(self.topics(), node.id, eligible, None)
+            reassignments = evacuation(self.topics(), node.id, eligible, None, racks)
         is_leaving = node.status is MembershipStatus.LEAVING
         status = MembershipStatus.LEAVING if is_leaving else MembershipStatus.DRAINING
         return [*self._set_status(node.id, status), *self._reassign(reassignments, index)]
 
-    def _remove_node(self, message: metadata_pb2.RemoveNode, index: int) -> list[Change]:
+    def _remove_node(
+        self, message: metadata_pb2.RemoveNode, index: int, racks: Racks
+    ) -> list[Change]:
         if NodeId(message.node) in self._nodes.removed:
             return []
         node = self._nodes.registered(NodeId(message.node))
@@ -366,7 +396,7 @@ class MetadataState:
                 raise InvalidArgument(
                     f"node {replacement} cannot replace node {node.id}: choose another active node"
                 )
-        reassignments = evacuation(self.topics(), node.id, eligible, replacement)
+        reassignments = evacuation(self.topics(), node.id, eligible, replacement, racks)
         if message.voters or node.id in self._nodes.voters:
             self._nodes.check_voters(message.voters, message.voters_index)
             if node.id in message.voters:
@@ -408,8 +438,26 @@ class MetadataState:
             status = self._nodes.registered(node).status
             if status is not MembershipStatus.ACTIVE and node not in partition.target:
                 raise InvalidArgument(f"node {node} is {status} and cannot take replicas")
+        if message.HasField("pin"):
+            partition = replace(partition, is_pinned=message.pin)
         topic = self._partitions.topic_of(partition.group)
         return self._reassign([(topic, partition, target)], index)
+
+    def _balance_replicas(self, message: metadata_pb2.BalanceReplicas, index: int) -> list[Change]:
+        moves: list[Reassignment] = []
+        for each in message.moves if self.settings.balance else ():
+            partition = self._partitions.partition(GroupId(each.group))
+            if partition is None or partition.pending_replicas or partition.is_pinned:
+                continue
+            target = tuple(NodeId(node) for node in each.wanted)
+            new = [node for node in target if node not in partition.replicas]
+            if (
+                tuple(each.present) == partition.replicas
+                and len(target) == len(partition.replicas)
+                and self._nodes.eligible_nodes(new) == new
+            ):
+                moves.append((self._partitions.topic_of(partition.group), partition, target))
+        return self._reassign(moves, index)
 
     def _add_replicas(self, message: metadata_pb2.AddReplicas, index: int) -> list[Change]:
         grown: list[Reassignment] = []
@@ -447,16 +495,18 @@ class MetadataState:
 
     # ------------------------------------------------------------------------------------ topics
 
-    def _create_topic(self, message: metadata_pb2.CreateTopic) -> list[Change]:
+    def _create_topic(self, message: metadata_pb2.CreateTopic, racks: Racks) -> list[Change]:
         if message.name in self._partitions.topics:
             raise TopicExists(message.name)
         config = TopicConfig._of_new_topic(message.config)
         check_cleanup(TopicConfig(), config)
         check_table(config, message.partitions)
         topic = Topic(message.name, message.replicas, config, (), message.target_replicas)
-        return self._grow(topic, message.partitions, message.candidates)
+        return self._grow(topic, message.partitions, message.candidates, racks)
 
-    def _alter_topic(self, message: metadata_pb2.AlterTopic, index: int) -> list[Change]:
+    def _alter_topic(
+        self, message: metadata_pb2.AlterTopic, index: int, racks: Racks
+    ) -> list[Change]:
         topic = self._topic_of(message)
         partitions = message.partitions or len(topic.partitions)
         if partitions < len(topic.partitions):
@@ -478,33 +528,38 @@ class MetadataState:
         reassignments: list[Reassignment] = []
         if message.replicas:
             eligible = self._nodes.eligible_nodes(message.candidates)
-            reassignments = resized(self.topics(), topic, replicas, eligible)
+            reassignments = resized(self.topics(), topic, replicas, eligible, racks)
         if altered == topic and partitions == len(topic.partitions) and not reassignments:
             return []
-        grown = self._grow(altered, partitions, message.candidates)
+        grown = self._grow(altered, partitions, message.candidates, racks)
         return [*grown, *self._reassign(reassignments, index)]
 
-    def _grow(self, topic: Topic, partitions: int, candidates: Iterable[str]) -> list[Change]:
+    def _grow(
+        self, topic: Topic, partitions: int, candidates: Iterable[str], racks: Racks
+    ) -> list[Change]:
         """Store ``topic``, and add partitions until it has ``partitions``."""
         missing = partitions - len(topic.partitions)
         added: list[PartitionInfo] = []
         if missing:
-            total = self._partitions.count
-            if total + missing > MAX_PARTITIONS:
-                raise InvalidArgument(
-                    f"the cluster has {total} partitions and cannot have {missing} more: the "
-                    f"limit is {MAX_PARTITIONS}"
-                )
+            self._check_room(missing)
             nodes = self._nodes.eligible_nodes(candidates)
             check_replica_count(topic.replicas, len(set(nodes)))
             added = [
                 PartitionInfo(len(topic.partitions) + at, GroupId(self.next_group + at), replicas)
                 for at, replicas in enumerate(
-                    place(missing, topic.replicas, nodes, load_of(self.topics()))
+                    place(missing, topic.replicas, nodes, load_of(self.topics()), racks)
                 )
             ]
             self.next_group += missing
         return self._partitions.grow(topic, added)
+
+    def _check_room(self, partitions: int) -> None:
+        total = self._partitions.count
+        if total + partitions > MAX_PARTITIONS:
+            raise InvalidArgument(
+                f"the cluster has {total} partitions and cannot have {partitions} more: the "
+                f"limit is {MAX_PARTITIONS}"
+            )
 
     def _store(self, topics: Iterable[Topic]) -> list[Change]:
         """Store the ``topics`` that have changed. They must have their present partitions."""
@@ -512,7 +567,43 @@ class MetadataState:
         return [change for topic in changed for change in self._partitions.grow(topic, ())]
 
     def _delete_topic(self, message: metadata_pb2.DeleteTopic) -> list[Change]:
-        return self._partitions.drop(self._topic_of(message))
+        topic = self._topic_of(message)
+        check_deletable(topic)
+        changes = self._partitions.drop(topic)
+        if message.kept_until_ms:
+            changes += self._deleted.keep(DeletedTopic(topic, message.kept_until_ms))
+        return changes
+
+    def _undelete_topic(
+        self, message: metadata_pb2.UndeleteTopic, index: int, racks: Racks
+    ) -> list[Change]:
+        group = GroupId(message.first_group)
+        if self.has_topic(message.name):
+            if self.partition(message.name, 0).group == group:
+                return []
+            raise TopicExists(message.name)
+        if group not in self._deleted.topics:
+            raise NotFound("the deleted topic is not kept any more: restore it from a backup")
+        topic = replace(self._deleted.topics[group].topic, name=message.name)
+        self._check_room(len(topic.partitions))
+        check_survives(topic, self._nodes.removed)
+        # The removal of a node has moved only the replicas of the topics that existed.
+        eligible = self._nodes.eligible_nodes(message.candidates)
+        leaving = {node.id for node in self.nodes() if node.status is MembershipStatus.LEAVING}
+        trial = PartitionTable([topic])
+        for node in sorted(leaving | self._nodes.removed):
+            moves = evacuation(trial.all(), node, eligible, None, racks)
+            trial.replace([reassigned(each, target, index) for _, each, target in moves])
+        self._deleted.take(group)
+        return self._partitions.grow(replace(topic, partitions=()), trial.all()[0].partitions)
+
+    def _purge_topics(self, message: metadata_pb2.PurgeTopics) -> list[Change]:
+        changes: list[Change] = []
+        for each in message.deletions:
+            kept = self._deleted.topics.get(GroupId(each.first_group))
+            if kept is not None and kept.kept_until_ms == each.kept_until_ms:
+                changes += self._deleted.purge(kept.first_group)
+        return changes
 
     def _topic_of(self, message: metadata_pb2.AlterTopic | metadata_pb2.DeleteTopic) -> Topic:
         """The topic that a command names. Raises TopicRecreated if another topic has its name."""
@@ -543,6 +634,7 @@ class MetadataState:
                 self.policy,
                 self._raised_level,
                 self.restored,
+                tuple(self.deleted_topics()),
             )
         )
 
@@ -568,6 +660,10 @@ class MetadataState:
         if nodes.voters_index != self._nodes.voters_index:
             changes.append(VotersChanged())
         changes += topic_changes(topics, self._partitions.topics)
+        kept, self._deleted = self.deleted_topics(), DeletedTable(contents.deleted)
+        for each in kept:
+            if self.group(each.first_group) is None and not self.is_kept(each.first_group):
+                changes += removals(each.topic)
         self._notify([*changes, Applied(self.applied_index)])
 
     def _notify(self, changes: Iterable[Change]) -> None:

@@ -56,6 +56,11 @@ class BalanceConfig:
 
     Shorter: the load is balanced sooner. Longer: an unstable node causes fewer transfers."""
 
+    @property
+    def calm_s(self) -> float:
+        """Replicas are balanced after the same nodes were up for this time."""
+        return max(3 * self.settle_s, 1.0)
+
     def __post_init__(self) -> None:
         if self.interval_s <= 0 or self.rest_s <= 0:
             raise ConfigError("interval_s and rest_s must be positive")

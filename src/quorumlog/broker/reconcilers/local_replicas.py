@@ -264,7 +264,7 @@ class LocalReplicaReconciler:
             was_created = METADATA_GROUP < group < self._metadata.next_group
             if not was_created:
                 continue
-            if self._metadata.group(group) is not None:
+            if self._is_needed(group):
                 self._leftovers.add(group)
             elif group not in self._removed:
                 self._removed.append(group)
@@ -272,9 +272,18 @@ class LocalReplicaReconciler:
 
     async def _remove(self, group: GroupId) -> None:
         self.machines.pop(group, None)
-        await self._host.delete_group(group)
+        if self._is_needed(group):
+            if group in self._host.replicas:
+                self._leftovers.add(group)
+            await self._host.close_group(group)
+        else:
+            await self._host.delete_group(group)
+            self._leftovers.discard(group)
         self._removed.remove(group)
-        self._leftovers.discard(group)
+
+    def _is_needed(self, group: GroupId) -> bool:
+        """Whether its topic exists, or can be brought back."""
+        return self._metadata.group(group) is not None or self._metadata.is_kept(group)
 
     # -- replicas that were reassigned to other nodes ------------------------------------------
 

@@ -31,6 +31,7 @@ from quorumlog.client.defaults import (
 )
 from quorumlog.client.metrics import ClientMetrics
 from quorumlog.client.models import (
+    BalanceInfo,
     ClusterInfo,
     ClusterSettings,
     OffsetRange,
@@ -282,14 +283,43 @@ class Client(Coordinator):
         )
 
     def delete_topic(self, name: str, *, force: bool = False) -> None:
-        """Delete a topic and all of its records permanently.
+        """Delete a topic and all of its records.
+
+        :meth:`undelete_topic` can bring it back within the cluster's ``keep_deleted_s``, unless it
+        is a table.
 
         Raises:
             UnknownTopic.
-            UnsafeChange: without ``force``, if the topic is a table on which something depends,
-                such as a transaction with undelivered parts, or the holder of a lock.
+            UnsafeChange: the topic is protected. Without ``force``, also if it is a table on which
+                something depends, such as an undelivered transaction or the holder of a lock.
         """
         self._background.run(self._client.delete_topic(name, force=force))
+
+    def undelete_topic(
+        self, name: str, *, topic_id: str | None = None, new_name: str | None = None
+    ) -> TopicInfo:
+        """Bring back a deleted topic with its records, settings and id.
+
+        Args:
+            topic_id: chooses among deleted topics with this name. None: the one deleted last.
+            new_name: for when another topic has its name now. Groups then have no positions in it.
+
+        Raises:
+            NotFound: no such topic is kept. TopicExists.
+            UnsafeChange: too many of its nodes were removed since.
+        """
+        return self._background.run(
+            self._client.undelete_topic(name, topic_id=topic_id, new_name=new_name)
+        )
+
+    def purge_topic(self, name: str, *, topic_id: str | None = None) -> None:
+        """Delete the records of the deleted topics with this name permanently, or of the one with
+        ``topic_id``. A topic that exists is not changed.
+
+        Raises:
+            NotFound: no such topic is kept.
+        """
+        self._background.run(self._client.purge_topic(name, topic_id=topic_id))
 
     def delete_before(
         self,
@@ -326,9 +356,14 @@ class Client(Coordinator):
         """
         return self._background.run(self._client.describe_topic(name))
 
-    def list_topics(self) -> list[TopicInfo]:
-        """Return all topics, sorted by name."""
-        return self._background.run(self._client.list_topics())
+    def list_topics(self, *, sizes: bool = False, deleted: bool = False) -> list[TopicInfo]:
+        """Return all topics, sorted by name.
+
+        Args:
+            sizes: ask all nodes for the ``size_bytes`` of the topics, for two seconds at most.
+            deleted: return the deleted topics that can be brought back instead.
+        """
+        return self._background.run(self._client.list_topics(sizes=sizes, deleted=deleted))
 
     def cluster_status(self) -> ClusterInfo:
         """Return the nodes of the cluster, their state, and all that needs an operator.
@@ -357,17 +392,32 @@ class Client(Coordinator):
             self._client.can_stop(node, allow_unavailable=allow_unavailable)
         )
 
-    def assign_replicas(self, topic: str, partition: int, replicas: Sequence[str]) -> TopicInfo:
+    def plan_balance(self) -> BalanceInfo:
+        """Return the moves that would spread replicas and leaders evenly. This changes nothing.
+
+        The cluster makes them by itself while its setting ``balance`` is on.
+
+        Raises:
+            NodeTooOld: only nodes before release 0.3 answer.
+        """
+        return self._background.run(self._client.plan_balance())
+
+    def assign_replicas(
+        self, topic: str, partition: int, replicas: Sequence[str], *, pin: bool = True
+    ) -> TopicInfo:
         """Move the replicas of a partition to these nodes (names or ids). The first one becomes the
         leader.
 
         Returns when the move is recorded. ``describe_topic`` shows ``wanted`` until it is complete.
+        With ``pin``, balancing leaves the partition there.
 
         Raises:
             UnknownTopic, PartitionOutOfRange, NotFound, InvalidArgument.
             UnsafeChange: the partition would lose its majority.
         """
-        return self._background.run(self._client.assign_replicas(topic, partition, replicas))
+        return self._background.run(
+            self._client.assign_replicas(topic, partition, replicas, pin=pin)
+        )
 
     def add_voter(self, node: str) -> tuple[str, ...]:
         """Let ``node`` (name or id) vote on the cluster's metadata. Returns all voters."""
@@ -400,7 +450,12 @@ class Client(Coordinator):
         return self._background.run(self._client.drain_node(node, undo=undo, replicas=replicas))
 
     def alter_cluster(
-        self, *, replace_failed_after_s: int | None = None, metadata_voters: int | None = None
+        self,
+        *,
+        replace_failed_after_s: int | None = None,
+        metadata_voters: int | None = None,
+        balance: bool | None = None,
+        keep_deleted_s: int | None = None,
     ) -> ClusterSettings:
         """Change the settings of the cluster that are given. Returns all settings.
 
@@ -409,13 +464,19 @@ class Client(Coordinator):
                 time, 5 to 604800. 0: never.
             metadata_voters: number of nodes that vote on the cluster's metadata, 3 or 5. 0: the
                 cluster chooses.
+            balance: whether the cluster spreads replicas and preferred leaders by itself.
+            keep_deleted_s: the time for which a topic that is deleted from now on can be brought
+                back, up to a year.
 
         Raises:
             InvalidArgument: a value is out of range, or a node runs a release without this setting.
         """
         return self._background.run(
             self._client.alter_cluster(
-                replace_failed_after_s=replace_failed_after_s, metadata_voters=metadata_voters
+                replace_failed_after_s=replace_failed_after_s,
+                metadata_voters=metadata_voters,
+                balance=balance,
+                keep_deleted_s=keep_deleted_s,
             )
         )
 

@@ -60,12 +60,17 @@ FIELDS: Final[Mapping[str, Level]] = {
         if release > (0, 1)
     },
     _ALTER_CLUSTER + "metadata_voters": (0, 2),
+    _ALTER_CLUSTER + "balance": (0, 3),
+    _ALTER_CLUSTER + "keep_deleted_s": (0, 3),
+    "quorumlog.v1.ListTopicsRequest.deleted": (0, 3),
 }
 """The fields of ``CHECKED_SERVICES`` that a node must not ignore, and the release of each."""
 
 _DEFAULTS: Final = {
     **{_TOPIC_CONFIG + name: value for name, value in asdict(TopicConfig()).items()},
     _ALTER_CLUSTER + "metadata_voters": 0,
+    _ALTER_CLUSTER + "balance": False,
+    _ALTER_CLUSTER + "keep_deleted_s": 0,
 }
 """Programs may pass all settings. A release without a setting behaves as with its default."""
 

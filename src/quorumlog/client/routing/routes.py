@@ -245,6 +245,12 @@ class Routes:
             self._topics.pop(error.topic, None)
             self._newest[error.topic] = current
 
+    def brought_back(self, topic: str, topic_id: TopicId) -> None:
+        """Note that this client has given the name to a topic that may be older than the last."""
+        self.forget(topic)
+        self._newest[topic] = topic_id
+        self.was_used(topic, topic_id)
+
     def was_used(self, topic: str, topic_id: TopicId) -> None:
         """Note that a node has served a request for this topic. Offsets that the program knows
         belong to it."""

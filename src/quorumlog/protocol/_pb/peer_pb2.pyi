@@ -262,6 +262,22 @@ class ReplicaStatesReply(_message.Message):
     clock: str
     def __init__(self, led: _Optional[_Iterable[_Union[ReplicaStatesReply.Led, _Mapping]]] = ..., closed: _Optional[_Iterable[_Union[ReplicaStatesReply.Closed, _Mapping]]] = ..., clock: _Optional[str] = ...) -> None: ...
 
+class UsageRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class UsageReply(_message.Message):
+    __slots__ = ("groups", "sizes", "total_bytes", "free_bytes")
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    SIZES_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
+    FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    groups: _containers.RepeatedScalarFieldContainer[int]
+    sizes: _containers.RepeatedScalarFieldContainer[int]
+    total_bytes: int
+    free_bytes: int
+    def __init__(self, groups: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ...) -> None: ...
+
 class BacklogsRequest(_message.Message):
     __slots__ = ("positions",)
     class Position(_message.Message):

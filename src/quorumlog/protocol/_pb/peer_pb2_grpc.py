@@ -94,6 +94,11 @@ class PeerStub(object):
                 request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplicaStatesRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplicaStatesReply.FromString,
                 _registered_method=True)
+        self.Usage = channel.unary_unary(
+                '/quorumlog.peer.v1.Peer/Usage',
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.UsageRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.UsageReply.FromString,
+                _registered_method=True)
         self.Backlogs = channel.unary_unary(
                 '/quorumlog.peer.v1.Peer/Backlogs',
                 request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.BacklogsRequest.SerializeToString,
@@ -182,6 +187,12 @@ class PeerServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Usage(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Backlogs(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -256,6 +267,11 @@ def add_PeerServicer_to_server(servicer, server):
                     servicer.ReplicaStates,
                     request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplicaStatesRequest.FromString,
                     response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplicaStatesReply.SerializeToString,
+            ),
+            'Usage': grpc.unary_unary_rpc_method_handler(
+                    servicer.Usage,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.UsageRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.UsageReply.SerializeToString,
             ),
             'Backlogs': grpc.unary_unary_rpc_method_handler(
                     servicer.Backlogs,
@@ -592,6 +608,33 @@ class Peer(object):
             '/quorumlog.peer.v1.Peer/ReplicaStates',
             quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplicaStatesRequest.SerializeToString,
             quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ReplicaStatesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Usage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorumlog.peer.v1.Peer/Usage',
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.UsageRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.UsageReply.FromString,
             options,
             channel_credentials,
             insecure,

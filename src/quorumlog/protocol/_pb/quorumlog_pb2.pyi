@@ -567,7 +567,7 @@ class Notes(_message.Message):
     def __init__(self, fencing_token: _Optional[int] = ..., checkpoints: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class TopicConfig(_message.Message):
-    __slots__ = ("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes", "cleanup", "key_index", "min_compaction_lag_ms", "max_compaction_lag_ms", "tombstone_retention_ms", "max_tombstone_retention_ms", "table")
+    __slots__ = ("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes", "cleanup", "key_index", "min_compaction_lag_ms", "max_compaction_lag_ms", "tombstone_retention_ms", "max_tombstone_retention_ms", "table", "protected")
     FSYNC_FIELD_NUMBER: _ClassVar[int]
     RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     RETENTION_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -580,6 +580,7 @@ class TopicConfig(_message.Message):
     TOMBSTONE_RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     MAX_TOMBSTONE_RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     TABLE_FIELD_NUMBER: _ClassVar[int]
+    PROTECTED_FIELD_NUMBER: _ClassVar[int]
     fsync: str
     retention_ms: int
     retention_bytes: int
@@ -592,7 +593,8 @@ class TopicConfig(_message.Message):
     tombstone_retention_ms: int
     max_tombstone_retention_ms: int
     table: bool
-    def __init__(self, fsync: _Optional[str] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., retention_records: _Optional[int] = ..., segment_bytes: _Optional[int] = ..., cleanup: _Optional[str] = ..., key_index: bool = ..., min_compaction_lag_ms: _Optional[int] = ..., max_compaction_lag_ms: _Optional[int] = ..., tombstone_retention_ms: _Optional[int] = ..., max_tombstone_retention_ms: _Optional[int] = ..., table: bool = ...) -> None: ...
+    protected: bool
+    def __init__(self, fsync: _Optional[str] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., retention_records: _Optional[int] = ..., segment_bytes: _Optional[int] = ..., cleanup: _Optional[str] = ..., key_index: bool = ..., min_compaction_lag_ms: _Optional[int] = ..., max_compaction_lag_ms: _Optional[int] = ..., tombstone_retention_ms: _Optional[int] = ..., max_tombstone_retention_ms: _Optional[int] = ..., table: bool = ..., protected: bool = ...) -> None: ...
 
 class CreateTopicRequest(_message.Message):
     __slots__ = ("name", "partitions", "replicas", "config")
@@ -636,6 +638,28 @@ class DeleteTopicResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class UndeleteTopicRequest(_message.Message):
+    __slots__ = ("name", "topic_id", "new_name")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    NEW_NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    topic_id: int
+    new_name: str
+    def __init__(self, name: _Optional[str] = ..., topic_id: _Optional[int] = ..., new_name: _Optional[str] = ...) -> None: ...
+
+class PurgeTopicRequest(_message.Message):
+    __slots__ = ("name", "topic_id")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    topic_id: int
+    def __init__(self, name: _Optional[str] = ..., topic_id: _Optional[int] = ...) -> None: ...
+
+class PurgeTopicResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class DescribeTopicRequest(_message.Message):
     __slots__ = ("name",)
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -643,10 +667,14 @@ class DescribeTopicRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ...) -> None: ...
 
 class ListTopicsRequest(_message.Message):
-    __slots__ = ("cursor",)
+    __slots__ = ("cursor", "sizes", "deleted")
     CURSOR_FIELD_NUMBER: _ClassVar[int]
+    SIZES_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FIELD_NUMBER: _ClassVar[int]
     cursor: int
-    def __init__(self, cursor: _Optional[int] = ...) -> None: ...
+    sizes: bool
+    deleted: bool
+    def __init__(self, cursor: _Optional[int] = ..., sizes: bool = ..., deleted: bool = ...) -> None: ...
 
 class ListTopicsResponse(_message.Message):
     __slots__ = ("topics", "cursor")
@@ -657,21 +685,25 @@ class ListTopicsResponse(_message.Message):
     def __init__(self, topics: _Optional[_Iterable[_Union[Topic, _Mapping]]] = ..., cursor: _Optional[int] = ...) -> None: ...
 
 class Topic(_message.Message):
-    __slots__ = ("name", "partitions", "replicas", "config", "id")
+    __slots__ = ("name", "partitions", "replicas", "config", "id", "size_bytes", "kept_until_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
     CONFIG_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    KEPT_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     partitions: _containers.RepeatedCompositeFieldContainer[Partition]
     replicas: int
     config: TopicConfig
     id: int
-    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[_Iterable[_Union[Partition, _Mapping]]] = ..., replicas: _Optional[int] = ..., config: _Optional[_Union[TopicConfig, _Mapping]] = ..., id: _Optional[int] = ...) -> None: ...
+    size_bytes: int
+    kept_until_ms: int
+    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[_Iterable[_Union[Partition, _Mapping]]] = ..., replicas: _Optional[int] = ..., config: _Optional[_Union[TopicConfig, _Mapping]] = ..., id: _Optional[int] = ..., size_bytes: _Optional[int] = ..., kept_until_ms: _Optional[int] = ...) -> None: ...
 
 class Partition(_message.Message):
-    __slots__ = ("partition", "group", "replicas", "leader", "term", "log_start_offset", "high_watermark", "exact", "wanted", "replica_states")
+    __slots__ = ("partition", "group", "replicas", "leader", "term", "log_start_offset", "high_watermark", "exact", "wanted", "replica_states", "pinned")
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
@@ -682,6 +714,7 @@ class Partition(_message.Message):
     EXACT_FIELD_NUMBER: _ClassVar[int]
     WANTED_FIELD_NUMBER: _ClassVar[int]
     REPLICA_STATES_FIELD_NUMBER: _ClassVar[int]
+    PINNED_FIELD_NUMBER: _ClassVar[int]
     partition: int
     group: int
     replicas: _containers.RepeatedScalarFieldContainer[str]
@@ -692,7 +725,8 @@ class Partition(_message.Message):
     exact: bool
     wanted: _containers.RepeatedScalarFieldContainer[str]
     replica_states: _containers.RepeatedCompositeFieldContainer[Replica]
-    def __init__(self, partition: _Optional[int] = ..., group: _Optional[int] = ..., replicas: _Optional[_Iterable[str]] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., log_start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., exact: bool = ..., wanted: _Optional[_Iterable[str]] = ..., replica_states: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ...) -> None: ...
+    pinned: bool
+    def __init__(self, partition: _Optional[int] = ..., group: _Optional[int] = ..., replicas: _Optional[_Iterable[str]] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ..., log_start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., exact: bool = ..., wanted: _Optional[_Iterable[str]] = ..., replica_states: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., pinned: bool = ...) -> None: ...
 
 class Replica(_message.Message):
     __slots__ = ("node", "state", "lag_records", "lag_bytes", "reason")
@@ -817,20 +851,57 @@ class GossipMember(_message.Message):
     def __init__(self, name: _Optional[str] = ..., gossip: _Optional[str] = ..., state: _Optional[str] = ..., node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., address: _Optional[str] = ..., version: _Optional[str] = ..., rack: _Optional[str] = ...) -> None: ...
 
 class ClusterSettings(_message.Message):
-    __slots__ = ("replace_failed_after_s", "metadata_voters")
+    __slots__ = ("replace_failed_after_s", "metadata_voters", "balance", "keep_deleted_s")
     REPLACE_FAILED_AFTER_S_FIELD_NUMBER: _ClassVar[int]
     METADATA_VOTERS_FIELD_NUMBER: _ClassVar[int]
+    BALANCE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_DELETED_S_FIELD_NUMBER: _ClassVar[int]
     replace_failed_after_s: int
     metadata_voters: int
-    def __init__(self, replace_failed_after_s: _Optional[int] = ..., metadata_voters: _Optional[int] = ...) -> None: ...
+    balance: bool
+    keep_deleted_s: int
+    def __init__(self, replace_failed_after_s: _Optional[int] = ..., metadata_voters: _Optional[int] = ..., balance: bool = ..., keep_deleted_s: _Optional[int] = ...) -> None: ...
 
 class AlterClusterRequest(_message.Message):
-    __slots__ = ("replace_failed_after_s", "metadata_voters")
+    __slots__ = ("replace_failed_after_s", "metadata_voters", "balance", "keep_deleted_s")
     REPLACE_FAILED_AFTER_S_FIELD_NUMBER: _ClassVar[int]
     METADATA_VOTERS_FIELD_NUMBER: _ClassVar[int]
+    BALANCE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_DELETED_S_FIELD_NUMBER: _ClassVar[int]
     replace_failed_after_s: int
     metadata_voters: int
-    def __init__(self, replace_failed_after_s: _Optional[int] = ..., metadata_voters: _Optional[int] = ...) -> None: ...
+    balance: bool
+    keep_deleted_s: int
+    def __init__(self, replace_failed_after_s: _Optional[int] = ..., metadata_voters: _Optional[int] = ..., balance: bool = ..., keep_deleted_s: _Optional[int] = ...) -> None: ...
+
+class PlanBalanceRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class BalancePlan(_message.Message):
+    __slots__ = ("moves", "obstacle", "pinned")
+    class Move(_message.Message):
+        __slots__ = ("topic", "partition", "replicas", "wanted", "reason", "copied_bytes")
+        TOPIC_FIELD_NUMBER: _ClassVar[int]
+        PARTITION_FIELD_NUMBER: _ClassVar[int]
+        REPLICAS_FIELD_NUMBER: _ClassVar[int]
+        WANTED_FIELD_NUMBER: _ClassVar[int]
+        REASON_FIELD_NUMBER: _ClassVar[int]
+        COPIED_BYTES_FIELD_NUMBER: _ClassVar[int]
+        topic: str
+        partition: int
+        replicas: _containers.RepeatedScalarFieldContainer[str]
+        wanted: _containers.RepeatedScalarFieldContainer[str]
+        reason: str
+        copied_bytes: int
+        def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., replicas: _Optional[_Iterable[str]] = ..., wanted: _Optional[_Iterable[str]] = ..., reason: _Optional[str] = ..., copied_bytes: _Optional[int] = ...) -> None: ...
+    MOVES_FIELD_NUMBER: _ClassVar[int]
+    OBSTACLE_FIELD_NUMBER: _ClassVar[int]
+    PINNED_FIELD_NUMBER: _ClassVar[int]
+    moves: _containers.RepeatedCompositeFieldContainer[BalancePlan.Move]
+    obstacle: str
+    pinned: int
+    def __init__(self, moves: _Optional[_Iterable[_Union[BalancePlan.Move, _Mapping]]] = ..., obstacle: _Optional[str] = ..., pinned: _Optional[int] = ...) -> None: ...
 
 class RaiseFeatureLevelRequest(_message.Message):
     __slots__ = ()
@@ -857,7 +928,7 @@ class Replacement(_message.Message):
     def __init__(self, stage: _Optional[str] = ..., silent_s: _Optional[float] = ..., remaining_s: _Optional[float] = ..., partitions: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class Node(_message.Message):
-    __slots__ = ("id", "name", "address", "role", "state", "version", "leads", "replicas", "gossip_address", "standing", "replacement", "rack", "presence", "absent_since_ms", "claimed_by", "gossip_name", "replicas_in_sync", "lag_records", "lag_bytes", "clock", "clock_ahead_ms", "unreachable", "tls_mode", "exposed", "unauthenticated")
+    __slots__ = ("id", "name", "address", "role", "state", "version", "leads", "replicas", "gossip_address", "standing", "replacement", "rack", "presence", "absent_since_ms", "claimed_by", "gossip_name", "replicas_in_sync", "lag_records", "lag_bytes", "clock", "clock_ahead_ms", "unreachable", "tls_mode", "exposed", "unauthenticated", "stored_bytes", "disk_bytes", "free_bytes")
     ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -883,6 +954,9 @@ class Node(_message.Message):
     TLS_MODE_FIELD_NUMBER: _ClassVar[int]
     EXPOSED_FIELD_NUMBER: _ClassVar[int]
     UNAUTHENTICATED_FIELD_NUMBER: _ClassVar[int]
+    STORED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
+    FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
     id: str
     name: str
     address: str
@@ -908,7 +982,10 @@ class Node(_message.Message):
     tls_mode: str
     exposed: bool
     unauthenticated: bool
-    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., role: _Optional[str] = ..., state: _Optional[str] = ..., version: _Optional[str] = ..., leads: _Optional[int] = ..., replicas: _Optional[int] = ..., gossip_address: _Optional[str] = ..., standing: _Optional[str] = ..., replacement: _Optional[_Union[Replacement, _Mapping]] = ..., rack: _Optional[str] = ..., presence: _Optional[str] = ..., absent_since_ms: _Optional[int] = ..., claimed_by: _Optional[_Iterable[str]] = ..., gossip_name: _Optional[str] = ..., replicas_in_sync: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_bytes: _Optional[int] = ..., clock: _Optional[str] = ..., clock_ahead_ms: _Optional[int] = ..., unreachable: _Optional[str] = ..., tls_mode: _Optional[str] = ..., exposed: bool = ..., unauthenticated: bool = ...) -> None: ...
+    stored_bytes: int
+    disk_bytes: int
+    free_bytes: int
+    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., role: _Optional[str] = ..., state: _Optional[str] = ..., version: _Optional[str] = ..., leads: _Optional[int] = ..., replicas: _Optional[int] = ..., gossip_address: _Optional[str] = ..., standing: _Optional[str] = ..., replacement: _Optional[_Union[Replacement, _Mapping]] = ..., rack: _Optional[str] = ..., presence: _Optional[str] = ..., absent_since_ms: _Optional[int] = ..., claimed_by: _Optional[_Iterable[str]] = ..., gossip_name: _Optional[str] = ..., replicas_in_sync: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_bytes: _Optional[int] = ..., clock: _Optional[str] = ..., clock_ahead_ms: _Optional[int] = ..., unreachable: _Optional[str] = ..., tls_mode: _Optional[str] = ..., exposed: bool = ..., unauthenticated: bool = ..., stored_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ...) -> None: ...
 
 class MetadataRequest(_message.Message):
     __slots__ = ("topics",)
@@ -985,14 +1062,16 @@ class DeleteBeforeResponse(_message.Message):
     def __init__(self, log_start_offset: _Optional[int] = ...) -> None: ...
 
 class AssignReplicasRequest(_message.Message):
-    __slots__ = ("topic", "partition", "replicas")
+    __slots__ = ("topic", "partition", "replicas", "unpinned")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    UNPINNED_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     replicas: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., replicas: _Optional[_Iterable[str]] = ...) -> None: ...
+    unpinned: bool
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., replicas: _Optional[_Iterable[str]] = ..., unpinned: bool = ...) -> None: ...
 
 class AddVoterRequest(_message.Message):
     __slots__ = ("node",)

@@ -900,6 +900,16 @@ class AdminStub(object):
                 request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.DeleteTopicRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.DeleteTopicResponse.FromString,
                 _registered_method=True)
+        self.UndeleteTopic = channel.unary_unary(
+                '/quorumlog.v1.Admin/UndeleteTopic',
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.UndeleteTopicRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.Topic.FromString,
+                _registered_method=True)
+        self.PurgeTopic = channel.unary_unary(
+                '/quorumlog.v1.Admin/PurgeTopic',
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.PurgeTopicRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.PurgeTopicResponse.FromString,
+                _registered_method=True)
         self.DescribeTopic = channel.unary_unary(
                 '/quorumlog.v1.Admin/DescribeTopic',
                 request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.DescribeTopicRequest.SerializeToString,
@@ -960,6 +970,11 @@ class AdminStub(object):
                 request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.RaiseFeatureLevelRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.RaiseFeatureLevelResponse.FromString,
                 _registered_method=True)
+        self.PlanBalance = channel.unary_unary(
+                '/quorumlog.v1.Admin/PlanBalance',
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.PlanBalanceRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.BalancePlan.FromString,
+                _registered_method=True)
         self.CanStop = channel.unary_unary(
                 '/quorumlog.v1.Admin/CanStop',
                 request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.CanStopRequest.SerializeToString,
@@ -983,6 +998,18 @@ class AdminServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DeleteTopic(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UndeleteTopic(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PurgeTopic(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1060,6 +1087,12 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def PlanBalance(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CanStop(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1083,6 +1116,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.DeleteTopic,
                     request_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.DeleteTopicRequest.FromString,
                     response_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.DeleteTopicResponse.SerializeToString,
+            ),
+            'UndeleteTopic': grpc.unary_unary_rpc_method_handler(
+                    servicer.UndeleteTopic,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.UndeleteTopicRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.Topic.SerializeToString,
+            ),
+            'PurgeTopic': grpc.unary_unary_rpc_method_handler(
+                    servicer.PurgeTopic,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.PurgeTopicRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.PurgeTopicResponse.SerializeToString,
             ),
             'DescribeTopic': grpc.unary_unary_rpc_method_handler(
                     servicer.DescribeTopic,
@@ -1143,6 +1186,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.RaiseFeatureLevel,
                     request_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.RaiseFeatureLevelRequest.FromString,
                     response_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.RaiseFeatureLevelResponse.SerializeToString,
+            ),
+            'PlanBalance': grpc.unary_unary_rpc_method_handler(
+                    servicer.PlanBalance,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.PlanBalanceRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.BalancePlan.SerializeToString,
             ),
             'CanStop': grpc.unary_unary_rpc_method_handler(
                     servicer.CanStop,
@@ -1231,6 +1279,60 @@ class Admin(object):
             '/quorumlog.v1.Admin/DeleteTopic',
             quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.DeleteTopicRequest.SerializeToString,
             quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.DeleteTopicResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UndeleteTopic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorumlog.v1.Admin/UndeleteTopic',
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.UndeleteTopicRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.Topic.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PurgeTopic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorumlog.v1.Admin/PurgeTopic',
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.PurgeTopicRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.PurgeTopicResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -1555,6 +1657,33 @@ class Admin(object):
             '/quorumlog.v1.Admin/RaiseFeatureLevel',
             quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.RaiseFeatureLevelRequest.SerializeToString,
             quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.RaiseFeatureLevelResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PlanBalance(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorumlog.v1.Admin/PlanBalance',
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.PlanBalanceRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.BalancePlan.FromString,
             options,
             channel_credentials,
             insecure,

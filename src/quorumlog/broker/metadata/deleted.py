@@ -1,0 +1,75 @@
+"""The deleted topics that can be brought back (decision 0054)."""
+
+from collections.abc import Container, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from quorumlog.broker.metadata.events import Change, PartitionRemoved
+from quorumlog.broker.metadata.model import MAX_PARTITIONS, Topic
+from quorumlog.errors import UnsafeChange
+from quorumlog.types import GroupId, NodeId
+
+MAX_KEPT: Final = 1000
+"""Topics. Beyond this number, or beyond ``MAX_PARTITIONS``, the oldest ones are purged."""
+
+
+@dataclass(frozen=True, slots=True)
+class DeletedTopic:
+    """The replicas of its partitions are closed, and stay on their disks."""
+
+    topic: Topic
+    kept_until_ms: int
+
+    @property
+    def first_group(self) -> GroupId:
+        return self.topic.partitions[0].group
+
+
+class DeletedTable:
+    """A part of :class:`~quorumlog.broker.metadata.state.MetadataState`."""
+
+    def __init__(self, topics: Iterable[DeletedTopic] = ()) -> None:
+        self.topics: dict[GroupId, DeletedTopic] = {}
+        """By first group, in the order of their deletion."""
+        self.groups: set[GroupId] = set()
+        for each in topics:
+            self.keep(each)
+
+    def keep(self, deleted: DeletedTopic) -> list[Change]:
+        self.topics[deleted.first_group] = deleted
+        self.groups.update(each.group for each in deleted.topic.partitions)
+        changes: list[Change] = []
+        while len(self.topics) > MAX_KEPT or len(self.groups) > MAX_PARTITIONS:
+            changes += self.purge(next(iter(self.topics)))
+        return changes
+
+    def take(self, first_group: GroupId) -> Topic:
+        topic = self.topics.pop(first_group).topic
+        self.groups.difference_update(each.group for each in topic.partitions)
+        return topic
+
+    def purge(self, first_group: GroupId) -> list[Change]:
+        return removals(self.take(first_group)) if first_group in self.topics else []
+
+
+def removals(topic: Topic) -> list[Change]:
+    return [PartitionRemoved(topic, each) for each in topic.partitions]
+
+
+def check_deletable(topic: Topic) -> None:
+    if topic.config.protected:
+        raise UnsafeChange(
+            f"topic {topic.name!r} is protected from deletion: first run `quorumlog topic alter "
+            f"{topic.name} --protected off`"
+        )
+
+
+def check_survives(topic: Topic, removed: Container[NodeId]) -> None:
+    """Raise UnsafeChange if a partition could never elect a leader without the ``removed``."""
+    for partition in topic.partitions:
+        for voters in filter(None, (partition.replicas, partition.pending_replicas)):
+            if 2 * sum(node in removed for node in voters) >= len(voters):
+                raise UnsafeChange(
+                    f"partition {partition.partition} has no majority, because its nodes were "
+                    "removed after the deletion: restore the topic from a backup"
+                )

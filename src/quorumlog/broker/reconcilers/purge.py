@@ -1,0 +1,55 @@
+"""Ends the time for which deleted topics can be brought back (decision 0054)."""
+
+from collections.abc import Awaitable, Callable
+
+from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.metadata.deleted import DeletedTopic
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.replication.host import GroupHost
+from quorumlog.runtime.logger import get_logger
+from quorumlog.types import METADATA_GROUP, NodeId
+
+_log = get_logger(__name__)
+
+
+class PurgeReconciler:
+    """The metadata's leader purges topics whose time is over. A node with a full disk purges the
+    oldest one of which it has a replica."""
+
+    def __init__(
+        self,
+        *,
+        node_id: NodeId,
+        host: GroupHost,
+        metadata: MetadataState,
+        propose: Callable[[metadata_pb2.Command], Awaitable[object]],
+    ) -> None:
+        self._node_id = node_id
+        self._host = host
+        self._metadata = metadata
+        self._propose = propose
+
+    async def reconcile(self) -> None:
+        kept, replica = self._metadata.deleted_topics(), self._host.replicas.get(METADATA_GROUP)
+        if not kept or replica is None:
+            return
+        if self._host.space.is_low:
+            await self._purge([each for each in kept if self._is_here(each)][:1], "disk_full")
+        if replica.serving and (now := self._host.cluster_time) is not None:
+            await self._purge([each for each in kept if each.kept_until_ms <= now.wall_ms], "time")
+
+    def _is_here(self, deleted: DeletedTopic) -> bool:
+        return any(self._node_id in each.holders for each in deleted.topic.partitions)
+
+    async def _purge(self, topics: list[DeletedTopic], reason: str) -> None:
+        if topics:
+            await self._propose(purge_command(topics))
+        for each in topics:
+            _log.info("deleted_topic_purged", topic=each.topic.name, reason=reason)
+
+
+def purge_command(topics: list[DeletedTopic]) -> metadata_pb2.Command:
+    message = metadata_pb2.PurgeTopics()
+    for each in topics:
+        message.deletions.add(first_group=each.first_group, kept_until_ms=each.kept_until_ms)
+    return metadata_pb2.Command(purge_topics=message)

@@ -1,0 +1,57 @@
+"""Asks nodes for the disk space that their replicas take."""
+
+import asyncio
+from collections.abc import Collection, Mapping
+from functools import partial
+from typing import Final
+
+from quorumlog.broker.peer_calls import PeerCalls
+from quorumlog.broker.reports.usage import Usage
+from quorumlog.errors import QuorumlogError, Unavailable
+from quorumlog.replication.host import GroupHost
+from quorumlog.replication.replica import Replica
+from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+
+_TIMEOUT_S: Final = 1.0
+
+
+class UsageSurvey:
+    """A thread reads the sizes, because a disk may hang. It is one thread for all callers."""
+
+    def __init__(self, node_id: NodeId, host: GroupHost, calls: PeerCalls) -> None:
+        self._node_id = node_id
+        self._host = host
+        self._calls = calls
+        self._reading: asyncio.Future[Usage] | None = None
+
+    async def of(self, nodes: Collection[NodeId]) -> dict[NodeId, Usage]:
+        """The reports of those ``nodes`` that give one within two seconds."""
+        reports = await asyncio.gather(*(self._report_of(node) for node in nodes))
+        return {node: it for node, it in zip(nodes, reports, strict=True) if it is not None}
+
+    async def _report_of(self, node: NodeId) -> Usage | None:
+        try:
+            return await (self.here() if node == self._node_id else self._calls.usage(node))
+        except QuorumlogError:
+            return None
+
+    async def here(self) -> Usage:
+        """Raises Unavailable."""
+        if self._reading is None or self._reading.done():
+            read = partial(self._read, self._host.replicas.copy())
+            self._reading = asyncio.ensure_future(self._host.worker.run(read))
+            # After a timeout, no caller may be left to retrieve the error.
+            self._reading.add_done_callback(lambda done: done.cancelled() or done.exception())
+        reading = self._reading
+        await asyncio.wait([reading], timeout=_TIMEOUT_S)
+        if not reading.done() or reading.cancelled() or isinstance(reading.exception(), OSError):
+            raise Unavailable("the disk of this node does not report its sizes")
+        return reading.result()
+
+    def _read(self, replicas: Mapping[GroupId, Replica]) -> Usage:
+        sizes = {
+            group: replica.log.maintenance.size_bytes()
+            for group, replica in replicas.items()
+            if group != METADATA_GROUP
+        }
+        return Usage(sizes, self._host.disk_space())
