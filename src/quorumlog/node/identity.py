@@ -4,6 +4,7 @@ node.
 ``node.json`` is replaced atomically and durably. The node writes it when it is created, when it
 accepts or drops a bootstrap proposal, when it enters a cluster, and before the feature level is
 raised. From level 0.3 on it has format 2, so releases 0.1 and 0.2 refuse the directory.
+While `quorumlog cluster recover` replaces the logs, it has format 3, on which no node starts.
 """
 
 import json
@@ -21,6 +22,7 @@ from quorumlog.types import NodeId
 
 _FORMAT = 1
 _WITH_LEVEL = 2
+_IN_RECOVERY = 3
 _WAY_OUT = "Restore the file, or start with an empty directory as a new node"
 
 
@@ -61,6 +63,8 @@ class Identity:
     the data."""
     first_level: Level = LEVEL_0_1
     """The feature level with which this node and others have formed the cluster."""
+    in_recovery: bool = False
+    """The logs may still be those of the node that this one succeeds. Stored as the format."""
 
 
 def random_id() -> str:
@@ -85,7 +89,8 @@ class IdentityFile:
 
         Raises:
             Corrupt: the identity cannot be read. A new one would make it another node.
-            UnusableDirectory: there is data without an identity, or of a later release.
+            UnusableDirectory: there is data without an identity, of a later release, or of an
+                unfinished recovery.
         """
         if not self._disk.exists(self._path):
             if self._disk.exists(f"{self._directory}/groups"):
@@ -96,6 +101,17 @@ class IdentityFile:
             identity = Identity(NodeId(f"{self._prefix}{self._new_id()}"))
             self.save(identity)
             return identity
+        identity = self.load()
+        if identity.in_recovery:
+            raise UnusableDirectory(
+                f"the recovery of {self._directory} was interrupted: run `quorumlog cluster "
+                "recover` again to complete it"
+            )
+        return identity
+
+    def load(self) -> Identity:
+        """Return the identity, which exists, also during a recovery. Raises as
+        :meth:`load_or_create`."""
         file = self._disk.open_readonly(self._path)
         try:
             raw = file.read_at(0, file.size_bytes())
@@ -131,7 +147,10 @@ class IdentityFile:
         """Store ``identity`` durably."""
         proposed = identity.accepted.level if identity.accepted else LEVEL_0_1
         number = _WITH_LEVEL if max(identity.level, proposed) >= LEVEL_0_3 else _FORMAT
-        raw = json.dumps({"format": number, **asdict(identity)}, indent=2).encode()
+        tree = {"format": number, **asdict(identity)}
+        if tree.pop("in_recovery"):
+            tree["format"] = _IN_RECOVERY
+        raw = json.dumps(tree, indent=2).encode()
         temporary = f"{self._path}.new"
         file = self._disk.open(temporary, create=True)
         try:
@@ -163,7 +182,7 @@ def _seats(raw: Any) -> tuple[Seat, ...]:
 
 
 def _decode(raw: Any) -> Identity:
-    if raw["format"] not in (_FORMAT, _WITH_LEVEL):
+    if raw["format"] not in (_FORMAT, _WITH_LEVEL, _IN_RECOVERY):
         raise ValueError(f"format {raw['format']}")
     identity = Identity(
         NodeId(_text(raw["node_id"])),
@@ -172,6 +191,7 @@ def _decode(raw: Any) -> Identity:
         lists_groups=raw.get("lists_groups", False) is True,
         level=_level(raw, "level"),
         first_level=_level(raw, "first_level"),
+        in_recovery=raw["format"] == _IN_RECOVERY,
     )
     accepted = raw["accepted"]
     if accepted is None:

@@ -55,13 +55,16 @@ class NewCluster:
         finally:
             file.close()
 
-    def finish(self, metadata: metadata_snapshot.Contents, end: LogOrigin) -> None:
+    def finish(
+        self, metadata: metadata_snapshot.Contents, end: LogOrigin, removed: Iterable[NodeId] = ()
+    ) -> None:
         """Write the metadata and the identity of the node. The files are durable on return.
 
         Args:
             metadata: has the topics. Its nodes are dropped, and this node gets all replicas.
                 The topics grow to their previous number of replicas as other nodes join.
             end: the log of the metadata begins here.
+            removed: nodes of the earlier cluster that must never return.
         """
         disk, directory = self._disk, self.path_of(METADATA_GROUP)
         disk.make_directory(directory)
@@ -71,7 +74,7 @@ class NewCluster:
             metadata,
             applied_index=index,
             nodes=(),
-            removed=(),
+            removed=tuple(sorted(removed)),
             voters=(),
             voters_index=0,
             level=NEWEST,

@@ -81,7 +81,7 @@ def back_up_node(data_dir: PathArgument, target: PathArgument) -> NodeBackup:
 
 def copy_node(disk: Disk, source: str, target: str, clock: Clock) -> NodeBackup:
     """Implement :func:`back_up_node` with the given disk and clock."""
-    identity = _identity_in(disk, source)
+    identity = identity_in(disk, source)
     with Destination(disk, target) as destination:
         before = destination.manifest
         if before:
@@ -141,7 +141,8 @@ def _names_in(disk: Disk, backup: str, clock: Clock) -> dict[str, int]:
         return {}
 
 
-def _identity_in(disk: Disk, source: str) -> Identity:
+def identity_in(disk: Disk, source: str) -> Identity:
+    """Return the identity of a node that is in a cluster. Raises UnusableDirectory."""
     if not is_node(disk, source):
         raise UnusableDirectory(f"{source} is not the data directory of a node")
     identity = IdentityFile(disk, source).load_or_create()

@@ -20,7 +20,7 @@ from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state_commands import SetCheckpoint, client_state_draft
 from quorumlog.broker.partition.start_command import StartCommand
-from quorumlog.errors import KeyMissing, ProtocolError, WrongKey
+from quorumlog.errors import Corrupt, KeyMissing, ProtocolError, WrongKey
 from quorumlog.log.backup.log_copy import shorten
 from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.log import Log
@@ -132,7 +132,7 @@ class Repair:
             self._ends[group] = log.end_offset
             try:
                 history = History(log, group, self._backups.newest[group], self._moment)
-            except (KeyMissing, WrongKey, ProtocolError) as error:
+            except (Corrupt, KeyMissing, WrongKey, ProtocolError) as error:
                 self._unknown.add(group)
                 self._warn(group, f"was not checked against other partitions: {error}")
                 return None

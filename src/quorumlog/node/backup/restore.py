@@ -35,6 +35,7 @@ from quorumlog.node.backup.contents import (
     manifest_of,
     names_in,
     read_metadata,
+    remove_states_after,
 )
 from quorumlog.node.backup.repair import Repair
 from quorumlog.node.backup.selection import Backups
@@ -172,8 +173,25 @@ def restore(
     keep_all: bool = False,
 ) -> RestoredNode:
     """Implement :func:`restore_node` with the given disk and clock."""
-    return _Restore(disk, clock, backups, keys, allow_missing=allow_missing).run(
+    return _Restore(disk, clock, Backups(disk, backups), keys, allow_missing=allow_missing).run(
         data_dir, keep_all=keep_all
+    )
+
+
+def restore_survivor(
+    disk: Disk,
+    survivor: Backups,
+    data_dir: str,
+    clock: Clock,
+    key_file: KeyFiles | None,
+    lost_nodes: Sequence[NodeId],
+) -> RestoredNode:
+    """Restore all records of a stopped node, with hard links to its sealed segments.
+
+    The links are safe because these files are changed only by a cut, or with several key files.
+    """
+    return _Restore(disk, clock, survivor, key_file, allow_missing=True, links=True).run(
+        data_dir, keep_all=True, removed=lost_nodes
     )
 
 
@@ -185,20 +203,22 @@ class _Restore:
         self,
         disk: Disk,
         clock: Clock,
-        backups: Sequence[str],
+        backups: Backups,
         keys: KeyFiles | None,
         *,
         allow_missing: bool,
+        links: bool = False,
     ) -> None:
         self._disk = disk
         self._clock = clock
         self._config = LogConfig(keys=keys)
         self._keys = keys
         self._allow_missing = allow_missing
-        self._backups = Backups(disk, backups)
+        self._links = links
+        self._backups = backups
         self._newest = {group: copy.path for group, copy in self._backups.newest.items()}
 
-    def run(self, data_dir: str, *, keep_all: bool) -> RestoredNode:
+    def run(self, data_dir: str, *, keep_all: bool, removed: Sequence[NodeId] = ()) -> RestoredNode:
         disk = self._disk
         for source in self._newest.values():
             check_keys(disk, source, self._keys, only_last=self._allow_missing)
@@ -226,7 +246,8 @@ class _Restore:
             for group in is_table:
                 if group in self._newest or is_table[group]:
                     self._take_over(group, cluster, repair, is_table=is_table[group])
-            cluster.finish(self._continued(metadata_snapshot.decode(metadata.snapshot())), end)
+            contents = self._continued(metadata_snapshot.decode(metadata.snapshot()))
+            cluster.finish(contents, end, removed)
             destination.finish()
         notes = sorted(repair.notes)
         if repair.went_back:
@@ -274,7 +295,9 @@ class _Restore:
         disk, source, directory = self._disk, self._newest[group], cluster.path_of(group)
         disk.make_directory(directory)
         copy_states(disk, source, directory)
-        LogCopy(disk, source, directory).run()
+        copied = LogCopy(disk, source, directory, source if self._links else "").run()
+        # A replica that was catching up has a state of its leader, whose batches never arrive.
+        remove_states_after(disk, directory, copied.last_index)
         if self._keys is not None:
             self._keys.adopt(disk, directory)
 

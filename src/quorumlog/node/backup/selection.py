@@ -3,7 +3,7 @@
 docs/reference/format.md describes the manifest. Those of release 0.2 lack some fields.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from quorumlog.broker.metadata.model import PartitionInfo
@@ -45,9 +45,14 @@ class Backups:
         gap: names the first and the last backup, if they are a minute or more apart.
     """
 
-    def __init__(self, disk: Disk, paths: Sequence[str]) -> None:
+    def __init__(
+        self,
+        disk: Disk,
+        paths: Sequence[str],
+        read_manifest: Callable[[Disk, str], Mapping[str, Any]] = manifest_of,
+    ) -> None:
         """Raises UnusableDirectory."""
-        manifests = {path: manifest_of(disk, path) for path in paths}
+        manifests = {path: read_manifest(disk, path) for path in paths}
         clusters = {manifest["cluster_id"]: path for path, manifest in manifests.items()}
         if len(clusters) > 1:
             raise UnusableDirectory(
