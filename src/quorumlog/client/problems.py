@@ -49,7 +49,9 @@ def _no_metadata_leader(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator
     if not info.has_majority:
         yield _Finding(
             "the metadata has no leader, so this status may be outdated",
-            "Start the nodes that are down, and check that the nodes can connect to one another.",
+            "Start the nodes that are down, and check that the nodes can connect to one another. "
+            "Only if a majority is lost for good, stop a surviving node and run `quorumlog cluster "
+            "recover` on its machine: that can lose acknowledged records, and cannot be undone.",
         )
 
 
@@ -88,9 +90,10 @@ def _node_down(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding
     for node in _without_report(info, status):
         if node.state not in _RUNNING:
             state = f"has {node.state}" if node.state in ("failed", "left") else "is not in gossip"
+            remove = f", or run `quorumlog cluster remove {_name(node)}` if it will not return"
             yield _Finding(
                 f"{_name(node)} is down: it {state}",
-                f"Start it, or run `quorumlog cluster remove {_name(node)}` if it will not return.",
+                f"Start it{remove if info.has_majority else ''}.",
                 node.id,
             )
         elif status.reporting_nodes and not _is_old(node):
