@@ -1,0 +1,286 @@
+"""Each runbook works: a test causes its failure in real processes, and runs the commands shown."""
+
+import json
+import os
+import pty
+import re
+import shlex
+import shutil
+import subprocess
+from contextlib import ExitStack, suppress
+
+import pytest
+
+from docs.examples import ROOT, examples, is_shown
+from examples.local_cluster import free_address
+from examples.local_cluster.health import serves
+from quorumlog import Client
+from quorumlog.errors import QuorumlogError
+from support.command_line import COMMAND, environment_for, run, succeed
+from support.forked_command import popen
+from support.small_disks import mounted
+from support.waiting import wait_for
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+PAGE = ROOT / "docs" / "operations" / "runbooks.md"
+ORDERS = [b"%d " % number + b"x" * 30_000 for number in range(100)]
+
+
+def commands_by_test():
+    """The commands of each runbook with their output, by the name of its test."""
+    lines, found = PAGE.read_text("utf-8").splitlines(), {}
+    for example in examples(PAGE):
+        heading = next(each for each in reversed(lines[: example.line]) if each.startswith("## "))
+        name = "_".join(["test", *re.findall(r"\w+", heading.lower())])
+        found.setdefault(name, []).extend(example.commands)
+    return found
+
+
+class Machine:
+    def __init__(self, directory, name):
+        self.name, self.listen, self.gossip = name, free_address(), free_address()
+        self.home = directory / name
+        self.data, self.config = self.home / "data", directory / f"{name}.toml"
+        self.output = directory / f"{name}.log"
+        self.process = None
+
+    def configure(self, seeds, expect):
+        settings = {"name": self.name, "listen": self.listen, "gossip": self.gossip, "http": "off"}
+        settings |= {"data_dir": str(self.data)}
+        settings |= {"join": [each.gossip for each in seeds], "bootstrap_expect": expect}
+        self.config.write_text("".join(f"{k} = {json.dumps(v)}\n" for k, v in settings.items()))
+
+    def start(self, arguments=()):
+        with self.output.open("ab") as output:
+            self.process = popen(
+                [*COMMAND, *(arguments or ["serve", "--config", str(self.config)])],
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                env=environment_for([]),
+                start_new_session=True,
+            )
+
+    def wait_serving(self):
+        wait_for(self.name, lambda: self.process.poll() is not None or serves(self.listen))
+        assert self.process.poll() is None, self.output.read_text()
+
+    def kill(self):
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+
+    def lose(self):
+        self.kill()
+        shutil.rmtree(self.data)
+
+
+class Operator:
+    """Runs the commands of one runbook in their order."""
+
+    def __init__(self, directory, commands, stack):
+        self.directory, self.commands, self.stack = directory, commands, stack
+        self.servers = []
+
+    def new_machine(self, number):
+        machine = Machine(self.directory, f"node-{number}")
+        self.stack.callback(machine.kill)
+        self.servers.append(machine.listen)
+        return machine
+
+    def spare(self, number, seed):
+        machine = self.new_machine(number)
+        machine.configure([seed], expect=0)
+        return machine
+
+    def cluster(self, size=3):
+        machines = [self.new_machine(number + 1) for number in range(size)]
+        for each in machines:
+            each.configure(machines, expect=size)
+            each.start()
+        for each in machines:
+            each.wait_serving()
+        with self.client() as client:
+            client.create_topic("orders", partitions=1, segment_bytes=1 << 20)
+            client.table("settings").put("colour", b"red")
+            with client.producer("orders") as producer:
+                producer.send_many(ORDERS)
+            wait_for("all replicas", lambda: not client.cluster_status().problems)
+            wait_for("all records", lambda: all(map(has_last_order, machines)))
+        return machines
+
+    def client(self):
+        return Client(*self.servers)
+
+    def orders(self):
+        with self.client() as client, client.consumer("orders", start=0, follow=False) as consumer:
+            return [record.value for record in consumer]
+
+    def starts(self, *machines):
+        line, _ = self.commands.pop(0)
+        assert line.startswith("quorumlog serve ")
+        for each in machines:
+            each.start(self._arguments(line, each))
+        for each in machines:
+            each.wait_serving()
+
+    def runs(self, machine, code=0):
+        line, shown = self.commands.pop(0)
+        result = run(self.servers, *self._arguments(line, machine))
+        assert result.returncode == code, result.stderr
+        assert has_lines(result.stdout, self._on(machine, shown)), result.stdout
+        return result.stdout
+
+    def repeats(self, machine, code=0):
+        line, shown = self.commands.pop(0)
+
+        def is_as_shown():
+            result = run(self.servers, *self._arguments(line, machine))
+            print(result.stdout, result.stderr)
+            return result.returncode == code and has_lines(result.stdout, shown)
+
+        wait_for(f"the output of {line}", is_as_shown, timeout_s=40)
+
+    def answers(self, machine, answer, code):
+        """Run the next command with a terminal. It stays the next one if it fails."""
+        line, shown = self.commands[0] if code else self.commands.pop(0)
+        keyboard, terminal = pty.openpty()
+        try:
+            os.write(keyboard, f"{answer}\n".encode())
+            command = [*COMMAND, *self._arguments(line, machine)]
+            options = {"stdin": terminal, "env": environment_for([]), "timeout": 60}
+            result = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+        finally:
+            os.close(keyboard)
+            os.close(terminal)
+        printed = f"{result.stderr}\n{result.stdout}"
+        assert result.returncode == code, printed
+        assert code or has_lines(printed, self._on(machine, shown)), printed
+
+    def _arguments(self, line, machine):
+        program, *arguments = shlex.split(self._on(machine, line))
+        assert program == "quorumlog"
+        return arguments
+
+    def _on(self, machine, text):
+        text = text.replace("/etc/quorumlog.toml", str(machine.config))
+        text = text.replace("/var/lib/quorumlog", str(machine.data))
+        return text.replace("/backups/", f"{self.directory}/backup-")
+
+
+def has_lines(printed, shown):
+    lines = iter(printed.splitlines())
+    return all(any(is_shown(line, each) for line in lines) for each in shown.splitlines())
+
+
+def has_last_order(machine):
+    return any(ORDERS[-1] in path.read_bytes() for path in machine.data.glob("groups/*/*.log"))
+
+
+@pytest.fixture
+def operator(request, tmp_path):
+    commands = commands_by_test()[request.node.name]
+    with ExitStack() as stack:
+        yield Operator(tmp_path, commands, stack)
+    assert commands == []
+
+
+def test_each_runbook_has_a_test():
+    assert commands_by_test().keys() <= globals().keys()
+
+
+def test_a_node_is_down(operator):
+    *_, third = operator.cluster()
+    third.kill()
+    operator.repeats(third)
+    operator.starts(third)
+    operator.repeats(third)
+    assert operator.orders() == ORDERS
+
+
+def test_a_disk_is_full(operator):
+    operator.stack.enter_context(mounted(operator.directory / "node-1", 24))
+    (node,) = operator.cluster(1)
+    with (
+        operator.client() as client,
+        suppress(QuorumlogError),
+        client.producer("orders", delivery_timeout_s=2.0) as producer,
+    ):
+        while True:
+            producer.send(bytes(256 * 1024))
+    operator.repeats(node)
+    operator.runs(node)
+    operator.runs(node)
+    with operator.client() as client, client.producer("orders") as producer:
+        producer.send(b"again")
+
+
+def test_a_disk_is_damaged(operator):
+    *_, third = operator.cluster()
+    third.kill()
+    segments = max((sorted(each.glob("*.log")) for each in third.data.glob("groups/*")), key=len)
+    with segments[0].open("r+b") as file:
+        file.seek(100_000)
+        file.write(b"damage")
+    operator.runs(third, code=1)
+    operator.starts(third)
+    operator.repeats(third)
+    assert operator.orders() == ORDERS
+
+
+def test_a_node_is_lost_for_good(operator):
+    first, _, third = operator.cluster()
+    third.lose()
+    operator.starts(operator.spare(4, first))
+    operator.runs(first)
+    operator.repeats(first)
+    assert operator.orders() == ORDERS
+
+
+def grow_and_lose_the_first(operator, first):
+    operator.starts(operator.spare(4, first), operator.spare(5, first))
+    operator.runs(first)
+    first.lose()
+    assert operator.orders() == ORDERS
+    with operator.client() as client:
+        assert client.table("settings").get("colour").value == b"red"
+
+
+def test_the_majority_is_lost(operator):
+    first, second, third = operator.cluster()
+    second.kill()
+    third.lose()
+    operator.repeats(first, code=1)
+    first.kill()
+    identity = (first.data / "node.json").read_text()
+    operator.answers(first, "n", code=130)
+    assert (first.data / "node.json").read_text() == identity
+    operator.answers(first, "y", code=0)
+    operator.starts(first)
+    assert operator.orders() == ORDERS
+
+    second.start()
+    assert second.process.wait(30) == 78
+    grow_and_lose_the_first(operator, first)
+
+
+def test_all_nodes_are_lost(operator):
+    machines = first, *_ = operator.cluster()
+    for each in machines:
+        succeed([], "backup", str(each.data), f"{operator.directory}/backup-{each.name}")
+    for each in machines:
+        each.lose()
+    operator.runs(first)
+    operator.starts(first)
+    grow_and_lose_the_first(operator, first)
+
+
+def test_a_consumer_group_is_stuck(operator):
+    (node,) = operator.cluster(1)
+    consume = "consume", "orders", "--group", "billing", "--count"
+    succeed(operator.servers, *consume, "41")
+    operator.runs(node)
+    assert operator.runs(node).startswith("41 ")
+    operator.runs(node)
+    assert succeed(operator.servers, *consume, "1").startswith("42 ")
