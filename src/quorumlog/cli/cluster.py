@@ -1,5 +1,5 @@
-"""``quorumlog cluster``: status, can-stop, settings, members and transfer. ``cluster_changes`` has
-the other commands."""
+"""``quorumlog cluster``: status, can-stop, settings, members and transfer. ``cluster_changes`` and
+``recover`` have the other commands."""
 
 import asyncio
 import dataclasses
@@ -12,6 +12,7 @@ from quorumlog.cli.balance import balance
 from quorumlog.cli.cluster_changes import add, drain, move, raise_level, remove
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
+from quorumlog.cli.recover import recover
 from quorumlog.client.documents import members_document
 from quorumlog.client.member_views import difference, explanation
 
@@ -39,7 +40,7 @@ def cluster() -> None:
     """Show the cluster, and manage its nodes, leaderships and replicas."""
 
 
-for each in (add, remove, drain, move, balance, raise_level):
+for each in (add, remove, drain, move, balance, raise_level, recover):
     cluster.add_command(each)
 
 
