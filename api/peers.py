@@ -187,16 +187,17 @@ class GrpcPeers:
             )
         if not self.cluster_id:
             raise Unavailable("this node is not in a cluster yet")
+        # First, because a recovered cluster lists the lost nodes of its predecessor as removed.
+        if self.is_removed(NodeId(hello.node_id)):
+            raise NodeRemoved(
+                f"node {hello.node_id} was removed from this cluster: start it with an empty data "
+                "directory, and it joins as a new one"
+            )
         if hello.cluster_id != self.cluster_id:
             raise WrongCluster(
                 f"node {hello.node_id} at {hello.address} belongs to cluster {hello.cluster_id}, "
                 f"this node to {self.cluster_id}: start it with --join of its own cluster, or "
                 "with an empty data directory to add it to this cluster as a new node"
-            )
-        if self.is_removed(NodeId(hello.node_id)):
-            raise NodeRemoved(
-                f"node {hello.node_id} was removed from this cluster: start it with an empty data "
-                "directory, and it joins as a new one"
             )
         link = self._links.get(NodeId(hello.node_id))
         now = asyncio.get_running_loop().time()

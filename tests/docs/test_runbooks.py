@@ -250,7 +250,7 @@ def grow_and_lose_the_first(operator, first):
 def test_the_majority_is_lost(operator):
     first, second, third = operator.cluster()
     second.kill()
-    third.lose()
+    third.kill()
     operator.repeats(first, code=1)
     first.kill()
     identity = (first.data / "node.json").read_text()
@@ -261,7 +261,8 @@ def test_the_majority_is_lost(operator):
     assert operator.orders() == ORDERS
 
     second.start()
-    assert second.process.wait(30) == 78
+    third.start()
+    assert (second.process.wait(30), third.process.wait(30)) == (78, 78)
     grow_and_lose_the_first(operator, first)
 
 
