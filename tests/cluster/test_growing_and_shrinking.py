@@ -85,6 +85,5 @@ def test_the_cluster_balances_itself_and_keeps_every_record(tmp_path):
         is_over.set()
         producing.join()
         with client.consumer("t", follow=False) as consumer:
-            found = {int(it.value): (it.partition, it.offset) for it in consumer}
-            assert sum(client.offsets("t", n).end for n in range(PARTITIONS)) == len(sent)
-        assert found == {n: (it.partition, it.offset) for n, it in enumerate(sent)}
+            found = sorted((int(it.value), it.partition, it.offset) for it in consumer)
+        assert found == [(n, it.partition, it.offset) for n, it in enumerate(sent)]

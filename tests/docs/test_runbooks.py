@@ -277,6 +277,15 @@ def test_all_nodes_are_lost(operator):
     grow_and_lose_the_first(operator, first)
 
 
+def test_a_topic_was_deleted_by_mistake(operator):
+    (node,) = operator.cluster(1)
+    succeed(operator.servers, "topic", "delete", "orders")
+    for _ in range(3):
+        operator.runs(node)
+    assert "is protected" in run(operator.servers, "topic", "delete", "orders", "--force").stderr
+    assert operator.orders() == ORDERS
+
+
 def test_a_consumer_group_is_stuck(operator):
     (node,) = operator.cluster(1)
     consume = "consume", "orders", "--group", "billing", "--count"
