@@ -16,6 +16,7 @@ from quorumlog.node.config import HTTP_AUTO, NodeConfig, unknown_variables
 from quorumlog.node.core import tune_garbage_collector
 from quorumlog.node.log_output import print_in_background
 from quorumlog.node.node import Node
+from quorumlog.node.systemd import SupervisedNode
 from quorumlog.runtime.logger import get_logger, set_level, text_of, traceback_text
 from quorumlog.runtime.system import raise_descriptor_limit
 
@@ -88,7 +89,7 @@ async def _serve(config: NodeConfig, stop_at_eof: bool, on_start: Callable[[Node
     loop.add_signal_handler(signal.SIGHUP, _note_hangup)
     if stop_at_eof:
         loop.add_reader(_STDIN, _read_input, loop, stop)
-    node = Node(replace(config, http=config.http or HTTP_AUTO))
+    node = SupervisedNode(replace(config, http=config.http or HTTP_AUTO), os.environ)
     await node.start()
     tune_garbage_collector()
     on_start(node)
