@@ -1,0 +1,7 @@
+apiVersion: v2
+name: quorumlog
+description: A replicated, append-only commit log
+type: application
+version: 0.3.0
+appVersion: 0.3.0
+kubeVersion: ">=1.25.0-0"

@@ -1,0 +1,57 @@
+{{/* The name of a StatefulSet has at most 52 characters, because a label adds a hash to it. */}}
+{{- define "quorumlog.name" -}}
+{{- $name := ternary .Release.Name (printf "%s-quorumlog" .Release.Name) (contains "quorumlog" .Release.Name) -}}
+{{- $name | trunc 52 | trimSuffix "-" -}}
+{{- end }}
+
+{{/* The name of the headless service in DNS. Each pod has a name below it. */}}
+{{- define "quorumlog.domain" -}}
+{{ include "quorumlog.name" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "quorumlog.selector" -}}
+app.kubernetes.io/name: quorumlog
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "quorumlog.metadata" -}}
+namespace: {{ .Release.Namespace | quote }}
+labels:
+  {{- include "quorumlog.selector" . | nindent 2 }}
+  app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+  app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{/* The configuration file. Strings, whole numbers and lists are the same in JSON and TOML. */}}
+{{- define "quorumlog.config" -}}
+{{- $own := dict
+  "listen" "0.0.0.0:7400"
+  "stream_port" 7401
+  "http" "0.0.0.0:7480"
+  "gossip" "0.0.0.0:7946"
+  "join" (list (printf "dns+a://%s:7946" (include "quorumlog.domain" .)))
+  "kafka" (ternary "0.0.0.0:9092" "" .Values.kafka)
+  "tls_mode" (ternary .Values.tls.mode "" (ne .Values.tls.secretName ""))
+  "gossip_keys" (ternary "/etc/quorumlog/gossip/gossip.json" "" (ne .Values.gossipKeysSecret ""))
+  "keys" (ternary "/etc/quorumlog/encryption/keys.toml" "" (ne .Values.encryptionKeysSecret ""))
+-}}
+{{- $variables := list "name" "advertise" "gossip_advertise" "bootstrap_expect" "data_dir" "tls_ca" "tls_cert" "tls_key" -}}
+{{- range $key, $value := .Values.settings }}
+{{- if or (hasKey $own $key) (has $key $variables) }}
+{{- fail (printf "settings.%s is set by the chart: remove it, and see values.yaml" $key) }}
+{{- end }}
+{{- end }}
+{{- /* A new pod can get the IP address of a pod of another cluster, and then receives its gossip. */}}
+{{- $defaults := dict "gossip_label" (printf "%s.%s" (include "quorumlog.name" .) .Release.Namespace) }}
+{{- range $key, $value := mergeOverwrite $defaults .Values.settings $own }}
+{{- if ne (toString $value) "" }}
+{{ $key }} = {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* HTTP, because the gRPC probes of Kubernetes cannot use TLS. The port has TLS only in mode require. */}}
+{{- define "quorumlog.probe" -}}
+port: http
+scheme: {{ if and .Values.tls.secretName (eq .Values.tls.mode "require") }}HTTPS{{ else }}HTTP{{ end }}
+{{- end }}
