@@ -130,6 +130,10 @@ screenshots: playwright ## Take the pictures of the web console in docs/console 
 cluster: setup ## The tests with real processes only
 	$(BIN)/python -m pytest -q tests/cluster
 
+.PHONY: deployment
+deployment: setup ## Check the files in deploy/, and run their commands in namespaces. Names the tools that are missing
+	$(BIN)/python -m pytest -q -rs tests/deploy
+
 .PHONY: chaos
 chaos: setup ## Kill, pause, cut off real nodes while records flow: SECONDS=60 for each kind
 	CHAOS_SECONDS=$(SECONDS) $(BIN)/python -m pytest -q tests/cluster/test_chaos.py tests/cluster/test_coordination_chaos.py tests/cluster/test_group_chaos.py tests/local/test_chaos.py --timeout 0
