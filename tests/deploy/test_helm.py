@@ -68,6 +68,12 @@ def test_the_objects_refer_to_each_other_also_with_the_longest_name() -> None:
         assert all(ports[port["targetPort"]] == port["port"] for port in service["spec"]["ports"])
 
 
+def test_probes_use_clear_text_until_tls_is_required() -> None:
+    container = Release({"tls": {"secretName": "certificate", "mode": "prefer"}}).container
+    for kind in "startup", "liveness", "readiness":
+        assert container[f"{kind}Probe"]["httpGet"]["scheme"] == "HTTP"
+
+
 def test_new_settings_restart_the_pods_and_new_replicas_do_not() -> None:
     settings = {
         "segment_bytes": 1 << 30,
@@ -193,12 +199,11 @@ def refusal(result: "subprocess.CompletedProcess[str]") -> str:
 
 @pytest.mark.slow
 @pytest.mark.cluster
-@pytest.mark.parametrize("mode", ["accept", "require"])
 def test_one_pod_with_tokens_passes_its_probes_and_its_hook(
-    mode: str, network: Network, tmp_path: Path
+    network: Network, tmp_path: Path
 ) -> None:
     values = {"replicas": 1, "bootstrapExpect": 1, "settings": {"auth_mode": "tokens"}}
-    release = Release(SECURE | values | {"tls": SECURE["tls"] | {"mode": mode}})
+    release = Release(SECURE | values)
     pod = Kubernetes(network, secrets_of(release, tmp_path / "certs")).start(release, 0, 0)
     pod.wait("readiness")
     admin = pod.quorumlog("token", "create", "admin").strip()
