@@ -9,6 +9,7 @@ callback. With several workers, another worker continues with the next test.
 
 Ctrl-C works in the processes that tests start, even if the tests run in the background of a shell.
 ``capture_logs`` of structlog receives the log entries of quorumlog.
+No test and no process of a test sees the developer's contexts of the command line.
 
 Tests that start nodes run first. With several workers (``--dist worksteal``), one worker then runs
 all of them in sequence. While it waits for nodes, the other workers use the CPU.
@@ -19,7 +20,9 @@ import gc
 import os
 import signal
 import sys
+import tempfile
 from collections.abc import Generator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -47,6 +50,19 @@ def pytest_configure(config: pytest.Config) -> None:
     # A shell lets its background processes ignore SIGINT, and their children inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    _hide_contexts(config)
+
+
+def _hide_contexts(config: pytest.Config) -> None:
+    """The settings of other programs stay visible, because tests run Go and pip."""
+    real = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")).absolute()
+    directory = tempfile.TemporaryDirectory(prefix="quorumlog-settings-")
+    config.add_cleanup(directory.cleanup)
+    for entry in real.glob("*"):
+        if entry.name != "quorumlog":
+            Path(directory.name, entry.name).symlink_to(entry)
+    os.environ["XDG_CONFIG_HOME"] = directory.name
+    os.environ.pop("QUORUMLOG_CONTEXT", None)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -4,25 +4,29 @@ import asyncio
 import math
 import os
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
+
+from quorumlog.cli.context_file import Access, load_contexts
 
 if TYPE_CHECKING:
     from quorumlog.client.blocking.client import Client
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.transport import Connector
+    from quorumlog.net.tls.settings import Tls
 
 T = TypeVar("T")
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 SERVER_VARIABLE: Final = "QUORUMLOG_SERVER"
+CONTEXT_VARIABLE: Final = "QUORUMLOG_CONTEXT"
 DEFAULT_SERVER: Final = "127.0.0.1:7400"
 
 _MAX_TOKEN_FILE_CHARACTERS: Final = 4096
 
-_TLS_OPTIONS: Final = {
+TLS_OPTIONS: Final = {
     "ca": "Use TLS, and trust the authorities in FILE.",
     "cert": "Show the certificate in FILE to the nodes.",
     "key": "Read the key of the certificate from FILE.",
@@ -34,6 +38,8 @@ class CliContext:
     """The values of the common options.
 
     Attributes:
+        servers, tls_ca, tls_cert, tls_key, token_file, context_name: only from flags.
+            :func:`chosen_access` adds the environment and the named contexts.
         environment: that of the user, without the variables that this process sets for itself.
         exit_timeout_s: after the command, the process waits no longer than this for its threads.
     """
@@ -48,6 +54,7 @@ class CliContext:
     connector: "Connector | None" = None
     environment: dict[str, str] = field(default_factory=lambda: dict(os.environ))
     exit_timeout_s: float | None = None
+    context_name: str | None = None
 
 
 class Interrupted(Exception):
@@ -89,8 +96,8 @@ fencing_token_option = click.option(
 
 
 def client_options(command: Command) -> Command:
-    """Add ``--server``, ``--tls-*``, ``--token-file``, ``--timeout`` and ``--json``, which set
-    the fields of the CliContext."""
+    """Add ``--server``, ``--context``, ``--tls-*``, ``--token-file``, ``--timeout`` and
+    ``--json``, which set the fields of the CliContext."""
     return _with_options(command, 30.0)
 
 
@@ -134,15 +141,22 @@ def _server_option(command: Command) -> Command:
         callback=_store("token_file"),
         help="Authenticate with the token in FILE. [default: the token in $QUORUMLOG_TOKEN]",
     )(command)
-    for name, text in reversed(_TLS_OPTIONS.items()):
+    for name, text in reversed(TLS_OPTIONS.items()):
         command = click.option(
             f"--tls-{name}",
             metavar="FILE",
-            envvar=f"QUORUMLOG_TLS_{name.upper()}",
             expose_value=False,
             callback=_store(f"tls_{name}"),
             help=f"{text} [default: $QUORUMLOG_TLS_{name.upper()}]",
         )(command)
+    command = click.option(
+        "--context",
+        metavar="CONTEXT",
+        expose_value=False,
+        callback=_store("context_name"),
+        help="Use the servers and credentials of this context, and none from the environment. "
+        f"[default without a server: ${CONTEXT_VARIABLE}, or the current context]",
+    )(command)
     return click.option(
         "--server",
         multiple=True,
@@ -151,7 +165,7 @@ def _server_option(command: Command) -> Command:
         callback=_store("servers"),
         help="Connect to any running node at HOST:PORT (repeatable), or use file:DIRECTORY. "
         "[default: "
-        f"${SERVER_VARIABLE} (separated by commas), or {DEFAULT_SERVER}]",
+        f"${SERVER_VARIABLE} (separated by commas), a context, or {DEFAULT_SERVER}]",
     )(command)
 
 
@@ -181,36 +195,84 @@ def new_sync_client(context: CliContext) -> "Client":
 
 def _client_arguments(context: CliContext) -> tuple[list[str], dict[str, Any]]:
     from quorumlog.client.client import DEFAULT_CONNECT_TIMEOUT_S
-    from quorumlog.errors import InvalidArgument
-    from quorumlog.local.connect import client_arguments, place_of
-    from quorumlog.net.tls.settings import tls_of
+    from quorumlog.local.connect import client_arguments
 
-    paths = {
-        "--tls-ca": context.tls_ca,
-        "--tls-cert": context.tls_cert,
-        "--tls-key": context.tls_key,
-    }
-    try:
-        place = place_of(*context.servers) if context.servers else place_of(None)
-    except InvalidArgument as error:
-        hint = "--server" if context.servers else SERVER_VARIABLE
-        raise click.BadParameter(str(error), param_hint=hint) from error
-    token = None if context.token_file is None else _token_in(context.token_file)
     limits_s = context.timeout_s, min(DEFAULT_CONNECT_TIMEOUT_S, context.timeout_s)
-    servers, settings = client_arguments(place, tls_of(paths), token, *limits_s)
+    servers, settings = client_arguments(*destination(context), *limits_s)
     return servers, {"connector": context.connector} | settings
 
 
-def _token_in(path: str) -> str:
+def destination(context: CliContext) -> "tuple[list[str] | Connector, Tls | None, str | None]":
+    """Return the servers or a transport, the TLS files, and the token as a client takes it."""
+    from quorumlog.errors import InvalidArgument
+    from quorumlog.local.connect import place_of
+
+    name, access = chosen_access(context)
+    try:
+        place = place_of(*access.servers) if access.servers else place_of(None)
+    except InvalidArgument as error:
+        hint = f"context {name}" if name else "--server" if access.servers else SERVER_VARIABLE
+        raise click.BadParameter(str(error), param_hint=hint) from error
+    if access.token_file is None:
+        # With None, the client would send the token of the environment.
+        return place, tls_in(access), "" if name else None
+    hint = "--token-file" if context.token_file is not None else f"the token of context {name}"
+    return place, tls_in(access), token_in(access.token_file, hint)
+
+
+def chosen_access(context: CliContext) -> tuple[str | None, Access]:
+    """Return the name of the context that applies, if any, and the servers and credentials.
+
+    A context and the environment are never mixed, because they may belong to different clusters.
+    """
+    names = "tls_ca", "tls_cert", "tls_key", "token_file"
+    flags = {name: value for name in names if (value := getattr(context, name)) is not None}
+    if context.context_name is not None:
+        if context.servers:
+            raise click.UsageError("--context and --server exclude each other")
+        return context.context_name, replace(load_contexts().get(context.context_name), **flags)
+    if not context.servers and not variable(SERVER_VARIABLE):
+        contexts = load_contexts()
+        if name := variable(CONTEXT_VARIABLE) or contexts.current:
+            given = [f"--{flag.replace('_', '-')}" for flag, path in flags.items() if path]
+            if given := given + credential_variables():
+                raise click.UsageError(
+                    f"{given[0]} may belong to context {name} or to {DEFAULT_SERVER}, so the "
+                    f"command must name its cluster with --context {name} or with --server"
+                )
+            return name, contexts.get(name)
+    tls = {f"tls_{it}": os.environ.get(f"QUORUMLOG_TLS_{it.upper()}") for it in TLS_OPTIONS}
+    return None, Access(context.servers, **(tls | flags))
+
+
+def variable(name: str) -> str:
+    """Return a variable of the environment. One that lists nothing counts as not set."""
+    return os.environ.get(name, "").replace(",", " ").strip()
+
+
+def credential_variables() -> list[str]:
+    """Return the names of the variables with credentials that are set."""
+    names = ["QUORUMLOG_TOKEN", *(f"QUORUMLOG_TLS_{name.upper()}" for name in TLS_OPTIONS)]
+    return [name for name in names if variable(name)]
+
+
+def tls_in(access: Access) -> "Tls | None":
+    from quorumlog.net.tls.settings import tls_of
+
+    return tls_of({f"--tls-{name}": getattr(access, f"tls_{name}") for name in TLS_OPTIONS})
+
+
+def token_in(path: str, hint: str) -> str:
+    """``hint`` says in an error where the path comes from."""
     try:
         with open(path, encoding="ascii", errors="replace") as file:
             token = file.read(_MAX_TOKEN_FILE_CHARACTERS).strip()
     except OSError as error:
         # Without the path, which may be a token by mistake.
         message = f"the file cannot be read: {error.strerror}"
-        raise click.BadParameter(message, param_hint="--token-file") from None
+        raise click.BadParameter(message, param_hint=hint) from None
     if not token:
-        raise click.BadParameter(f"{path} is empty", param_hint="--token-file")
+        raise click.BadParameter(f"{path} is empty", param_hint=hint)
     return token
 
 

@@ -17,6 +17,7 @@ from quorumlog.cli.checkpoint import checkpoint
 from quorumlog.cli.cluster import cluster
 from quorumlog.cli.connect import CliContext, Interrupted
 from quorumlog.cli.consume import consume
+from quorumlog.cli.context import context_group
 from quorumlog.cli.dev import dev
 from quorumlog.cli.group import dead_letters, group, queue
 from quorumlog.cli.kv import kv
@@ -78,6 +79,7 @@ for command in (
     backup,
     restore,
     import_,
+    context_group,
 ):
     cli.add_command(command)
 
