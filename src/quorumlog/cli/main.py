@@ -15,6 +15,7 @@ from quorumlog.cli.backup import backup, restore
 from quorumlog.cli.certs import certs
 from quorumlog.cli.checkpoint import checkpoint
 from quorumlog.cli.cluster import cluster
+from quorumlog.cli.completion import COMPLETE_VARIABLE, complete, completion
 from quorumlog.cli.connect import CliContext, Interrupted
 from quorumlog.cli.consume import consume
 from quorumlog.cli.context import context_group
@@ -80,6 +81,7 @@ for command in (
     restore,
     import_,
     context_group,
+    completion,
 ):
     cli.add_command(command)
 
@@ -87,6 +89,8 @@ for command in (
 def main() -> None:
     """The entry point of the ``quorumlog`` script."""
     open_standard_streams()
+    if shell := os.environ.get(COMPLETE_VARIABLE):
+        complete(cli, shell)
     context = CliContext()
     code = run(sys.argv[1:], context)
     if context.exit_timeout_s is not None:
