@@ -19,6 +19,7 @@ from quorumlog.cli.completion import COMPLETE_VARIABLE, complete, completion
 from quorumlog.cli.connect import CliContext, Interrupted
 from quorumlog.cli.consume import consume
 from quorumlog.cli.context import context_group
+from quorumlog.cli.debug import debug
 from quorumlog.cli.dev import dev
 from quorumlog.cli.group import dead_letters, group, queue
 from quorumlog.cli.kv import kv
@@ -82,6 +83,7 @@ for command in (
     import_,
     context_group,
     completion,
+    debug,
 ):
     cli.add_command(command)
 
