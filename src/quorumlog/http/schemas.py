@@ -41,7 +41,7 @@ def extended(base: Schema, title: str, /, **members: Schema | Optional) -> Schem
     return ({"title": title} if title else {}) | {
         "type": "object",
         "properties": base["properties"] | schemas,
-        "required": [*base["required"], *always],
+        "required": list(dict.fromkeys([*base["required"], *always])),
     }
 
 

@@ -38,6 +38,8 @@ from quorumlog.http.schemas import (
     RECORD,
     STRING,
     array_of,
+    bytes_member,
+    enum,
     extended,
     object_of,
 )
@@ -47,6 +49,8 @@ from quorumlog.protocol.topic_id import text_of
 SEARCH_BYTES: Final = 16 * 1024 * 1024
 SEARCH_S: Final = 1.0
 _MAX_TEXT_BYTES: Final = 1024
+_BEFORE_MATCH_BYTES: Final = 24
+_AFTER_MATCH_BYTES: Final = 96
 
 _WHERE: Final = (
     "`earliest`, `latest`, an offset, `-N` for N offsets before the end, or an ISO 8601 time "
@@ -81,6 +85,19 @@ _PAGE: Final = object_of(
     cursor=STRING,
     at_end=BOOLEAN,
     partitions=array_of(object_of(partition=INTEGER, next=INTEGER, start=INTEGER, end=INTEGER)),
+)
+_MATCH: Final = object_of(
+    "Match",
+    **{"in": enum("key", "value", "headers")},
+    position=INTEGER,
+    size_bytes=INTEGER,
+    **bytes_member("before") | bytes_member("text") | bytes_member("after"),
+)
+_SEARCH_PAGE: Final = extended(
+    _PAGE,
+    "SearchPage",
+    records=array_of(extended(RECORD, "FoundRecord", match=_MATCH)),
+    scanned=INTEGER,
 )
 _OFFSETS: Final = object_of(
     "Offsets",
@@ -127,12 +144,13 @@ async def read(call: Call) -> object:
     "/v1/topics/{topic}/search",
     *(*_RANGE, _TEXT, _IN, _IGNORE_CASE, *FORM),
     needs=_NEEDS,
-    returns=extended(_PAGE, "SearchPage", scanned=INTEGER),
+    returns=_SEARCH_PAGE,
 )
 async def search(call: Call) -> object:
     """Return the records that contain a text, from the next 16 MiB or one second of searching.
 
-    Repeat the request with its `cursor` until `at_end` is true. `scanned` counts records.
+    Repeat the request with its `cursor` until `at_end` is true. `scanned` counts records. `match`
+    has the first match in a record, with the bytes around it.
     """
     if not 1 <= len(call[_TEXT]) <= _MAX_TEXT_BYTES:
         raise InvalidArgument(f"text must have 1 to {_MAX_TEXT_BYTES} bytes")
@@ -143,12 +161,14 @@ async def search(call: Call) -> object:
     end_s, scanned, scanned_bytes = now() + SEARCH_S, 0, 0
     async with aclosing(reading.records(PAGE_BYTES, _filter(call))) as records:
         async for record in records:
-            is_match = False
+            match = None
             for place, part in _parts(record):
                 scanned_bytes += len(part)
-                is_match = is_match or ((not places or place in places) and text in fold(part))
-            if is_match:
-                page.add(_document(call, record))
+                is_wanted = match is None and (not places or place in places)
+                if is_wanted and (start := fold(part).find(text)) >= 0:
+                    match = {"in": place} | _excerpt(call, part, start, start + len(text))
+            if match is not None:
+                page.add(_document(call, record) | {"match": match})
             scanned += 1
             if page.is_full or scanned_bytes >= SEARCH_BYTES or now() >= end_s:
                 break
@@ -160,6 +180,26 @@ def _parts(record: ConsumedRecord) -> Iterator[tuple[str, bytes]]:
     yield "value", record.value or b""
     for name, value in record.headers.items():
         yield "headers", b"%s:%s" % (name.encode(), value)
+
+
+def _excerpt(call: Call, part: bytes, start: int, end: int) -> Document:
+    first = _character_start(part, max(start - _BEFORE_MATCH_BYTES, 0))
+    last = _character_start(part, end + _AFTER_MATCH_BYTES)
+    return {
+        "position": start,
+        "size_bytes": len(part),
+        **call.member("before", part[first:start]),
+        **call.member("text", part[start:end]),
+        **call.member("after", part[end:last]),
+    }
+
+
+def _character_start(data: bytes, position: int) -> int:
+    """Text that is cut inside a character of UTF-8 would become base64."""
+    lowest = max(position - 3, 0)
+    while lowest < position < len(data) and data[position] & 0xC0 == 0x80:
+        position -= 1
+    return position
 
 
 def _filter(call: Call) -> ReadFilter | None:
