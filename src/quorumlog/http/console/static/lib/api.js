@@ -25,6 +25,14 @@ export const topics = (signal) => request(signal, ["topic-summaries"]);
 /** @type {(signal: AbortSignal, name: string) => Promise<api.Topic>} */
 export const topic = (signal, name) => request(signal, ["topics", name]);
 
+/** @type {(signal: AbortSignal, name: string, body: object) => Promise<api.Topic>} */
+export const createTopic = (signal, name, body) =>
+  request(signal, ["topics", name], {}, body, "PUT");
+
+/** @type {(signal: AbortSignal, name: string, body: object, force: boolean) => Promise<api.Topic>} */
+export const alterTopic = (signal, name, body, force) =>
+  request(signal, ["topics", name], { force }, body, "PATCH");
+
 /** @type {(signal: AbortSignal, topic: string, parameters: Parameters) => Promise<api.RecordPage>} */
 export async function records(signal, topic, parameters) {
   const page = await request(signal, ["topics", topic, "records"], { ...PREVIEWS, ...parameters });
@@ -37,7 +45,14 @@ export async function records(signal, topic, parameters) {
  */
 export async function search(signal, topic, parameters) {
   const page = await request(signal, ["topics", topic, "search"], { ...PREVIEWS, ...parameters });
-  return { ...page, records: page.records.map(recordOf) };
+  /** @param {any} json */
+  const foundOf = ({ match, ...json }) => {
+    const [before, text, after] = ["before", "text", "after"].map((name) =>
+      bytesOf(match[`${name}_base64`]),
+    );
+    return { ...recordOf(json), match: { ...match, before, text, after } };
+  };
+  return { ...page, records: page.records.map(foundOf) };
 }
 
 /**

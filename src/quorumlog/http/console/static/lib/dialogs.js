@@ -49,8 +49,10 @@ export function showDialog(signal, kind, title, ...content) {
  * after one that may have succeeded. Its failure is shown even if the user has left the view.
  * @param {string} title
  * @param {() => Promise<void>} action closes the prompt when it succeeds
+ * @param {{subject?: string, kind?: "danger" | "primary"}} options `subject` is what it changes.
+ *   In a form, Enter presses a primary button.
  */
-export function confirmButton(title, action) {
+export function confirmButton(title, action, { subject = "group", kind = "danger" } = {}) {
   const problem = h("div", { class: "stack" });
   const onclick = async () => {
     const dialog = button.closest("dialog");
@@ -63,7 +65,7 @@ export function confirmButton(title, action) {
       await action();
     } catch (error) {
       const isUndecided = error instanceof ApiError && UNDECIDED.includes(error.code);
-      const advice = "The change may have been made. Check the group before you repeat it.";
+      const advice = `The change may have been made. Check the ${subject} before you repeat it.`;
       const message = failure(error, isUndecided ? advice : "");
       if (dialog.open) update(problem, message);
       else showDialog(new AbortController().signal, "prompt", title, message);
@@ -71,7 +73,8 @@ export function confirmButton(title, action) {
     }
     unlock();
   };
-  const button = h("button", { type: "button", class: "danger", onclick }, title);
+  const type = kind === "primary" ? "submit" : "button";
+  const button = h("button", { type, class: kind, onclick }, title);
   return h("div", { class: "stack" }, problem, h("div", { class: "pager" }, button));
 }
 

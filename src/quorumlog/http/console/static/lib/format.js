@@ -26,6 +26,17 @@ export function duration(seconds) {
 }
 
 /**
+ * Explains the value of a setting of topics, if there is something to explain.
+ * @param {string} setting
+ * @param {number} value
+ */
+export function meaning(setting, value) {
+  if (value === -1) return setting === "segment_bytes" ? "as set for the nodes" : "no limit";
+  if (setting.endsWith("_ms")) return duration(value / 1000);
+  return setting.endsWith("_bytes") && size(value);
+}
+
+/**
  * Returns the local time, with milliseconds.
  * @param {number} timestampMs
  */

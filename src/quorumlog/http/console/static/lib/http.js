@@ -42,17 +42,17 @@ export function hasToken() {
 }
 
 /**
- * Returns the JSON of the response. With a `body`, the method is POST.
+ * Returns the JSON of the response. `method` is for a request with a `body`.
  * @param {AbortSignal} signal
  * @param {string[]} path
  * @param {Parameters} parameters
  * @param {unknown} [body]
  * @returns {Promise<any>}
  */
-export async function request(signal, path, parameters = {}, body = undefined) {
+export async function request(signal, path, parameters = {}, body = undefined, method = "POST") {
   const limited = AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]);
   try {
-    return await (await send(limited, path, parameters, body)).json();
+    return await (await send(limited, path, parameters, body, method)).json();
   } catch (error) {
     throw explained(signal, error);
   }
@@ -103,15 +103,16 @@ function fieldsOf(block) {
  * @param {string[]} path
  * @param {Parameters} parameters
  * @param {unknown} [body]
+ * @param {string} [method]
  */
-async function send(signal, path, parameters, body) {
+async function send(signal, path, parameters, body, method) {
   const url = new URL(path.map(encodeURIComponent).join("/"), API);
   url.search = Object.entries(parameters)
     .flatMap(([name, values]) => [values ?? []].flat().map((each) => `${name}=${encoded(each)}`))
     .join("&");
   const headers = new Headers(body ? { "Content-Type": "application/json" } : {});
   if (hasToken()) headers.set("Authorization", `Bearer ${sessionStorage.getItem(TOKEN)}`);
-  const sending = body ? { method: "POST", body: JSON.stringify(body) } : {};
+  const sending = body ? { method, body: JSON.stringify(body) } : {};
   const response = await fetch(url, { signal, headers, redirect: "error", ...sending });
   if (response.ok) return response;
   if (response.headers.get("Content-Type")?.includes("json")) throw refusal(await response.json());

@@ -45,6 +45,27 @@ export function preview(bytes, sizeBytes = bytes?.length ?? 0) {
 }
 
 /**
+ * Returns the text that a search has found, marked, between the bytes around it.
+ * @param {import("./types.js").Match} match
+ */
+export function excerpt({ position, size_bytes, before, text, after }) {
+  const parts = [before, text, after];
+  const isText = parts.every((part) => utf8(part) !== null);
+  const [left, found, right] = parts.map((part) =>
+    isText ? Array.from(linePieces(utf8(part) ?? ""), nodeOf) : hex(part),
+  );
+  const gap = !isText && " ";
+  return h(
+    "bdi",
+    { class: "data excerpt" },
+    !isText && [h("span", { class: "escape" }, "hex"), " "],
+    position > before.length && "…",
+    [left, gap, h("mark", {}, found), gap, right],
+    position + text.length + after.length < size_bytes && "…",
+  );
+}
+
+/**
  * Returns a section with a whole value, in the format that suits it best.
  * @param {string} name can be that of a header
  * @param {Uint8Array<ArrayBuffer> | null} bytes

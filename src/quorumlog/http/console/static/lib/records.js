@@ -43,8 +43,9 @@ export function placeOf(record) {
 /**
  * @param {Page} page
  * @param {readonly LogRecord[]} records
+ * @param {Column<LogRecord>[]} content the columns between the time and the size
  */
-export function recordTable(page, records) {
+export function recordTable(page, records, content = [KEY, VALUE]) {
   /** @param {LogRecord} record */
   const open = (record) =>
     h("a", { href: page.link({ open: placeOf(record) }) }, number(record.offset));
@@ -53,8 +54,7 @@ export function recordTable(page, records) {
     { title: "Partition", kind: "number", cell: (record) => String(record.partition) },
     { title: "Offset", kind: "number", cell: open },
     TIME,
-    KEY,
-    VALUE,
+    ...content,
     SIZE,
   ];
   return table("Records", columns, records, placeOf);

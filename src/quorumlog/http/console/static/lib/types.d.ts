@@ -101,6 +101,17 @@ export interface LogRecord extends Valued {
   event_time_ms?: number;
   key: Bytes | null;
   headers: Map<string, Bytes>;
+  match?: Match;
+}
+
+/** Where a search has found its text, and the bytes around it. */
+export interface Match {
+  in: "key" | "value" | "headers";
+  position: number;
+  size_bytes: number;
+  before: Bytes;
+  text: Bytes;
+  after: Bytes;
 }
 
 export interface RecordPage {

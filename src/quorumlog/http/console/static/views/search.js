@@ -3,7 +3,8 @@
 import * as api from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
 import { plural } from "../lib/format.js";
-import { openRecords, partitionField, recordTable, startFields } from "../lib/records.js";
+import { excerpt } from "../lib/payload.js";
+import { KEY, openRecords, partitionField, recordTable, startFields } from "../lib/records.js";
 import { empty, failure, field, form, input, select, submitButton } from "../lib/widgets.js";
 
 /** @import {Page} from "../lib/page.js" */
@@ -12,6 +13,13 @@ import { empty, failure, field, form, input, select, submitButton } from "../lib
 const STEP_REQUESTS = 10;
 const STEP_MATCHES = 100;
 const MAX_ROWS = 1000;
+
+/** @type {import("../lib/widgets.js").Column<import("../lib/types.js").LogRecord>[]} */
+const COLUMNS = [
+  { ...KEY, optional: true },
+  { title: "Found in", optional: true, cell: ({ match }) => match?.in },
+  { title: "Match", kind: "wide", cell: ({ match }) => match && excerpt(match) },
+];
 
 /** @type {import("./topic.js").Tab} */
 export function searchTab(page, topic) {
@@ -94,7 +102,7 @@ function results(page, partitions) {
       element,
       h("div", { class: "bar" }, button, line),
       problem,
-      rows.length ? recordTable(page, rows) : none,
+      rows.length ? recordTable(page, rows, COLUMNS) : none,
     );
   };
 

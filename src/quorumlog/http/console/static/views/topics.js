@@ -6,6 +6,7 @@ import { duration, number, plural, size } from "../lib/format.js";
 import { byName } from "../lib/live.js";
 import { link } from "../lib/page.js";
 import { badge, empty, heading, tabs } from "../lib/widgets.js";
+import { showCreate } from "./topic_form.js";
 
 /** @import {TopicSummary} from "../lib/types.js" */
 
@@ -36,8 +37,10 @@ export function topicsView(page) {
     ["Your topics", link(["topics"]), !isInternal],
     ["Internal", link(["topics"], { kind: "internal" }), isInternal],
   ]);
+  // The permission depends on the name, so every user gets the button.
+  const create = h("button", { type: "button", onclick: () => showCreate(page.signal) }, "Create…");
   return [
-    heading("Topics"),
+    heading("Topics", { extra: h("div", { class: "pager" }, create) }),
     kinds,
     byName(page, { label: "Topics", columns: COLUMNS, none, load }),
   ];
