@@ -96,7 +96,7 @@ async def test_refused_calls_leave_the_connection_usable(echo):
 
 
 def test_readers_may_call_nothing_that_changes_data():
-    verbs = "Fetch|Consume|Tail|List|Get|Read|Describe|Status|CanStop|History|Watch|WhoAmI"
+    verbs = "Fetch|Consume|Tail|List|Get|Read|Describe|Status|CanStop|Plan|History|Watch|WhoAmI"
     reading = [path for path, rule in RULES.items() if rule.only_reads]
     assert reading
     assert [path for path in reading if not re.search(rf"/({verbs})\w*$", path)] == []

@@ -248,6 +248,7 @@ class NodeTables:
         # A restored table may give out revisions again that the target has seen. So the source
         # also names the cluster that has committed the parts: the upper half of their topic id.
         request.source += first.topic_id - group
+        first.topic = metadata.topic_of(group).name  # it may be back under another name
         first.topic_id = metadata.topic_id(first.topic)
         await self._send(request)
         return True

@@ -392,7 +392,7 @@ _deleted_id_option = click.option(
 @client_options
 @pass_context
 def undelete(context: CliContext, name: str, topic_id: str | None, new_name: str | None) -> None:
-    """Bring back the topic with this name that was deleted last, with its records."""
+    """Bring back the newest deleted topic with this name that is kept, with its records."""
     found = with_client(
         context, lambda client: client.undelete_topic(name, topic_id=topic_id, new_name=new_name)
     )

@@ -34,7 +34,12 @@ else:
 PREFIX = "QUORUMLOG_"
 HTTP_AUTO = "auto"
 HTTP_OFF = "off"
-_CLIENT_VARIABLES = {"QUORUMLOG_SERVER", "QUORUMLOG_FENCING_TOKEN", "QUORUMLOG_TOKEN"}
+_CLIENT_VARIABLES = {
+    "QUORUMLOG_SERVER",
+    "QUORUMLOG_FENCING_TOKEN",
+    "QUORUMLOG_TOKEN",
+    "QUORUMLOG_CONTEXT",
+}
 _PATHS = ("data_dir", "gossip_keys", "keys", "tls_ca", "tls_cert", "tls_key", "audit_log")
 
 

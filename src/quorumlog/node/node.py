@@ -94,9 +94,9 @@ _LEVEL_RETRY_S = 10.0
 _LEADERLESS_S = 10.0
 """A node that has not heard from a leader of the metadata for this time is not ready any more."""
 _MAX_UNREGISTERED = 256
-_FIRST_SETTINGS = metadata_pb2.SetCluster(balance=True, keep_deleted_s=86_400)
 """Maximum number of peers that this node connects to although only gossip knows them. Gossip may be
 wrong."""
+_FIRST_SETTINGS = metadata_pb2.SetCluster(balance=True, keep_deleted_s=86_400)
 
 
 class Node(KeepsFormerNames):

@@ -592,7 +592,13 @@ class MetadataState:
         leaving = {node.id for node in self.nodes() if node.status is MembershipStatus.LEAVING}
         trial = PartitionTable([topic])
         for node in sorted(leaving | self._nodes.removed):
-            moves = evacuation(trial.all(), node, eligible, None, racks)
+            try:
+                moves = evacuation(trial.all(), node, eligible, None, racks)
+            except UnsafeChange as error:
+                raise UnsafeChange(
+                    "a node of the topic was removed after the deletion, and no other one can take "
+                    "its replicas: start another node, then try again"
+                ) from error
             trial.replace([reassigned(each, target, index) for _, each, target in moves])
         self._deleted.take(group)
         return self._partitions.grow(replace(topic, partitions=()), trial.all()[0].partitions)

@@ -30,6 +30,8 @@ MAX_REORDERED: Final = 32
 """Partitions that get another preferred leader in one command."""
 
 _BUSY_INTERVAL_S: Final = 0.25
+_PLAN_AGE_S: Final = 300.0
+"""The rest of an older plan is dropped, because disks fill and operators move replicas."""
 _IDLE_PLANS: Final = 10
 """While the metadata stays the same, plans are made this number of times less often."""
 
@@ -78,6 +80,7 @@ class BalanceReconciler:
         self._calm_s = calm_s
         self._nodes: list[NodeId] = []
         self._changed_at_s = 0.0
+        self._planned_at_s = 0.0
         self._balanced_at = -1
         """An index of the metadata at which no partition had to move."""
         self._due: deque[Move] = deque()
@@ -116,12 +119,14 @@ class BalanceReconciler:
             self._due.clear()
         if len(nodes) < 2:
             return None
+        if now_s - self._planned_at_s > _PLAN_AGE_S:
+            self._due.clear()
         if not self._due:
             is_idle = self._balanced_at == metadata.applied_index
             if now_s - self._changed_at_s < self._calm_s * (_IDLE_PLANS if is_idle else 1):
                 return None
             index, plan = metadata.applied_index, await self.plan()
-            self._changed_at_s = now_s
+            self._changed_at_s = self._planned_at_s = now_s
             self._balanced_at = -1 if plan.moves or plan.obstacle else index
             self._due.extend(plan.moves)
             # The nodes may have changed meanwhile.

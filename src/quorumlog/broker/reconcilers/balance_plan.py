@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from itertools import islice
 from typing import Final
 
 from quorumlog.broker.metadata.capacity import descriptors_of, free_descriptors
@@ -31,6 +32,8 @@ HEAVY_BYTES: Final = 256 * 1024 * 1024
 replicas follow each growing segment."""
 
 _PER_STEP: Final = 1000
+_COMPARED: Final = 200
+"""A move is the best of this number of possible ones, so that its cost has a limit."""
 
 
 class Reason(StrEnum):
@@ -243,7 +246,7 @@ class BalancePlanner:
                 self._count[source] - self._count[to]
             )
             room = self._heavy_bytes - self._bytes[to]
-            able = [
+            fitting = (
                 (
                     self._of_topic[each.topic.name, to] - self._of_topic[each.topic.name, source],
                     abs(each.size_bytes - ideal),
@@ -251,8 +254,8 @@ class BalancePlanner:
                 )
                 for group, each in self._movable[source].items()
                 if each.size_bytes <= room and self._may_take(each, source, to)
-            ]
-            if able:
+            )
+            if able := list(islice(fitting, _COMPARED)):
                 self._move(self._movable[source][min(able)[-1]], source, to, Reason.COUNT)
                 return True
         return False
@@ -265,14 +268,14 @@ class BalancePlanner:
             yield
             half = (self._bytes[source] - self._bytes[to]) / 2
             room = max(half, self._heavy_bytes - self._bytes[to])
-            able = [
+            fitting = (
                 (abs(each.size_bytes - half), group)
                 for group, each in self._movable[source].items()
                 if excess / 100 < each.size_bytes <= room
                 and self._bytes[to] < self._heavy_bytes
                 and self._may_take(each, source, to)
-            ]
-            if able:
+            )
+            if able := list(islice(fitting, _COMPARED)):
                 self._move(self._movable[source][min(able)[-1]], source, to, Reason.BYTES)
                 return True
         return False
@@ -280,9 +283,10 @@ class BalancePlanner:
     def _by_leads(self) -> _Steps:
         for source, to in self._pairs(self._leads, 2):
             yield
-            led = [each for each in self._movable[source].values() if each.nodes[0] == source]
-            in_topic = Counter(each.topic.name for each in led)
-            if able := [each for each in led if to in each.nodes]:
+            held = self._movable[source].values()
+            fitting = (each for each in held if each.nodes[0] == source and to in each.nodes)
+            if able := list(islice(fitting, _COMPARED)):
+                in_topic = Counter(each.topic.name for each in able)
                 chosen = max(able, key=lambda each: in_topic[each.topic.name])
                 self._move(chosen, source, to, Reason.LEADER)
                 return True

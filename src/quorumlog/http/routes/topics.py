@@ -155,6 +155,7 @@ def _config(call: Call) -> dict[str, Any]:
 
 @route("DELETE", _PATH, TOPIC, _FORCE, needs=["Admin/DeleteTopic"], returns=DELETED)
 async def delete_topic(call: Call) -> object:
-    """Delete a topic or a table, and all of its records, permanently."""
+    """Delete a topic or a table, and all of its records. Those of a topic stay on the disks for
+    the cluster's `keep_deleted_s`, or until `quorumlog topic purge`."""
     await call.client.delete_topic(call[TOPIC], force=call[_FORCE])
     return {"deleted": call[TOPIC]}

@@ -16,12 +16,14 @@ const CHOICES = {
   fsync: ["always", "interval"],
   cleanup: ["delete", "compact", "scavenge"],
   key_index: ["false", "true"],
+  protected: ["false", "true"],
 };
 const COUNTS = ["partitions", "replicas"];
 const COMMON = [...COUNTS, "cleanup", "retention_ms", "retention_bytes", "retention_records"];
 const FURTHER = [
   "fsync",
   "key_index",
+  "protected",
   "segment_bytes",
   "min_compaction_lag_ms",
   "max_compaction_lag_ms",
@@ -157,11 +159,15 @@ function controlOf(name, present) {
 }
 
 /** @param {Values} changes */
-function bodyOf({ partitions, replicas, key_index, ...config }) {
+function bodyOf({ partitions, replicas, key_index, protected: isProtected, ...config }) {
   return {
     partitions: partitions && Number(partitions),
     replicas: replicas && Number(replicas),
-    config: { ...config, key_index: key_index && key_index === "true" },
+    config: {
+      ...config,
+      key_index: key_index && key_index === "true",
+      protected: isProtected && isProtected === "true",
+    },
   };
 }
 
