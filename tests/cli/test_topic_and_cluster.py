@@ -61,6 +61,8 @@ def test_a_deleted_topic_is_listed_brought_back_and_purged(cluster: HookedCluste
     [deleted] = json_of(cluster, "topic", "list", "--deleted")
     assert deleted["id"] in invoke(cluster, "topic", "list", "--deleted").out
     assert json_of(cluster, "topic", "undelete", "t", "--as", "u")["id"] == deleted["id"]
+    cluster.pass_time(1.0)
+    cluster.elect(cluster.topics["u"][0], cluster.addresses[0])
     assert invoke(cluster, "consume", "u", "--count", "1").out == "kept\n"
     invoke(cluster, "topic", "delete", "u")
     assert json_of(cluster, "topic", "purge", "u", "--id", deleted["id"]) == {"purged": "u"}
