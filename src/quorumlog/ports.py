@@ -1,5 +1,5 @@
-"""The interfaces between the upper layers and the machine: clock, disk, blocking work, peers and
-membership.
+"""The interfaces between the upper layers and the machine: clock, disk, blocking work, object
+storage, peers and membership.
 
 Each has a real implementation and a simulated one (``tests/sim``), and both pass the same contract
 tests. Only the real implementations use the operating system.
@@ -175,6 +175,37 @@ class Worker(Protocol):
 
     def run(self, function: Callable[[], T]) -> Awaitable[T]:
         """Start ``function`` immediately. Await the returned object for its result."""
+        ...
+
+
+class StoredObject(NamedTuple):
+    name: str
+    size_bytes: int
+
+
+class Bucket(Protocol):
+    """Object storage. A name consists of parts that are joined with ``/``.
+
+    An object is written with one request, so keep it small enough for memory. Each call ends in a
+    limited time, and raises ``Unavailable`` if the storage fails or refuses it. A ``put`` or
+    ``delete`` that has failed may still take effect, also later.
+    """
+
+    async def put(self, name: str, data: bytes) -> None:
+        """Create or replace an object atomically. Return when it is durable."""
+        ...
+
+    async def get(self, name: str, position: int = 0, size_bytes: int | None = None) -> bytes:
+        """Read ``size_bytes`` from ``position``, which is inside the object, or fewer at its end.
+        Raises ``FileNotFoundError`` if there is no such object."""
+        ...
+
+    async def list(self, folder: str) -> Sequence[StoredObject]:
+        """Return all objects whose names begin with ``folder/``, sorted. ``""`` means all."""
+        ...
+
+    async def delete(self, name: str) -> None:
+        """Delete an object, if it exists."""
         ...
 
 

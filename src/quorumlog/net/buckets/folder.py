@@ -1,0 +1,100 @@
+"""A folder as object storage, such as a network mount.
+
+The local store of obstore does not call fsync, and records are deleted on the word of ``put``.
+"""
+
+import os
+import posixpath
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, suppress
+from typing import Final, TypeVar
+
+from quorumlog.errors import Unavailable
+from quorumlog.ports import Disk, StoredObject, Worker
+
+T = TypeVar("T")
+
+_PARTIAL: Final = ".partial"
+
+
+class FolderBucket:
+    """Implements :class:`~quorumlog.ports.Bucket`. The folder must exist: a mount that is missing
+    is a failure, and not an empty bucket."""
+
+    def __init__(self, root: str, disk: Disk, worker: Worker) -> None:
+        self._root = root
+        self._disk = disk
+        self._worker = worker
+
+    async def put(self, name: str, data: bytes) -> None:
+        def write() -> None:
+            path = self._path(name)
+            folder = posixpath.dirname(path)
+            # Several machines may write the same object.
+            partial = f"{path}.{os.urandom(6).hex()}{_PARTIAL}"
+            self._disk.make_directory(folder)
+            try:
+                with closing(self._disk.open(partial, create=True)) as file:
+                    file.write_at(0, [data])
+                    file.sync()
+                self._disk.rename(partial, path)
+            except OSError:
+                with suppress(OSError):
+                    self._disk.remove(partial)
+                raise
+            self._disk.sync_directory(folder)
+
+        await self._run("write", name, write)
+
+    async def get(self, name: str, position: int = 0, size_bytes: int | None = None) -> bytes:
+        def read() -> bytes | None:
+            try:
+                file = self._disk.open_readonly(self._path(name))
+            except FileNotFoundError:
+                return None
+            with closing(file):
+                rest = max(0, file.size_bytes() - position)
+                return file.read_at(position, rest if size_bytes is None else min(rest, size_bytes))
+
+        data = await self._run("read", name, read)
+        if data is None:
+            raise FileNotFoundError(self._path(name))
+        return data
+
+    async def list(self, folder: str) -> Sequence[StoredObject]:
+        return await self._run("list", folder, lambda: sorted(self._walk(folder)))
+
+    async def delete(self, name: str) -> None:
+        def remove() -> None:
+            with suppress(FileNotFoundError):
+                self._disk.remove(self._path(name))
+
+        await self._run("delete", name, remove)
+
+    def _walk(self, name: str) -> Iterator[StoredObject]:
+        path = self._path(name)
+        with suppress(FileNotFoundError):
+            try:
+                children = self._disk.list_directory(path)
+            except NotADirectoryError:
+                if not name.endswith(_PARTIAL):
+                    yield StoredObject(name, self._disk.file_stamps([path])[0])
+                return
+            for child in children:
+                yield from self._walk(posixpath.join(name, child))
+
+    def _path(self, name: str) -> str:
+        return posixpath.join(self._root, name) if name else self._root
+
+    async def _run(self, verb: str, name: str, function: Callable[[], T]) -> T:
+        def in_folder() -> T:
+            if not self._disk.exists(self._root):
+                raise Unavailable(f"the folder {self._root} does not exist: create or mount it")
+            return function()
+
+        try:
+            return await self._worker.run(in_folder)
+        except OSError as error:
+            raise Unavailable(
+                f"cannot {verb} {self._path(name)}: {error.strerror or error}"
+            ) from error
