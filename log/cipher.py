@@ -196,6 +196,22 @@ class SegmentCipher:
         opened = _with(header, body_crc, body_length, flags)
         return Batch(opened, _finished(head, body_crc), memoryview(plain)[_CRC.size :])
 
+    def seal(self, plain: Buffer, place: bytes) -> bytes:
+        """Encrypt bytes that are no batch: nonce, ciphertext and tag. The tag also authenticates
+        ``place``, which must not have the length of a header."""
+        nonce = self._random_bytes(NONCE_BYTES)
+        return nonce + self._aead.encrypt(nonce, plain, place)
+
+    def unseal(self, sealed: Buffer, place: bytes) -> bytes:
+        """Raises ValueError unless :meth:`seal` has returned ``sealed`` for ``place``."""
+        from cryptography.exceptions import InvalidTag
+
+        view = memoryview(sealed)
+        try:
+            return self._aead.decrypt(view[:NONCE_BYTES], view[NONCE_BYTES:], place)
+        except InvalidTag as error:
+            raise ValueError("the bytes fail authentication") from error
+
     def _encrypted(self, body_crc: bytes, body: Buffer, associated: bytes) -> Buffer:
         """The encrypted body: nonce, ciphertext and tag."""
         nonce = self._random_bytes(NONCE_BYTES)

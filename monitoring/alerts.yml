@@ -126,6 +126,14 @@ groups:
           summary: "Retention or compaction keeps failing on {{ $labels.instance }}."
           description: "See its log, and check the disk."
 
+      - alert: QuorumlogObjectStorageFails
+        expr: increase(quorumlog_object_storage_failures_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Object storage keeps failing on {{ $labels.instance }}."
+          description: "See object_storage_failed in its log. Records stay on the disks until uploads work."
+
       - alert: QuorumlogClocksDisagree
         expr: max by (job, instance) (abs(quorumlog_peer_clock_offset_seconds)) > 5
         for: 10m

@@ -155,7 +155,11 @@ class KeyedAppends:
             self._release(covered_index)
         if self._known_index == last_index:
             return
-        self._known_index = Index(max(self._known_index, covered_index, self._log.start_index - 1))
+        first = self._index.first_needed(max(self._known_index, covered_index) + 1)
+        if first is None:
+            self.reset()
+            raise IndexBehind
+        self._known_index = Index(first - 1)
         while self._known_index < last_index:
             if last_index - self._known_index > self._max_gap:
                 self.reset()
@@ -204,7 +208,7 @@ class KeyedAppends:
     def _find(self, key: bytes) -> Entry | None:
         """The newest record of ``key`` that is not deleted."""
         newest = self._newest.get(key)
-        if newest is not None and newest.offset >= self._log.start_offset:
+        if newest is not None and newest.offset >= self._index.start_offset:
             return newest
         if key not in self._found:
             self._found[key] = self._index.newest(key)
@@ -226,10 +230,10 @@ class KeyedAppends:
         for record in records:
             if record.record_id:
                 offset = self._record_ids.get(record.record_id)
-                if offset is None or offset < self._log.start_offset:
+                if offset is None or offset < self._index.start_offset:
                     offset = self._index.offset_of(record.record_id)
                 if offset is not None:
-                    first = max(offset - record.delta, self._log.start_offset)
+                    first = max(offset - record.delta, self._index.start_offset)
                     raise KnownRecordId(record.record_id, Offset(first))
 
     def _check(self, expected: ExpectedVersions) -> None:

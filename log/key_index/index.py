@@ -1,11 +1,11 @@
 """Finds the records of a key in one log."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import chain, zip_longest
 from struct import Struct
 from threading import Lock
-from typing import Final
+from typing import Final, Protocol
 
 from quorumlog.errors import DiskFull, IndexOutOfRange, StorageError
 from quorumlog.log.batch import SPARSE, Batch, Kind
@@ -35,6 +35,19 @@ _IDENTITY: Final = Struct("<QQQ")
 Parse = Callable[[Batch], tuple[Sequence[KeyedRecord], Sequence[int]]]
 
 
+class OlderRecords(Protocol):
+    """Records that the log no longer has, although they are not deleted."""
+
+    @property
+    def start_offset(self) -> Offset:
+        """The first offset that is not deleted, here or in the log."""
+        ...
+
+    def may_have(self, index: int) -> bool:
+        """Whether batches from ``index`` on may be here. Call it after finding the log's start."""
+        ...
+
+
 class KeyIndex:
     """An index of the keys of a log. Any thread may call it.
 
@@ -45,8 +58,13 @@ class KeyIndex:
     Records before the start of the log are not found, although the store may still have them.
     """
 
-    def __init__(self, log: ReadableLog, store: KeyStore) -> None:
+    def __init__(
+        self, log: ReadableLog, store: KeyStore, older: OlderRecords | None = None
+    ) -> None:
+        """The owner passes the batches of ``older`` to :meth:`add_older`."""
         self._log = log
+        self._older = older
+        self._start: ReadableLog | OlderRecords = older or log
         self._store = store
         self._advancing = Lock()
         self._covered = NOTHING_COVERED
@@ -95,6 +113,26 @@ class KeyIndex:
         """All batches through this index are in the index."""
         return self._covered.last_index
 
+    @property
+    def start_offset(self) -> Offset:
+        return self._start.start_offset
+
+    def first_needed(self, index: int) -> Index | None:
+        """The first batch from ``index`` on that is not deleted. None: the log does not have it."""
+        start_index = self._log.start_index
+        if index < start_index and self._older is not None and self._older.may_have(index):
+            return None
+        return Index(max(index, start_index))
+
+    def add_older(self, batches: Iterable[Batch]) -> None:
+        """Add the batches after ``covered_index``, or after deleted ones. Blocks. Raises as
+        :meth:`advance`."""
+        with self._advancing:
+            try:
+                self._write(list(batches), versions_of)
+            except DamagedIndex as error:
+                self._discard(str(error))
+
     def advance(self, through_index: int, parse: Parse = versions_of) -> None:
         """Add the batches through ``through_index``, which can never be truncated. Blocks.
 
@@ -118,31 +156,30 @@ class KeyIndex:
         raise StorageError("the key index cannot be written")
 
     def _advance(self, through_index: int, parse: Parse) -> None:
-        first = Index(max(self._covered.last_index + 1, self._log.start_index))
-        if first > through_index:
+        first = self.first_needed(self._covered.last_index + 1)
+        if first is None or first > through_index:
             return
         for batches in self._log.stream(first):
-            if self._is_stopped:
+            due = [each for each in batches if each.header.index <= through_index]
+            if self._is_stopped or not due:
                 return
-            changes = Changes()
-            numbered: dict[bytes, int] = {}
-            last = None
-            for batch in batches:
-                if batch.header.index > through_index:
-                    break
-                self._add(batch, parse, changes, numbered)
-                last = batch
-            if last is None:
-                return
-            covered = Covered(Index(last.header.next_index - 1), _identity(last))
+            self._write(due, parse)
+        self._forget_deleted()
+
+    def _write(self, batches: Sequence[Batch], parse: Parse) -> None:
+        changes = Changes()
+        numbered: dict[bytes, int] = {}
+        for batch in batches:
+            self._add(batch, parse, changes, numbered)
+        if batches:
+            covered = Covered(batches[-1].header.last_index, _identity(batches[-1]))
             self._store.write(changes, covered)
             self._covered = covered
-        self._forget_deleted()
 
     def _forget_deleted(self) -> None:
         """Free the space of the records before the start of the log, when there are many. This
         reads the whole store."""
-        start_offset, end_offset = self._log.start_offset, self._log.end_offset
+        start_offset, end_offset = self.start_offset, self._log.end_offset
         deleted = start_offset - self._forgotten_to
         if deleted > max(_MANY_RECORDS, (end_offset - start_offset) // 4):
             # Reads do not depend on it, and the next batch tries again.
@@ -176,7 +213,7 @@ class KeyIndex:
     def _truncate(self, command: Truncation | None, changes: Changes) -> None:
         if command is None:
             return
-        key, offset = command.key, max(command.before_offset, self._log.start_offset)
+        key, offset = command.key, max(command.before_offset, self.start_offset)
         stored = self._store.entries(key, offset, 0, 1, reverse=False)
         added = (entry for each, entry in changes.entries if each == key and entry.offset >= offset)
         first = next(chain(stored, added), None)
@@ -187,7 +224,7 @@ class KeyIndex:
         """The version of the newest record of ``key`` so far, or -1."""
         known = newest.get(key)
         if known is None:
-            entry = self._store.newest(key, self._log.start_offset)
+            entry = self._store.newest(key, self.start_offset)
             known = -1 if entry is None else entry.version
         return known
 
@@ -214,7 +251,7 @@ class KeyIndex:
 
     def newest(self, key: bytes) -> Entry | None:
         """The newest record of ``key``. Raises DamagedIndex and StorageError, as all queries do."""
-        return self._store.newest(key, self._log.start_offset)
+        return self._store.newest(key, self.start_offset)
 
     def is_present(self, key: bytes) -> bool:
         """Whether the newest record of ``key`` has a value."""
@@ -227,7 +264,7 @@ class KeyIndex:
         """Up to ``limit`` records of ``key`` from ``version`` on. With ``reverse``, back from
         ``version``, newest first. Without those before ``min_offset``. The oldest one may be a
         tombstone: it deletes those before."""
-        start_offset = max(min_offset, self._log.start_offset)
+        start_offset = max(min_offset, self.start_offset)
         return self._store.entries(key, start_offset, version, limit, reverse=reverse)
 
     def truncation(self, key: bytes, before_version: int) -> Truncation | None:
@@ -242,7 +279,7 @@ class KeyIndex:
     def version_at(self, key: bytes, offset: int) -> int:
         """The version of the first record of ``key`` that is not before ``offset``. If there is
         none, the version of the next record."""
-        start_offset = max(offset, self._log.start_offset)
+        start_offset = max(offset, self.start_offset)
         found = self._store.entries(key, start_offset, 0, 1, reverse=False)
         if found:
             return found[0].version
@@ -257,7 +294,7 @@ class KeyIndex:
     def offset_of(self, record_id: bytes) -> Offset | None:
         """The offset of the record with this id."""
         offset = self._store.offset_of(record_id)
-        return None if offset is None or offset < self._log.start_offset else offset
+        return None if offset is None or offset < self.start_offset else offset
 
     def discard(self, error: DamagedIndex) -> None:
         """Clear the store after a query has raised ``error``. Then call :meth:`advance`."""

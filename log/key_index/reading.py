@@ -1,7 +1,8 @@
 """Reads records together with their versions."""
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
@@ -120,17 +121,19 @@ def read_entries(log: "ReadableLog", entries: Sequence["Entry"]) -> Iterator[Ver
         OffsetOutOfRange: the next record was deleted in the meantime.
         Corrupt, StorageError, LogFenced, Closed
     """
-    for entry, record, timestamp_ms, _ in _stored(log, entries):
+    for entry, record, timestamp_ms, _ in _stored(partial(batch_at, log), entries):
         if record is not None:
             yield versioned_record(record, entry.offset, timestamp_ms, entry.version)
 
 
-def read_page(log: "ReadableLog", entries: Sequence["Entry"]) -> tuple[list[VersionedRecord], int]:
+def read_page(
+    find: Callable[[int], Batch], entries: Sequence["Entry"]
+) -> tuple[list[VersionedRecord], int]:
     """As :func:`read_entries`, for one response: the records of the first entries, and the number
-    of those entries."""
+    of those entries. ``find`` returns the batch with an offset."""
     records: list[VersionedRecord] = []
     size_bytes = count = 0
-    for entry, record, timestamp_ms, parsed_bytes in _stored(log, entries):
+    for entry, record, timestamp_ms, parsed_bytes in _stored(find, entries):
         count += 1
         if record is not None:
             records.append(versioned_record(record, entry.offset, timestamp_ms, entry.version))
@@ -141,14 +144,14 @@ def read_page(log: "ReadableLog", entries: Sequence["Entry"]) -> tuple[list[Vers
 
 
 def _stored(
-    log: "ReadableLog", entries: Sequence["Entry"]
+    find: Callable[[int], Batch], entries: Sequence["Entry"]
 ) -> Iterator[tuple["Entry", RecordMessage | None, int, int]]:
     """Each entry, its record, its timestamp, and the size of all batches that were read so far."""
     header: BatchHeader | None = None
     body, parsed_bytes = _NO_RECORDS, 0
     for entry in entries:
         if header is None or not header.base_offset <= entry.offset < header.next_offset:
-            batch = batch_at(log, entry.offset)
+            batch = find(entry.offset)
             plain = decompress(batch.body, batch.header.codec)
             header, body = batch.header, parse_body(plain)
             parsed_bytes += len(plain)

@@ -42,6 +42,7 @@ from quorumlog.replication.quiescence import heartbeat as heartbeats
 from quorumlog.replication.quiescence.heartbeat import Heartbeat, QuiescedGroup, UnquiescedGroup
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
 from quorumlog.types import GroupId, Index, Offset, Term
+from fuzz.tiering_targets import CATALOG
 from sim.disk import SimDisk
 
 _MARKER_PATH: Final = f"group/{MARKER_NAME}"
@@ -112,6 +113,7 @@ def _partition_states() -> list[bytes]:
         PartitionState(LogStart(Offset(9), Index(4)), 7, b"producers").encode(),
         PartitionState(LogStart(Offset(9), Index(4)), 7, b"producers", _CLIENT_STATE).encode(),
         PartitionState(WHOLE_LOG, 0, b"producers", _CLIENT_STATE, _COMPACTION, _STAGED).encode(),
+        PartitionState(WHOLE_LOG, 0, b"producers", catalog=CATALOG).encode(),
         b"QLT\x01",
     ]
 
@@ -127,7 +129,8 @@ def _start_commands() -> list[bytes]:
     command = StartCommand(Offset(9), Index(4), 7)
     with_client_state = replace(command, client_state=_CLIENT_STATE)
     with_compaction = replace(with_client_state, compaction=_COMPACTION)
-    return [each.encode() for each in (command, with_client_state, with_compaction)]
+    with_catalog = replace(with_client_state, catalog=CATALOG)
+    return [each.encode() for each in (command, with_client_state, with_compaction, with_catalog)]
 
 
 def _client_state_commands() -> list[bytes]:

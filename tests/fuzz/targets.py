@@ -21,6 +21,7 @@ from fuzz.storage_targets import STORAGE_TARGETS
 from fuzz.stream_targets import STREAM_TARGETS
 from fuzz.table_targets import TABLE_TARGETS
 from fuzz.text_targets import TEXT_TARGETS
+from fuzz.tiering_targets import TIERING_TARGETS
 from fuzz.tls_targets import TLS_TARGETS
 
 TARGETS: Final = (
@@ -39,6 +40,7 @@ TARGETS: Final = (
     *QUEUE_TARGETS,
     *STREAM_TARGETS,
     *HTTP_TARGETS,
+    *TIERING_TARGETS,
     *TLS_TARGETS,
     *FILE_TARGETS,
     *KAFKA_BATCH_TARGETS,

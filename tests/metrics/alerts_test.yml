@@ -322,6 +322,25 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_object_storage_failures_total{job="quorumlog",instance="a"}', values: 0+1x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogObjectStorageFails
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, severity: warning}
+            exp_annotations:
+              summary: "Object storage keeps failing on a."
+              description: "See object_storage_failed in its log. Records stay on the disks until uploads work."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_object_storage_failures_total{job="quorumlog",instance="a"}', values: 0 1x59}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogObjectStorageFails
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_peer_clock_offset_seconds{job="quorumlog",instance="a",peer="b"}', values: -9x60}
     alert_rule_test:
       - eval_time: 30m

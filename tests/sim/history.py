@@ -9,6 +9,7 @@ from quorumlog.broker._pb.metadata_pb2 import Command
 from quorumlog.broker.partition.client_state_commands import is_client_state_command
 from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
 from quorumlog.broker.partition.start_command import StartCommand
+from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.log.batch import SPARSE, Batch, Kind
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.records import decode_records
@@ -44,12 +45,16 @@ class GroupHistory:
     end_offset: int = 0
     starts: list[LogStart] = field(default_factory=lambda: [WHOLE_LOG])
     """The start of the log after each number of applied batches."""
+    first_offset: int = 0
+    """The records before it are deleted. Later ones may be only in the bucket."""
     compaction: CompactionState = NOT_COMPACTED
     """After the last committed batch."""
     on_append: Callable[[Batch], None] = lambda batch: None
     """Called whenever a node has appended a batch."""
     on_commit: Callable[[Batch], None] = lambda batch: None
     """Called once for each committed batch."""
+    on_catalog: Callable[[Catalog, int], None] = lambda catalog, start: None
+    """Called for each committed command with a catalog, and the start of the log in it."""
     _seen: dict[tuple[int, int], tuple[Batch, int]] = field(default_factory=dict)
     """Each appended batch and the term of the one before it, by its index and term."""
     _restored_gaps: dict[int, bytes] = field(default_factory=dict)
@@ -181,6 +186,9 @@ class GroupHistory:
         self.compaction = self.compaction.merged(command.compaction)
         if command.start_offset > header.base_offset or command.free_index >= header.index:
             raise Violation(f"group {self.group}: {node} commits {command} as {header}")
+        self.first_offset = max(self.first_offset, command.first_offset)
+        if command.catalog is not None:
+            self.on_catalog(command.catalog, command.start_offset)
         return LogStart(
             max(before.offset, command.start_offset), max(before.free_index, command.free_index)
         )

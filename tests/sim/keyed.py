@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from types import SimpleNamespace
 from typing import Any, Final
 
 from quorumlog.client.client import AsyncClient
@@ -127,7 +128,7 @@ class KeyedWriters:
                 )
 
     def _was_deleted(self, record: VersionedRecord) -> bool:
-        return self._history().starts[-1].offset > record.offset
+        return self._history().first_offset > record.offset
 
     def has_indexes(self, nodes: Mapping[NodeId, SimNode]) -> bool:
         """Whether every replica of the topic has its key index."""
@@ -137,6 +138,8 @@ class KeyedWriters:
             if replica is not None and node.controller is not None:
                 index = node.controller.key_indexes.get(group)
                 if index is None or index.replica is not replica:
+                    return False
+                if self._swarm.tiers and index.covered_index < replica.applied_index:
                     return False
         return True
 
@@ -157,7 +160,12 @@ class KeyedWriters:
             replica = node.host.replicas.get(group) if node.host and not node.removed else None
             if replica is None or node.controller is None:
                 continue
-            rebuilt = KeyIndex(replica.log, MemoryKeyStore())
+            if self._swarm.tiers:
+                older = SimpleNamespace(start_offset=self._history().first_offset)
+                rebuilt = KeyIndex(replica.log, MemoryKeyStore(), older)
+                rebuilt.add_older(self._history().committed)
+            else:
+                rebuilt = KeyIndex(replica.log, MemoryKeyStore())
             rebuilt.advance(replica.applied_index)
             index = node.controller.key_indexes[group]
             index._index.advance(replica.applied_index)
@@ -185,14 +193,14 @@ class KeyedWriters:
                 found.setdefault(record.headers[RECORD_ID], []).append(record)
         if both := sorted(self._refused.intersection(found)):
             raise Violation(f"{both} were refused, but are committed")
-        start = self._history().starts[-1].offset
+        start = self._history().first_offset
         for record_id, appended in self._acknowledged.items():
             places = [each.offset for each in found.get(record_id, [])]
             if appended.offset not in places or (len(places) > 1 and places[0] >= start):
                 raise Violation(f"{record_id!r} was acknowledged at {appended}, but is at {places}")
 
     def _check_versions(self, records: Sequence[VersionedRecord]) -> None:
-        start = self._history().starts[-1].offset
+        start = self._history().first_offset
         newest: dict[bytes | None, VersionedRecord] = {}
         for record in records:
             before = newest.get(record.key)

@@ -126,7 +126,7 @@ class AgeWatch:
             records += [at_s] * header.record_count
         is_command = header.kind is Kind.COMMAND and group != METADATA_GROUP
         if is_command and not is_client_state_command(batch.body):
-            self._check(group, StartCommand.decode(batch.body).start_offset)
+            self._check(group, StartCommand.decode(batch.body).first_offset)
 
     def _check(self, group: int, start_offset: int) -> None:
         if not start_offset:

@@ -46,6 +46,7 @@ from sim.mutants_of_machines import MACHINE_MUTANTS
 from sim.mutants_of_members import MEMBER_MUTANTS
 from sim.mutants_of_restores import RESTORE_MUTANTS
 from sim.mutants_of_states import STATE_MUTANTS
+from sim.mutants_of_tiering import TIERING_MUTANTS
 from sim.swarm import Swarm, with_slow_disks
 
 # -- durability ----------------------------------------------------------------------------------
@@ -479,4 +480,5 @@ MUTANTS: Final = (
     *MEMBER_MUTANTS,
     *MACHINE_MUTANTS,
     *RESTORE_MUTANTS,
+    *TIERING_MUTANTS,
 )

@@ -28,6 +28,7 @@ from quorumlog.broker.reports.led_groups import LedGroup
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import NodeReport
 from quorumlog.broker.reports.usage import Usage
+from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import NotLeader, QuorumlogError, StorageError
 from quorumlog.log.config import LogConfig
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
@@ -89,6 +90,7 @@ class World:
     voters: Members
     """The initial voters of the metadata."""
     cluster_id: str = CLUSTER_ID
+    tiering: TieringConfig | None = None
 
 
 class _PeerPort:
@@ -387,6 +389,7 @@ class SimNode:
             key_stores=self._key_stores,
             index_worker=self._worker,
             compaction_worker=self._worker,
+            tiering=world.tiering,
         )
         self._earlier_metadata = self.newest_metadata
         self.host, self._controller = host, controller

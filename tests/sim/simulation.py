@@ -47,6 +47,7 @@ from sim.slow_disks import SlowDisks
 from sim.streams.cluster import StreamNetwork, with_real_transport
 from sim.survey import Survey
 from sim.swarm import NEVER_S, REPLACED_AFTER_S, Swarm, rng_for
+from sim.tiering import Tiering, has_tiering, with_tiering
 from sim.topic_recreation import TopicRecreation
 from sim.trace import Trace
 from sim.workload import TOPIC, Workload
@@ -116,6 +117,8 @@ def swarm_of(seed: int) -> Swarm:
         return with_kafka(swarm)
     if has_operations(seed):
         return with_operations(swarm)
+    if has_tiering(seed):
+        return with_tiering(swarm)
     if seed not in GROUP_SEEDS:
         swarm = with_coordination(swarm)
     if not swarm.coordination:
@@ -143,6 +146,7 @@ class Simulation:
         if first is not None:
             names, cluster_id = [first.node_id], first.cluster_id
         members = [member(name, address_of(name), cluster_id) for name in names]
+        self.tiering = Tiering(swarm, self.loop)
         self._world = World(
             loop=self.loop,
             trace=self.trace,
@@ -158,6 +162,7 @@ class Simulation:
             ),
             voters=Members(tuple(names)),
             cluster_id=cluster_id,
+            tiering=self.tiering.config,
         )
         self._groups: dict[tuple[str, int], int] = {}
         self.machines = Machines(self._world, swarm.seed)
@@ -343,9 +348,12 @@ class Simulation:
         while not all(self._knows_all(node) for node in self.nodes.values()):
             await asyncio.sleep(0.05)
         for topic, config in self._topics():
-            await self.workload.create_topic(topic, **config)
+            tiering = self.tiering.settings if topic in (TOPIC, KEYED_TOPIC) else {}
+            await self.workload.create_topic(topic, **config, **tiering)
             while not all(node.metadata.has_topic(topic) for node in self.nodes.values()):
                 await asyncio.sleep(0.05)
+            for each in self.machines.metadata.topic(topic).partitions if tiering else ():
+                self.tiering.watch(self.checker.history(each.group))
         if self.swarm.replaces:
             await self.workload.set_cluster(REPLACED_AFTER_S)
         self.coordination.open_ledgers()
@@ -379,7 +387,9 @@ class Simulation:
             self.slow_disks.start(self.swarm.fault_duration_s)
 
     async def _inject_faults(self) -> None:
+        self.tiering.bucket.is_faulty = True
         await self.nemesis.run()
+        self.tiering.bucket.is_faulty = False
         self.loop.end_s = self.loop.time() + LIVENESS_S
         self.slow_disks.heal()
         self.nemesis.heal()
@@ -404,6 +414,7 @@ class Simulation:
         while not (
             self.checker.converged()
             and self.checker.moved()
+            and self.tiering.is_settled()
             and self.nemesis.is_all_repaired
             and self.keyed.has_indexes(self.nodes)
             and self.compacted.is_compacted(self.nodes)

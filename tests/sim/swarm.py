@@ -135,6 +135,8 @@ class Swarm:
     """The kinds of the clients of Kafka's protocol (:mod:`sim.kafka.workload`)."""
     balances: bool = False
     """The cluster balances itself, and a topic is brought back (:mod:`sim.operations`)."""
+    tiers: bool = False
+    """Old records move to a bucket (:mod:`sim.tiering`)."""
     disk_bytes: int = 0
     """The size of each disk (:mod:`sim.machine_faults`). 0: no limit."""
     wrong_clocks: bool = False
@@ -215,6 +217,11 @@ class Swarm:
     def may_destroy(self) -> bool:
         """Whether a node may be destroyed. Its replicas are lost, so no other data may be lost."""
         return self.churns and "corruption" not in self.faults
+
+    @property
+    def forgets_producers(self) -> bool:
+        """Whether the last batches of a producer may leave the log."""
+        return self.deletes or self.tiers
 
     @property
     def deletes(self) -> bool:

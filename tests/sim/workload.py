@@ -164,7 +164,7 @@ class Workload:
             try:
                 await producer.close()
             except (OutcomeUnknown, ProducerForgotten):
-                if not swarm.deletes:
+                if not swarm.forgets_producers:
                     raise
         self._producing -= 1
 
@@ -172,7 +172,7 @@ class Workload:
         try:
             metadata = await sent
         except (OutcomeUnknown, ProducerForgotten) as error:
-            if not self._swarm.deletes:
+            if not self._swarm.forgets_producers:
                 raise
             self._trace.add(f"unknown outcome of {value[:24]!r}: {error}")
             self.given_up += 1
@@ -202,6 +202,9 @@ class Workload:
                     if not self._swarm.deletes:
                         raise
                     self._trace.add(f"{name}: {error}")
+                    histories = map(self._checker.history, map(self._group_of, positions))
+                    if error.start > max(each.first_offset for each in histories):
+                        raise Violation(f"records count as deleted: {error}") from error
                     await self._skip_deleted(name, client)
                 finally:
                     await consumer.close()
@@ -213,7 +216,7 @@ class Workload:
                 start = await client.offset(TOPIC, partition, "earliest")
             except QuorumlogError:
                 continue
-            committed = self._checker.history(self._group_of(partition)).starts[-1].offset
+            committed = self._checker.history(self._group_of(partition)).first_offset
             if start > committed:
                 raise Violation(f"{partition} begins at {start}, but {committed} is committed")
             position = self._positions.get((name, partition), 0)
@@ -264,9 +267,9 @@ class Workload:
                     self._trace.add(f"not trimmed: {error}")
                 else:
                     self._trace.add(f"trimmed {partition} to {start}")
-                    if not offset <= start <= history.starts[-1].offset:
+                    if not offset <= start <= history.first_offset:
                         raise Violation(
-                            f"trimmed to {start} instead of {offset}: {history.starts[-1]}"
+                            f"trimmed to {start} instead of {offset}: {history.first_offset}"
                         )
 
     def _is_done(self, name: str) -> bool:

@@ -49,6 +49,7 @@ class Brokers:
     cluster_id, name_prefix = CLUSTER_ID, "node-"
     replication = ReplicationConfig(reserve_bytes=0)
     balance = BalanceConfig(settle_s=3600.0)
+    log, retention = LogConfig(), None
 
     def __init__(self, names="abc", level=NEWEST):
         self.names, self._level = names, level
@@ -59,6 +60,9 @@ class Brokers:
         self.holds_acks, self.held_acks = False, defaultdict(deque)
         self._held = {}
         self._stack = AsyncExitStack()
+
+    def tiering(self, node):
+        return None
 
     async def start(self):
         self._failures = []
@@ -240,13 +244,15 @@ class _Node:
             host=self.host,
             membership=self,
             calls=self,
-            log_config=lambda topic: LogConfig(fsync=topic.fsync),
+            log_config=lambda topic: replace(cluster.log, fsync=topic.fsync),
             clock=self,
             balance=cluster.balance,
             on_failure=on_failure,
             key_stores=SimKeyStores(rng),
             index_worker=self,
             compaction_worker=self,
+            retention=cluster.retention,
+            tiering=cluster.tiering(name),
         )
         self.broker = Broker(
             node_id=name, host=self.host, controller=self.controller, membership=self

@@ -16,7 +16,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from upgrade import stored_formats
 from upgrade.release import RELEASE_0_2, source_of
 
-NEEDS_LEVEL_0_3 = {"seal checkpoint", "field Record.event_time_ms"}
+NEEDS_LEVEL_0_3 = {"seal checkpoint", "command QLS 4", "field Record.event_time_ms"}
 
 IGNORED_BY_RELEASE_0_2 = {
     "field Header.stamp",

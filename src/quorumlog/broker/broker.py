@@ -18,6 +18,7 @@ from quorumlog.broker.partition.leader import ClientStateHandler, LedPartition
 from quorumlog.broker.partition.producers import Duplicate, InFlight, unwrapped
 from quorumlog.broker.partition.scans import Scans
 from quorumlog.broker.partition.selections import SelectingReader, Selections
+from quorumlog.broker.partition.uploaded import UploadedRecords, start_of
 from quorumlog.broker.reconcilers.balance import Plan
 from quorumlog.broker.reconcilers.retention import log_deletion
 from quorumlog.broker.reports.led_groups import LedGroups
@@ -27,6 +28,7 @@ from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.gossip_view import RUNNING, without_removed
 from quorumlog.broker.status.safety import names_of
 from quorumlog.broker.tables import NodeTables
+from quorumlog.broker.tiering.storage import NOT_CONFIGURED
 from quorumlog.broker.values import (
     At,
     CheckpointAck,
@@ -401,6 +403,7 @@ class Broker:
         Raises:
             UnknownTopic, PartitionOutOfRange, NotLeader, OffsetOutOfRange.
             Corrupt: the records are damaged, and no other node has a copy.
+            Unavailable, StorageError: the records are in the bucket, and cannot be read.
         """
         info = self.metadata.partition(topic, partition, topic_id)
         replica = self._leading(info) if not allow_follower else self._hosted(info)
@@ -409,19 +412,25 @@ class Broker:
             await watermark.wait_above(offset, max_wait_s)
             if not allow_follower:
                 self._leading(info)
-        start, end = replica.log.start_offset, watermark.value
+        start, end = start_of(replica), watermark.value
+        if offset < start and not self._uploaded(replica).is_known:
+            raise NotLeader("this node's replica of the partition is catching up")
         if not start <= offset <= end:
             raise OffsetOutOfRange(offset, start, end)
         if offset == end or not max_bytes:
             return Fetch(b"", offset, start, end)
         try:
-            if wanted is None:
+            if offset < replica.log.start_offset:
+                data, stop = await self._uploaded(replica).fetch(offset, max_bytes, wanted)
+                if wanted is not None:
+                    data, stop = await self._scans.filter(data, offset, stop, wanted)
+                fetch = Fetch(data, stop, start, end, wanted is not None)
+            elif wanted is None:
                 # A commit wakes all consumers at the end of the log in the same turn.
                 key = (replica, offset, max_bytes, start, end)
                 fetch = self._fetches.get(key) or self._fetches.put(key, self._read(*key))
             else:
-                found = await self._scans.step(replica.log, offset, end, wanted, max_bytes)
-                fetch = Fetch(*found, start, end, True)
+                fetch = await self._scan(replica, offset, max_bytes, start, end, wanted)
         except Corrupt as error:
             if not self._host.report_damage(replica.group, error):
                 raise
@@ -431,6 +440,34 @@ class Broker:
         if (machine := self._controller.partitions.get(info.group)) is not None:
             machine.traffic.count_fetch(fetch.next_offset - offset, len(fetch.data))
         return fetch
+
+    async def _scan(
+        self,
+        replica: Replica,
+        offset: int,
+        max_bytes: int,
+        start: int,
+        end: int,
+        wanted: ReadFilter,
+    ) -> Fetch:
+        try:
+            found = await self._scans.step(replica.log, offset, end, wanted, max_bytes)
+        except OffsetOutOfRange:
+            if offset < start_of(replica):
+                raise
+            found = b"", offset
+        # A step also skips the records that have moved to the bucket while it ran.
+        if start_of(replica) <= offset < replica.log.start_offset:
+            found = b"", offset
+        return Fetch(*found, start, end, True)
+
+    def _uploaded(self, replica: Replica) -> UploadedRecords:
+        return UploadedRecords(replica, self._controller.bucket_reader)
+
+    def check_has_bucket(self) -> None:
+        """Raise InvalidArgument unless this node has object storage."""
+        if not self._controller.has_bucket:
+            raise InvalidArgument(f"local retention needs a bucket, but {NOT_CONFIGURED}")
 
     def _read(self, replica: Replica, offset: int, max_bytes: int, start: int, end: int) -> Fetch:
         fetched = replica.log.fetch(offset, max_bytes, end)
@@ -468,7 +505,9 @@ class Broker:
                 raise OffsetOutOfRange(start.offset, first, end)
             offset = start.offset
         else:
-            offset = led.replica.log.offset_for_time(start.timestamp_ms, end)
+            offset = min(
+                await self._uploaded(led.replica).offset_for_time(start.timestamp_ms, end), end
+            )
         return OffsetInfo(offset, first, end)
 
     async def end_of_term(self, topic: str, partition: int, term: int) -> tuple[int, int] | None:
@@ -476,7 +515,8 @@ class Broker:
         later terms begin. None: there was no such term. Raises as :meth:`find_offset`."""
         led = self._led(topic, partition)
         await led.read_barrier()
-        log, offsets = led.replica.log, range(*led.readable)
+        log = led.replica.log
+        offsets = range(log.start_offset, led.readable[1])
         if not 0 <= term <= led.replica.core.term:
             return None
 
@@ -521,7 +561,7 @@ class Broker:
                 ) from None
             log_deletion(f"{topic}/{partition}", led.group, start, offset, "trim")
             self._controller.retention_loop.trigger()
-        return led.replica.log.start_offset
+        return led.readable[0]
 
     # -- client state --------------------------------------------------------------------------
 
@@ -662,7 +702,7 @@ class Broker:
         return PartitionStatus(
             replica.core.leader_id,
             replica.core.term,
-            replica.log.start_offset,
+            start_of(replica),
             replica.high_watermark.value,
             exact=replica.serving,
         )

@@ -21,6 +21,7 @@ from quorumlog.broker.metadata.proposer import MetadataProposer
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.peer_calls import PeerCalls, Unreachable
 from quorumlog.broker.reconcilers.balance import BalanceReconciler
+from quorumlog.broker.reconcilers.bucket_upkeep import BucketUpkeep
 from quorumlog.broker.reconcilers.claim_check import ClaimCheck, is_address
 from quorumlog.broker.reconcilers.compaction import CompactionReconciler
 from quorumlog.broker.reconcilers.drain import DrainReconciler
@@ -39,11 +40,14 @@ from quorumlog.broker.reconcilers.reassignment import ReassignmentReconciler
 from quorumlog.broker.reconcilers.registration import RegistrationReconciler
 from quorumlog.broker.reconcilers.replacement import ReplacementReconciler
 from quorumlog.broker.reconcilers.retention import RetentionConfig, RetentionReconciler
+from quorumlog.broker.reconcilers.uploads import UploadReconciler
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.broker.status.survey import GroupSurvey
 from quorumlog.broker.status.usage import UsageSurvey
 from quorumlog.broker.status.warnings import ClusterWatch
+from quorumlog.broker.tiering.reader import BucketReader
+from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
 from quorumlog.errors import InvariantViolation, ProtocolError, QuorumlogError, Unavailable
 from quorumlog.log.log import LogConfig
 from quorumlog.ports import Clock, Membership, MemberState, Worker
@@ -62,6 +66,8 @@ _log = get_logger(__name__)
 METADATA_SEGMENT_BYTES: Final = 8 * 1024 * 1024
 """The segment size of the metadata's log, unless the nodes' setting is smaller. A node keeps about
 three segments."""
+
+_DEFAULTS: Final = TopicConfig()
 
 _INTERVAL_S: Final = 1.0
 """Between two calls of the reconcilers that depend on more than the metadata."""
@@ -91,6 +97,7 @@ class Controller:
         key_stores: KeyStores,
         index_worker: Worker,
         compaction_worker: Worker,
+        tiering: TieringConfig | None = None,
     ) -> None:
         """Nothing runs before :meth:`start`.
 
@@ -103,6 +110,7 @@ class Controller:
             key_stores: the stores of the key indexes.
             index_worker: builds the key indexes, and does nothing else.
             compaction_worker: compacts partitions, and does nothing else.
+            tiering: the bucket for old records; None: there is none.
             can_accept: whether this process has a file descriptor for another connection.
             require_level: makes the releases before a feature level refuse this node's directory.
             on_failure: called with the exception if a bug ended a task of this controller. The
@@ -122,6 +130,8 @@ class Controller:
         self._waiting: list[asyncio.Future[None]] = []
         self._on_failure = on_failure
         retention, balance = retention or RetentionConfig(), balance or BalanceConfig()
+        self._retention_config = retention
+        self.bucket_reader = BucketReader(ObjectStorage(tiering or TieringConfig()))
         self._create_loops(retention, balance)
         self._create_views(can_accept)
         self._create_proposer(require_level)
@@ -141,6 +151,9 @@ class Controller:
         self._drain_loop = ReconcileLoop(delay_s=_DELAY_S)
         self._balance_loop = ReconcileLoop(interval_s=balance.rest_s)
         self.retention_loop = ReconcileLoop(interval_s=retention.interval_s)
+        self._upload_loop = ReconcileLoop(
+            interval_s=retention.interval_s if self.has_bucket else None, delay_s=_DELAY_S
+        )
         self._compaction_loop = ReconcileLoop(interval_s=retention.interval_s)
         self._local_compaction_loop = ReconcileLoop(interval_s=retention.interval_s)
 
@@ -211,6 +224,7 @@ class Controller:
             stores=key_stores,
             has_descriptors=local_replicas.has_descriptors,
             worker=index_worker,
+            reader=self.bucket_reader,
             is_caught_up=lambda: self.caught_up,
         )
         self.key_indexes = self._key_indexes.indexes
@@ -223,6 +237,17 @@ class Controller:
             clock=self._host.clock,
             config=retention,
             confirm=self._freshness.confirm,
+            oldest_objects=lambda group: self._uploads.oldest_objects(group),
+        )
+        self._uploads: UploadReconciler = UploadReconciler(
+            host=self._host,
+            metadata=self.metadata,
+            partitions=self._retention.partitions,
+            ages=self._retention.ages,
+            indexes=self.key_indexes,
+            reader=self.bucket_reader,
+            config=retention,
+            on_moved=self.retention_loop.trigger,
         )
         self.cleaned = self._retention.partitions.cleaned
         self._host.space.on_low(self.retention_loop.trigger)
@@ -379,6 +404,9 @@ class Controller:
             _IdleFiles(self._host),
             _UnknownMetadata(self._host),
         ]
+        if self.has_bucket:
+            storage, interval_s = self.bucket_reader.storage, self._retention_config.interval_s
+            periodic.append(BucketUpkeep(self._host, self.metadata, storage, interval_s))
         self.retention_loop.trigger()
         self._tasks = [
             asyncio.create_task(work)
@@ -398,6 +426,7 @@ class Controller:
                 self._local_replicas.complete_group_list(
                     lambda: self.wait_applied(lambda: self.caught_up)
                 ),
+                self._upload_loop.run(self._uploads),
             )
         ]
         if self._on_failure is not None:
@@ -420,7 +449,13 @@ class Controller:
         if self._tasks:
             await asyncio.wait(self._tasks)
         await self._reassignment.close()
+        await self._uploads.close()
         await self._key_indexes.close()
+        await self.bucket_reader.close()
+
+    @property
+    def has_bucket(self) -> bool:
+        return self.bucket_reader.storage.config.bucket is not None
 
     def unreachable_nodes(self) -> dict[NodeId, Unreachable]:
         """The running nodes that cannot be reached at the address that they advertise: by most of
@@ -557,6 +592,8 @@ class Controller:
             self._index_loop.trigger()
             self._reassignment_loop.trigger()
             self._drain_loop.trigger()
+            if (topic := getattr(change, "topic", None)) and topic.config._is_tiered:
+                self._upload_loop.trigger()
 
     def _metadata_confirmed(self) -> None:
         self._replica_loop.trigger()
@@ -576,18 +613,20 @@ class Controller:
             # They check all groups, and groups with little traffic unquiesce with every record.
             self._reassignment_loop.trigger()
             self._drain_loop.trigger()
+            if self._config_of(replica.group)._is_tiered:
+                self._upload_loop.trigger()
         index = self.key_indexes.get(replica.group)
         if index is not None and index.replica is not replica:
             # The replica was opened again.
             self._index_loop.trigger()
-        elif index is None and self._has_key_index(replica.group):
+        elif index is None and self._config_of(replica.group).key_index:
             self._index_loop.trigger()
         if replica.group == METADATA_GROUP:
             asyncio.get_running_loop().call_soon(self._metadata_advanced)
 
-    def _has_key_index(self, group: GroupId) -> bool:
+    def _config_of(self, group: GroupId) -> TopicConfig:
         metadata = self.metadata
-        return metadata.group(group) is not None and metadata.topic_of(group).config.key_index
+        return _DEFAULTS if metadata.group(group) is None else metadata.topic_of(group).config
 
     def _metadata_advanced(self) -> None:
         self._registration_loop.trigger()

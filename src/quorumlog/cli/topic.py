@@ -48,6 +48,21 @@ _SETTING_OPTIONS = (
         help="Keep the newest N records of each partition. -1: no limit.",
     ),
     click.option(
+        "--local-retention-ms",
+        type=_LIMIT,
+        metavar="MS",
+        help="Move records that are older than MS milliseconds to object storage. -1: no limit.",
+    ),
+    click.option(
+        "--local-retention-bytes",
+        type=_LIMIT,
+        metavar="BYTES",
+        help=(
+            "Keep the newest BYTES of each partition on disk, and move the rest to object storage. "
+            "-1: no limit."
+        ),
+    ),
+    click.option(
         "--segment-bytes",
         type=_LIMIT,
         metavar="BYTES",

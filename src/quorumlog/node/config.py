@@ -11,6 +11,7 @@ from quorumlog.broker.metadata.levels import LEVELS
 from quorumlog.errors import ConfigError
 from quorumlog.log.pacer import MIN_BYTES_S
 from quorumlog.net.addresses import check_can_be_dialled, is_wildcard, parse_address
+from quorumlog.net.buckets.locations import resolved_location
 from quorumlog.net.tls.settings import Tls, check_mode, tls_of
 from quorumlog.protocol.releases import level_text
 from quorumlog.runtime.system import absolute_path
@@ -84,8 +85,8 @@ class NodeConfig:
     name: str = ""
     """Name that is shown for this node, up to 64 characters. Empty: made from the node's id."""
     rack: str = ""
-    """Rack or zone of this node, up to 64 bytes. The voters of the metadata are spread over racks.
-    It does not affect where partitions are placed."""
+    """Rack or zone of this node, up to 64 bytes. The voters of the metadata and the replicas of
+    each partition are spread over racks."""
     bootstrap_expect: int | None = None
     """Form a cluster when this number of nodes have found each other, 0 to 9. 0: only join an
     existing cluster. Not set: 1 without ``join``, otherwise 0. Use an odd number. With ``join``, 1
@@ -187,6 +188,13 @@ class NodeConfig:
     kafka_auto_partitions: int = field(default=1, kw_only=True)
     """Number of partitions of a topic that is created because a client of Kafka asks for it. 0:
     such topics are not created."""
+    object_storage: str = field(default="", kw_only=True)
+    """Bucket for the old records of topics with local retention, the same on every node: see
+    docs/operations/object-storage.md. ``s3://BUCKET/FOLDER``, ``gs://…``, ``az://…``, or a folder
+    that all nodes share. Empty: none."""
+    object_cache_bytes: int = field(default=128 * 1024 * 1024, kw_only=True)
+    """Memory for records that were read from ``object_storage``. A replay uses up to 32 MiB of it
+    to read ahead. 8 MiB to 64 GiB."""
 
     def __post_init__(self) -> None:
         convert_fields(self)
@@ -257,6 +265,10 @@ class NodeConfig:
         for name in _PATHS:
             if getattr(self, name):
                 object.__setattr__(self, name, absolute_path(name, getattr(self, name)))
+        _within("object_cache_bytes", self.object_cache_bytes, 8 << 20, 64 << 30)
+        if self.object_storage:
+            location = resolved_location("object_storage", self.object_storage)
+            object.__setattr__(self, "object_storage", location)
         check_mode(self.tls_mode, self.tls)
         _check_auth_mode(self)
         _check_initial_level(self.initial_feature_level)

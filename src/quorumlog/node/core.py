@@ -14,11 +14,13 @@ from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.broker.reconcilers.key_indexes import KeyStores
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
 from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.config import LogConfig
+from quorumlog.net.buckets.locations import open_bucket
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.storage import DataDirectory
-from quorumlog.ports import Clock, Disk, Membership, PeerTransport, Worker
+from quorumlog.ports import Bucket, Clock, Disk, Membership, PeerTransport, Worker
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_config import UNSET, TopicConfig
 from quorumlog.replication.config import ReplicationConfig
@@ -37,6 +39,7 @@ _log = get_logger(__name__)
 _DISK_THREADS: Final = 16
 """Maximum number of partitions that flush at the same time. With a fast disk, few threads are
 busy."""
+_FOLDER_THREADS: Final = 8
 _IDLE_AFTER_S: Final = 5.0
 _ALLOCATIONS_PER_COLLECTION: Final = 10_000
 
@@ -86,6 +89,7 @@ class NodeCore:
     ) -> None:
         self._config, self._machine, self._keys = config, machine, keys
         node_id, workers = data.identity.node_id, machine.workers
+        bucket = _open_bucket(stack, config, machine.disk)
         self.host = GroupHost(
             node_id=node_id,
             directory=data.groups,
@@ -119,6 +123,7 @@ class NodeCore:
             key_stores=machine.key_stores,
             index_worker=workers.key_index,
             compaction_worker=workers.compaction,
+            tiering=TieringConfig(bucket, keys, config.object_cache_bytes),
         )
         stack.push_async_callback(self.controller.close)
         self.broker = Broker(
@@ -147,6 +152,15 @@ class NodeCore:
             fsync_interval_s=self._config.fsync_interval_ms / 1000,
             keys=self._keys,
         )
+
+
+def _open_bucket(stack: AsyncExitStack, config: NodeConfig, disk: Disk) -> Bucket | None:
+    if not config.object_storage:
+        return None
+    # A network mount that hangs must not take the threads that flush.
+    worker = ThreadWorker(_FOLDER_THREADS)
+    stack.callback(worker.close)
+    return open_bucket("object_storage", config.object_storage, disk, worker)
 
 
 def replication_config(config: NodeConfig) -> ReplicationConfig:

@@ -31,6 +31,8 @@ _BOUNDS: Final = {
     # The limit includes the headers of the files: a smaller value would delete everything.
     "retention_bytes": (MIN_SEGMENT_BYTES, _MAX_COUNT, "no limit"),
     "retention_records": (1, _MAX_COUNT, "no limit"),
+    "local_retention_ms": (1, MAX_RETENTION_MS, "no limit"),
+    "local_retention_bytes": (MIN_SEGMENT_BYTES, _MAX_COUNT, "no limit"),
     "segment_bytes": (MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES, "the setting of the nodes"),
     "min_compaction_lag_ms": (0, MAX_RETENTION_MS, "no minimum"),
     "max_compaction_lag_ms": (0, MAX_RETENTION_MS, "no limit"),
@@ -71,6 +73,9 @@ class TopicConfig(KeepsFormerNames):
         table: the topic is a table: only ``client.table`` and its locks write to it. A table has
             one partition, is compacted, and has no retention limit. It cannot be turned off.
         protected: the topic cannot be deleted, also not with ``force``.
+        local_retention_ms: keep the records of this time on the disks of the nodes, and move older
+            ones to object storage; -1: no limit.
+        local_retention_bytes: the same for this size of the newest segments; -1: no limit.
     """
 
     _former_names = ("changed_by", "of_new_topic")
@@ -88,6 +93,8 @@ class TopicConfig(KeepsFormerNames):
     max_tombstone_retention_ms: int = 7 * _DAY_MS
     table: bool = False
     protected: bool = field(default=False, kw_only=True)
+    local_retention_ms: int = field(default=UNSET, kw_only=True)
+    local_retention_bytes: int = field(default=UNSET, kw_only=True)
 
     @staticmethod
     def _of_new_topic(message: Message) -> "TopicConfig":
@@ -113,6 +120,17 @@ class TopicConfig(KeepsFormerNames):
             records=None if self.retention_records == UNSET else self.retention_records,
         )
 
+    @property
+    def _is_tiered(self) -> bool:
+        return self.local_retention_ms != UNSET or self.local_retention_bytes != UNSET
+
+    @property
+    def _local_retention(self) -> Retention:
+        return Retention(
+            age_s=None if self.local_retention_ms == UNSET else self.local_retention_ms / 1000,
+            bytes=None if self.local_retention_bytes == UNSET else self.local_retention_bytes,
+        )
+
     def _changed_by(self, message: Message) -> "TopicConfig":
         """This configuration with the fields that are set in ``message``, a TopicConfig message of
         the metadata or of the API."""
@@ -128,7 +146,7 @@ SETTINGS_BY_LEVEL: Final = {
     (0, 1): "fsync retention_ms retention_bytes retention_records segment_bytes",
     (0, 2): "key_index cleanup min_compaction_lag_ms max_compaction_lag_ms "
     "tombstone_retention_ms max_tombstone_retention_ms table",
-    (0, 3): "protected",
+    (0, 3): "protected local_retention_ms local_retention_bytes",
 }
 """The settings that each feature level has added."""
 
@@ -159,6 +177,11 @@ def check_cleanup(before: TopicConfig, after: TopicConfig) -> None:
         )
     if after.cleanup == SCAVENGE and not after.key_index:
         raise InvalidArgument("cleanup scavenge needs the key index: set key_index too")
+    if after.cleanup != DELETE and after._is_tiered:
+        raise InvalidArgument(
+            f"a topic with cleanup {after.cleanup} cannot move records to object storage, where "
+            "they would not be removed: set local_retention_ms and local_retention_bytes to -1"
+        )
 
 
 def check_table(config: TopicConfig, partitions: int) -> None:

@@ -17,6 +17,7 @@ from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.reconcilers.purge import purge_command
 from quorumlog.broker.status.safety import check_reassignments
 from quorumlog.errors import NotFound, Unavailable
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, text_of, topic_id_of
 
 Settings = Mapping[str, Any]
@@ -48,7 +49,7 @@ class TopicAdmin:
         force: bool = False,
     ) -> Topic:
         """``partitions`` and ``replicas`` may be 0 for no change."""
-        config = metadata_pb2.TopicConfig(**settings)
+        config = _config_of(self._broker, settings)
         if not force:
             topic_id = await self._guard.identify(name, topic_id)
             await self._guard.check_alteration(name, partitions, config, topic_id)
@@ -134,6 +135,13 @@ class TopicAdmin:
         return await self._broker.delete_before(name, partition, offset, topic_id)
 
 
+def _config_of(broker: Broker, settings: Settings) -> metadata_pb2.TopicConfig:
+    config = metadata_pb2.TopicConfig(**settings)
+    if TopicConfig()._changed_by(config)._is_tiered:
+        broker.check_has_bucket()
+    return config
+
+
 def creation(
     broker: Broker, name: str, partitions: int, wanted_replicas: int, settings: Settings
 ) -> metadata_pb2.Command:
@@ -155,7 +163,7 @@ def creation(
         name=name,
         partitions=partitions or 1,
         replicas=replicas,
-        config=metadata_pb2.TopicConfig(**settings),
+        config=_config_of(broker, settings),
         candidates=within_reach(candidates, broker.cluster_status().unreachable, replicas),
     )
     if broker.metadata.has_level(LEVEL_0_3):

@@ -3,15 +3,18 @@
 import asyncio
 from collections.abc import Iterator, Sequence
 from functools import partial
+from itertools import takewhile
 from typing import Final
 
+from quorumlog.broker.partition.uploaded import UploadedRecords
+from quorumlog.broker.tiering.reader import BucketReader
 from quorumlog.errors import NotLeader, QuorumlogError, StorageError, Unavailable
 from quorumlog.log.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedBatch
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
-from quorumlog.log.key_index.reading import read_page
-from quorumlog.log.key_index.store import DamagedIndex, KeyStore
+from quorumlog.log.key_index.reading import batch_at, read_page
+from quorumlog.log.key_index.store import DamagedIndex, Entry, KeyStore
 from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.pacer import Stopped
 from quorumlog.ports import Worker
@@ -37,12 +40,17 @@ class PartitionKeyIndex:
     The index follows the committed batches. :meth:`advance` has to be called from time to time.
     """
 
-    def __init__(self, replica: Replica, store: KeyStore, worker: Worker) -> None:
+    def __init__(
+        self, replica: Replica, store: KeyStore, worker: Worker, reader: BucketReader
+    ) -> None:
         self.replica = replica
         self._worker = worker
-        self._index = KeyIndex(replica.log, BufferedKeyStore(store, writes_through=True))
+        self._uploaded = UploadedRecords(replica, reader)
+        buffered = BufferedKeyStore(store, writes_through=True)
+        self._index = KeyIndex(replica.log, buffered, self._uploaded)
         self._appends = KeyedAppends(replica.log, self._index, _MAX_GAP)
         self._term = 0
+        self._is_closing = False
         self._damage: DamagedIndex | None = None
         self._advancing: asyncio.Task[None] | None = None
 
@@ -51,6 +59,7 @@ class PartitionKeyIndex:
         await self._worker.run(self._index.open)
 
     async def close(self) -> None:
+        self._is_closing = True
         self._index.stop()
         if self._advancing is not None:
             await asyncio.wait([self._advancing])
@@ -88,12 +97,23 @@ class PartitionKeyIndex:
         try:
             if damage is not None:
                 await self._worker.run(partial(self._index.discard, damage))
-            await self._worker.run(partial(self._index.advance, self.replica.applied_index))
+            if await self._add_uploaded():
+                await self._worker.run(partial(self._index.advance, self.replica.applied_index))
         except QuorumlogError as error:
             # The next call tries again.
             _log.warning("key_index_not_advanced", group=self.replica.group, error=str(error))
         finally:
             self._advancing = None
+
+    async def _add_uploaded(self) -> bool:
+        """Add the batches that only the bucket has. Returns whether those of the log can follow."""
+        index = self._index
+        while self._uploaded.is_known and not self._is_closing:
+            if index.first_needed(index.covered_index + 1) is not None:
+                return True
+            batches = await self._uploaded.batches_from(index.covered_index + 1)
+            await self._worker.run(partial(index.add_older, batches))
+        return False
 
     async def catch_up(self) -> None:
         """Wait until the index contains everything that is applied now.
@@ -117,7 +137,7 @@ class PartitionKeyIndex:
                 f"{wanted} batches are done"
             ) from None
 
-    def read(
+    async def read(
         self, key: bytes, version: int, limit: int, *, reverse: bool, min_offset: int
     ) -> tuple[list[VersionedRecord], bool]:
         """A page of up to ``limit`` records of ``key`` from ``version`` on, or back from it; and
@@ -127,7 +147,7 @@ class PartitionKeyIndex:
                 entries = self._index.entries(
                     key, version, limit, reverse=reverse, min_offset=min_offset
                 )
-                records, count = read_page(self.replica.log, entries)
+                records, count = await self._read_page(entries)
                 has_more = count < len(entries) or count == limit
                 if records or not has_more:
                     return records, has_more
@@ -135,6 +155,22 @@ class PartitionKeyIndex:
                 version = entries[count - 1].version + (-1 if reverse else 1)
         except DamagedIndex as error:
             raise self._damaged(error) from error
+
+    async def _read_page(self, entries: Sequence[Entry]) -> tuple[list[VersionedRecord], int]:
+        """A page has records of either the log or the bucket."""
+        log = self.replica.log
+        if not entries or entries[0].offset >= log.start_offset:
+            local = list(takewhile(lambda each: each.offset >= log.start_offset, entries))
+            return read_page(partial(batch_at, log), local)
+        offsets = [each.offset for each in entries if each.offset < log.start_offset]
+        found = await self._uploaded.batches_at(offsets)
+        return read_page(found.__getitem__, list(takewhile(lambda it: it.offset in found, entries)))
+
+    async def batch_at(self, offset: int) -> Batch:
+        """The batch with the record at ``offset``. Raises as the reads of ``UploadedRecords``."""
+        if offset < self.replica.log.start_offset:
+            return await self._uploaded.batch_at(offset)
+        return batch_at(self.replica.log, offset)
 
     def keys(
         self, prefix: bytes, after: bytes | None, limit: int

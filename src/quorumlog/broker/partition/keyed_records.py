@@ -21,7 +21,7 @@ from quorumlog.errors import (
 from quorumlog.log.batch import Draft
 from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId
 from quorumlog.log.key_index.conditions import prepare_if_met
-from quorumlog.log.key_index.reading import batch_at, earlier_versions
+from quorumlog.log.key_index.reading import earlier_versions
 from quorumlog.protocol.leader_epochs import Admission
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.tasks import shielded
@@ -83,7 +83,7 @@ class KeyedRecordHandler:
                     None if checkpoint is None else led.check_move(checkpoint),
                 )
             except KnownRecordId as known:
-                return await self._earlier(led, draft, known)
+                return await self._earlier(led, index, draft, known)
             except IndexBehind:
                 await index.catch_up()
                 continue
@@ -115,10 +115,11 @@ class KeyedRecordHandler:
             index = await self._current_index(topic, partition, topic_id)
             try:
                 return RecordPage(
-                    *index.read(key, version, limit, reverse=reverse, min_offset=min_offset)
+                    *await index.read(key, version, limit, reverse=reverse, min_offset=min_offset)
                 )
-            except OffsetOutOfRange:
-                # The records were deleted in the meantime.
+            except OffsetOutOfRange as error:
+                # The records were deleted in the meantime, unless a repair has left a hole.
+                min_offset = max(min_offset, error.start)
                 continue
 
     async def keys(
@@ -183,9 +184,11 @@ class KeyedRecordHandler:
             raise NotLeader("the key index of this partition is being opened")
         return index
 
-    async def _earlier(self, led: LedPartition, draft: Draft, known: KnownRecordId) -> KeyedAck:
+    async def _earlier(
+        self, led: LedPartition, index: PartitionKeyIndex, draft: Draft, known: KnownRecordId
+    ) -> KeyedAck:
         """The result of the earlier request with the same record ids, once it is committed."""
-        batch = batch_at(led.replica.log, known.offset)
+        batch = await index.batch_at(known.offset)
         await self._commit_through(led, batch.header.index)
         versions = earlier_versions(batch, known.offset, draft)
         if versions is None:
@@ -209,6 +212,4 @@ def _check_remembered(led: LedPartition, admission: Admission | None) -> None:
     """The index has the id of a record until retention or compaction removes the record."""
     if admission is not None and admission.since is not None:
         removed = led.machine.compaction
-        admission.check_remembered(
-            max(led.replica.log.start_offset, removed.compacted_to, removed.scavenged_to)
-        )
+        admission.check_remembered(max(led.readable[0], removed.compacted_to, removed.scavenged_to))

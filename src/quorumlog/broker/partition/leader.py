@@ -19,6 +19,7 @@ from quorumlog.broker.partition.client_state_commands import (
     client_state_draft,
 )
 from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.broker.partition.uploaded import start_of
 from quorumlog.broker.values import CheckpointAck
 from quorumlog.errors import (
     FailedOffset,
@@ -51,7 +52,7 @@ class LedPartition:
     @property
     def readable(self) -> tuple[int, int]:
         """The first offset that can be read, and the high watermark."""
-        return self.replica.log.start_offset, self.replica.high_watermark.value
+        return start_of(self.replica), self.replica.high_watermark.value
 
     def append(self, draft: Draft, *, uses_reserve: bool = False) -> "asyncio.Future[Any]":
         """Like :meth:`Replica.propose`, but NotLeader contains the leader's address."""

@@ -1,5 +1,5 @@
-"""The state machine of a partition: the start and the compaction of its log, its producers and its
-client state."""
+"""The state machine of a partition: the start and the compaction of its log, its producers, its
+client state and its objects in the bucket."""
 
 import math
 from collections.abc import Callable
@@ -18,6 +18,7 @@ from quorumlog.broker.partition.selections import Selections
 from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.partition.traffic import Traffic
+from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import InvariantViolation, ProtocolError
 from quorumlog.log.batch import Batch, BatchHeader, Draft, Kind
@@ -47,6 +48,7 @@ class PartitionMachine:
         self.pending = PendingProducers(self.producers)
         self.client_state = EMPTY
         self.compaction = NOT_COMPACTED
+        self.catalog: Catalog | None = None
         self.last_consumers: dict[str, int] = {}
         """At the leader: by checkpoint, the id of the consumer that committed last in this term."""
         self.epochs = LeaderEpochs()
@@ -63,6 +65,11 @@ class PartitionMachine:
     @property
     def log_start(self) -> LogStart:
         return self._start
+
+    @property
+    def first_offset(self) -> Offset:
+        """The records before it are deleted. Later ones may be only in the bucket."""
+        return self._start.offset if self.catalog is None else self.catalog.start_offset
 
     @property
     def is_compacted(self) -> bool:
@@ -101,15 +108,24 @@ class PartitionMachine:
         """The command that deletes the records before ``offset``.
 
         Only for a leader that has applied the log through ``free_index``."""
-        return self._draft(offset, free_index, self.compaction)
+        catalog = self.catalog and self.catalog.starting_at(offset)
+        return self._draft(offset, free_index, self.compaction, catalog)
+
+    def catalog_draft(self, catalog: Catalog, free_index: int) -> Draft:
+        """The command that advances the catalog, and starts the log after its objects. They must be
+        stored. Only for a leader that has applied the log through ``free_index``."""
+        catalog = catalog.merged(self.catalog).starting_at(self.first_offset)
+        return self._draft(catalog.recent[-1].next_offset, free_index, self.compaction, catalog)
 
     def compaction_draft(self, compaction: CompactionState) -> Draft:
         """The command that advances the compaction to ``compaction``.
 
         Only for a leader that has applied the log through ``compaction.commands_through``."""
-        return self._draft(0, 0, self.compaction.merged(compaction))
+        return self._draft(0, 0, self.compaction.merged(compaction), self.catalog)
 
-    def _draft(self, offset: int, free_index: int, compaction: CompactionState) -> Draft:
+    def _draft(
+        self, offset: int, free_index: int, compaction: CompactionState, catalog: Catalog | None
+    ) -> Draft:
         start = self._start
         offset, free_index = max(offset, start.offset), max(free_index, start.free_index)
         limit = self._next_producer_id() + _UNSEEN_PRODUCER_IDS
@@ -122,6 +138,7 @@ class PartitionMachine:
             forgotten_through,
             self.latest_client_state,
             compaction,
+            catalog,
         )
         return Draft.of(command.encode(), kind=Kind.COMMAND)
 
@@ -150,6 +167,9 @@ class PartitionMachine:
 
     def _move_start(self, header: BatchHeader, command: StartCommand) -> None:
         before = self._start
+        catalog = command.catalog.merged(self.catalog) if command.catalog else self.catalog
+        if catalog is not None:
+            self.catalog = catalog.starting_at(max(self.first_offset, command.first_offset))
         # Only committed batches may be deleted, and everything before this committed one is. A
         # correct leader never asks for more.
         self._start = LogStart(
@@ -169,12 +189,14 @@ class PartitionMachine:
             self.client_state,
             self.compaction,
             self._staged,
+            self.catalog,
         ).encode()
 
     def restore(self, snapshot: bytes) -> None:
         """Raises ProtocolError: this release cannot read ``snapshot``."""
         state = PartitionState.decode(snapshot)
         self.producers.restore(state.producers, state.forgotten_through)
+        self.catalog = state.catalog
         self._start = state.start
         self.client_state = state.client_state
         self.compaction = state.compaction

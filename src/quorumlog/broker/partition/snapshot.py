@@ -14,7 +14,8 @@ If the partition has client state, version 2 is written: the length of the clien
 and the client state itself (:mod:`quorumlog.broker.partition.client_state`) come before the
 producers. Version 3 is written only if it is needed. After the client state, it has the state of
 compaction (:mod:`quorumlog.broker.partition.compaction_state`), and the length (4 bytes) and the
-body of a command that waits for the next batch.
+body of a command that waits for the next batch. Version 4 adds the length (4 bytes) and the catalog
+(:mod:`quorumlog.broker.tiering.catalog`).
 
 The oldest format consists of the producer table alone, and can still be read. The caller that
 stores the bytes adds a checksum.
@@ -34,6 +35,8 @@ from quorumlog.broker.partition.compaction_state import (
     NOT_COMPACTED,
     CompactionState,
 )
+from quorumlog.broker.partition.start_command import sized, split_sized
+from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.errors import ProtocolError
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
 from quorumlog.types import Index, Offset
@@ -41,10 +44,10 @@ from quorumlog.types import Index, Offset
 _MAGIC: Final = b"QLN\x01"
 _WITH_CLIENT_STATE: Final = b"QLN\x02"
 _WITH_COMPACTION: Final = b"QLN\x03"
-_MAGICS: Final = (_MAGIC, _WITH_CLIENT_STATE, _WITH_COMPACTION)
+_WITH_CATALOG: Final = b"QLN\x04"
+_MAGICS: Final = (_MAGIC, _WITH_CLIENT_STATE, _WITH_COMPACTION, _WITH_CATALOG)
 _TABLE_ALONE: Final = b"QLT"
 _HEAD: Final = struct.Struct("<4sQQQ")
-_LENGTH: Final = struct.Struct("<I")
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,15 +60,18 @@ class PartitionState:
     client_state: ClientState = EMPTY
     compaction: CompactionState = NOT_COMPACTED
     staged: ClientStateCommand | None = None
+    catalog: Catalog | None = None
 
     def encode(self) -> bytes:
         magic, parts = _MAGIC, b""
-        if self.compaction != NOT_COMPACTED or self.staged is not None:
+        if self.compaction != NOT_COMPACTED or self.staged is not None or self.catalog:
             staged = b"" if self.staged is None else self.staged.encode()
             magic = _WITH_COMPACTION
-            parts = _sized(self.client_state.encode()) + self.compaction.encode() + _sized(staged)
+            parts = sized(self.client_state.encode()) + self.compaction.encode() + sized(staged)
+            if self.catalog is not None:
+                magic, parts = _WITH_CATALOG, parts + sized(self.catalog.encode())
         elif not self.client_state.is_empty:
-            magic, parts = _WITH_CLIENT_STATE, _sized(self.client_state.encode())
+            magic, parts = _WITH_CLIENT_STATE, sized(self.client_state.encode())
         head = _HEAD.pack(magic, self.start.offset, self.start.free_index, self.forgotten_through)
         return head + parts + self.producers
 
@@ -84,23 +90,16 @@ class PartitionState:
         start = LogStart(Offset(start_offset), Index(free_index))
         rest, client_state, compaction, staged = encoded[_HEAD.size :], EMPTY, NOT_COMPACTED, None
         if magic != _MAGIC:
-            part, rest = _split_sized(rest)
+            part, rest = split_sized(rest)
             client_state = ClientState.decode(part)
-        if magic == _WITH_COMPACTION:
+        if magic >= _WITH_COMPACTION:
             compaction = CompactionState.decode(rest)
-            part, rest = _split_sized(rest[COMPACTION_STATE_BYTES:])
+            part, rest = split_sized(rest[COMPACTION_STATE_BYTES:])
             staged = decode_client_state_command(part) if part else None
-        return PartitionState(start, forgotten_through, rest, client_state, compaction, staged)
-
-
-def _sized(part: bytes) -> bytes:
-    return _LENGTH.pack(len(part)) + part
-
-
-def _split_sized(encoded: bytes) -> tuple[bytes, bytes]:
-    """The part that :func:`_sized` has put at the beginning, and the rest. Raises ProtocolError."""
-    if len(encoded) >= _LENGTH.size:
-        end = _LENGTH.size + _LENGTH.unpack_from(encoded)[0]
-        if end <= len(encoded):
-            return encoded[_LENGTH.size : end], encoded[end:]
-    raise ProtocolError(f"the state of a partition is truncated in its last {len(encoded)} bytes")
+        catalog = None
+        if magic == _WITH_CATALOG:
+            part, rest = split_sized(rest)
+            catalog = Catalog.decode(part)
+        return PartitionState(
+            start, forgotten_through, rest, client_state, compaction, staged, catalog
+        )

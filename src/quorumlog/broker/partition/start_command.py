@@ -4,13 +4,14 @@ batch.
 ======  ====  =================  ===============================================================
 offset  size  field              meaning (little-endian)
 ======  ====  =================  ===============================================================
-0       4     magic              ``QLS``, and the version: 1, 2 or 3
-4       8     start_offset       records before it are deleted
+0       4     magic              ``QLS``, and the version: 1 to 4
+4       8     start_offset       records before it are deleted, or are in the ``catalog``
 12      8     free_index         batches through this one may be removed from disk, once all their
                                  records are deleted
 20      8     forgotten_through  the largest id of all producers that were forgotten because their
                                  records were deleted; 0 if there are none
-28      48    compaction         version 3 only: :mod:`quorumlog.broker.partition.compaction_state`
+28      48    compaction         from version 3: :mod:`quorumlog.broker.partition.compaction_state`
+76      4+n   catalog            version 4: its length, and :mod:`quorumlog.broker.tiering.catalog`
 ...     n     client_state       from version 2: :mod:`quorumlog.broker.partition.client_state`
 ======  ====  =================  ===============================================================
 
@@ -30,12 +31,16 @@ from quorumlog.broker.partition.compaction_state import (
     NOT_COMPACTED,
     CompactionState,
 )
+from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.errors import ProtocolError
 from quorumlog.types import Buffer, Index, Offset
 
 _MAGIC: Final = b"QLS\x01"
 _WITH_CLIENT_STATE: Final = b"QLS\x02"
 _WITH_COMPACTION: Final = b"QLS\x03"
+_WITH_CATALOG: Final = b"QLS\x04"
+_MAGICS: Final = (_MAGIC, _WITH_CLIENT_STATE, _WITH_COMPACTION, _WITH_CATALOG)
+_LENGTH: Final = struct.Struct("<I")
 _BODY: Final = struct.Struct("<4sQQQ")
 
 
@@ -48,9 +53,18 @@ class StartCommand:
     forgotten_through: int
     client_state: ClientState = EMPTY
     compaction: CompactionState = NOT_COMPACTED
+    catalog: Catalog | None = None
+
+    @property
+    def first_offset(self) -> Offset:
+        """The records before it are deleted."""
+        return self.start_offset if self.catalog is None else self.catalog.start_offset
 
     def encode(self) -> bytes:
-        if self.compaction != NOT_COMPACTED:
+        if self.catalog is not None:
+            parts = self.compaction.encode(), sized(self.catalog.encode())
+            magic, rest = _WITH_CATALOG, b"".join((*parts, self.client_state.encode()))
+        elif self.compaction != NOT_COMPACTED:
             magic, rest = _WITH_COMPACTION, self.compaction.encode() + self.client_state.encode()
         elif not self.client_state.is_empty:
             magic, rest = _WITH_CLIENT_STATE, self.client_state.encode()
@@ -63,16 +77,37 @@ class StartCommand:
         """Raises ProtocolError unless ``encode`` of this release produced ``body``."""
         magic = bytes(body[: len(_MAGIC)])
         is_whole = len(body) == _BODY.size if magic == _MAGIC else len(body) > _BODY.size
-        if magic not in (_MAGIC, _WITH_CLIENT_STATE, _WITH_COMPACTION) or not is_whole:
+        if magic not in _MAGICS or not is_whole:
             raise ProtocolError(
                 f"this release does not know the partition command {bytes(body[:8])!r}, "
                 f"{len(body)} bytes"
             )
         _, start_offset, free_index, forgotten_through = _BODY.unpack_from(body)
-        rest, compaction = body[_BODY.size :], NOT_COMPACTED
-        if magic == _WITH_COMPACTION:
+        rest, compaction, catalog = body[_BODY.size :], NOT_COMPACTED, None
+        if magic >= _WITH_COMPACTION:
             compaction, rest = CompactionState.decode(rest), rest[COMPACTION_STATE_BYTES:]
+        if magic == _WITH_CATALOG:
+            part, rest = split_sized(bytes(rest))
+            catalog = Catalog.decode(part)
         client_state = EMPTY if magic == _MAGIC else ClientState.decode(rest)
         return StartCommand(
-            Offset(start_offset), Index(free_index), forgotten_through, client_state, compaction
+            Offset(start_offset),
+            Index(free_index),
+            forgotten_through,
+            client_state,
+            compaction,
+            catalog,
         )
+
+
+def sized(part: bytes) -> bytes:
+    return _LENGTH.pack(len(part)) + part
+
+
+def split_sized(encoded: bytes) -> tuple[bytes, bytes]:
+    """The part that :func:`sized` has put at the beginning, and the rest. Raises ProtocolError."""
+    if len(encoded) >= _LENGTH.size:
+        end = _LENGTH.size + _LENGTH.unpack_from(encoded)[0]
+        if end <= len(encoded):
+            return encoded[_LENGTH.size : end], encoded[end:]
+    raise ProtocolError(f"the state of a partition is truncated in its last {len(encoded)} bytes")

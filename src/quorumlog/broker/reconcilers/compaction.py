@@ -72,6 +72,8 @@ class CompactionReconciler:
             replica = partition.replica
             if partition.config.cleanup == DELETE or replica.group in self._proposed:
                 continue
+            if (catalog := partition.machine.catalog) is not None and catalog.has_records:
+                continue  # the removal of a tombstone would bring a record in the bucket back
             if replica.serving and not replica.is_low_on_space:
                 with self._partitions.isolated(replica, "compaction_failed"):
                     is_busy |= await self._step(partition)

@@ -7,6 +7,7 @@ from typing import Final, Protocol
 
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
+from quorumlog.broker.tiering.reader import BucketReader
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
 from quorumlog.ports import Worker
@@ -84,6 +85,7 @@ class KeyIndexReconciler:
         stores: KeyStores,
         has_descriptors: Callable[[GroupId], bool],
         worker: Worker,
+        reader: BucketReader,
         is_caught_up: Callable[[], bool],
     ) -> None:
         """
@@ -100,6 +102,7 @@ class KeyIndexReconciler:
         self._stores = stores
         self._has_descriptors = has_descriptors
         self._worker = worker
+        self._reader = reader
         self._is_caught_up = is_caught_up
         self._stored: set[GroupId] | None = None
 
@@ -134,7 +137,7 @@ class KeyIndexReconciler:
     async def _open(self, group: GroupId, replica: Replica) -> None:
         try:
             store = await self._worker.run(partial(self._stores.open, group))
-            index = PartitionKeyIndex(replica, store, self._worker)
+            index = PartitionKeyIndex(replica, store, self._worker, self._reader)
             await index.open()
         except (DamagedIndex, QuorumlogError, OSError) as error:
             _log.warning("key_index_not_opened", group=group, error=str(error))

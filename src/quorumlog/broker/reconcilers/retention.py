@@ -9,18 +9,19 @@ the records are deleted for readers, but the files remain.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.open_partitions import Deletion, OpenPartition, OpenPartitions
 from quorumlog.broker.reconcilers.partition_ages import PartitionAges
+from quorumlog.broker.tiering.objects import Extent
 from quorumlog.errors import (
     ConfigError,
 )
 from quorumlog.log.cleaning.record_ages import IsOlder, RecordAges
-from quorumlog.log.cleaning.retention import Deletable, find_deletable
+from quorumlog.log.cleaning.retention import Deletable, SegmentExtent, find_deletable
 from quorumlog.log.log import SegmentInfo
 from quorumlog.ports import Clock
 from quorumlog.protocol.retention import Retention
@@ -77,14 +78,17 @@ class RetentionReconciler:
         clock: Clock,
         config: RetentionConfig,
         confirm: Callable[[], Awaitable[bool]],
+        oldest_objects: Callable[[GroupId], Sequence[Extent]] = lambda group: (),
     ) -> None:
         """``clock`` must be the clock that timestamps the batches: ``host.clock``. ``confirm``
-        waits until ``metadata`` is up to date, and returns whether it is."""
+        waits until ``metadata`` is up to date, and returns whether it is. ``oldest_objects``
+        returns some objects from the start of a partition on, without a request to the bucket."""
         self.partitions = OpenPartitions(node_id, host, metadata, confirm)
         self.ages = PartitionAges(host, clock)
         self._host = host
         self._clock = clock
         self._config = config
+        self._oldest_objects = oldest_objects
         self._proposed: dict[GroupId, asyncio.Future[object]] = {}
 
     async def reconcile(self) -> float:
@@ -127,8 +131,11 @@ class RetentionReconciler:
             is_busy |= self._decide(partition, segments, is_older, deletions)
         if not _is_deletable(segments[0], machine.log_start):
             return is_busy
-        last = segments[min(len(segments), SEGMENTS_PER_TURN) - 1]
-        removed = await replica.trimmer.remove_deleted(last.next_index - 1)
+        next_index = segments[min(len(segments), SEGMENTS_PER_TURN) - 1].next_index
+        if config.key_index and machine.catalog is not None and machine.catalog.has_records:
+            # A command after the last object may truncate a key whose records are in the bucket.
+            next_index = min(next_index, machine.catalog.recent[-1].next_index)
+        removed = await replica.trimmer.remove_deleted(next_index - 1)
         if removed:
             removed_segments = segments[:removed]
             removed_bytes = sum(segment.size_bytes for segment in removed_segments)
@@ -168,42 +175,46 @@ class RetentionReconciler:
         more files, if due."""
         _, config, replica, machine = partition
         start, limits = machine.log_start, config.retention
-        expired = Deletable(start.offset, ())
+        first, expired = machine.first_offset, Deletable(machine.first_offset, ())
+        parts: Sequence[SegmentExtent] = segments
         if limits.is_limited:
-            expired = find_deletable(segments, limits, is_older, replica.high_watermark.value)
-        offset = max(start.offset, expired.offset)
+            if machine.catalog is not None and machine.catalog.has_records:
+                objects = machine.catalog.outline(self._oldest_objects(replica.group))
+                parts = [*objects, *_from(start.offset, segments)]
+            expired = find_deletable(parts, limits, is_older, replica.high_watermark.value)
+        offset = max(first, expired.offset)
         free_index = free_index_of(replica, self._clock.monotonic_s(), self._config.max_lag_s)
-        after = LogStart(Offset(offset), free_index)
+        after = LogStart(max(offset, start.offset), free_index)
         frees_segments = any(
             _is_deletable(each, after) and not _is_deletable(each, start) for each in segments[:-1]
         )
-        propose = partial(self._propose, partition, segments, after, expired)
-        if offset > start.offset:
+        propose = partial(self._propose, partition, parts, LogStart(offset, free_index), expired)
+        if offset > first:
             deletions.append(Deletion(partition, replica.core.term, propose))
         elif frees_segments:
             propose()
-        return offset > start.offset or frees_segments
+        return offset > first or frees_segments
 
     def _propose(
         self,
         partition: OpenPartition,
-        segments: Sequence[SegmentInfo],
+        segments: Sequence[SegmentExtent],
         after: LogStart,
         expired: Deletable,
     ) -> None:
         name, _, replica, machine = partition
-        start, offset = machine.log_start, after.offset
+        first, offset = machine.first_offset, after.offset
         outcome = replica.propose(machine.start_draft(offset, after.free_index), uses_reserve=True)
         self._proposed[replica.group] = outcome
 
         def ended(done: "asyncio.Future[object]") -> None:
             self._proposed.pop(replica.group, None)
-            if offset > start.offset and not done.cancelled() and done.exception() is None:
-                deleted = [each for each in segments if start.offset < each.next_offset <= offset]
+            if offset > first and not done.cancelled() and done.exception() is None:
+                deleted = [each for each in segments if first < each.next_offset <= offset]
                 size_bytes = sum(segment.size_bytes for segment in deleted)
                 reason = ",".join(each.value for each in expired.reasons)
-                self.partitions.cleaned.expired_records += offset - start.offset
-                log_deletion(name, replica.group, start.offset, offset, reason, bytes=size_bytes)
+                self.partitions.cleaned.expired_records += offset - first
+                log_deletion(name, replica.group, first, offset, reason, bytes=size_bytes)
 
         outcome.add_done_callback(ended)
 
@@ -222,6 +233,16 @@ def log_deletion(
         reason=reason,
         **more,
     )
+
+
+def _from(start: Offset, segments: Sequence[SegmentInfo]) -> list[SegmentInfo]:
+    """The segments without what is also in the bucket. One that is there in part counts as empty,
+    so that a limit keeps at least what it names."""
+    return [
+        each if each.base_offset >= start else replace(each, base_offset=start, size_bytes=0)
+        for each in segments
+        if each.next_offset > start or each is segments[-1]
+    ]
 
 
 def _is_deletable(segment: SegmentInfo, start: LogStart) -> bool:

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from quorumlog.broker.partition.uploaded import start_of, timestamp_of
 from quorumlog.errors import QuorumlogError
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.time_slices import TimeSlices
@@ -36,10 +37,10 @@ async def backlogs_here(host: GroupHost, positions: Sequence[Position]) -> dict[
         replica = host.replicas.get(group)
         if group == METADATA_GROUP or replica is None or not replica.serving:
             continue
-        start, end = replica.log.start_offset, replica.high_watermark.value
+        start, end = start_of(replica), replica.high_watermark.value
         first = max(offset, start)
         # Consumers and the scrubber report damage.
         with suppress(QuorumlogError, OSError):
-            age_ms = host.clock.wall_ms() - replica.log.timestamp_of(first) if first < end else 0
+            age_ms = host.clock.wall_ms() - timestamp_of(replica, first) if first < end else 0
             backlogs[group, offset] = Backlog(start, end, max(age_ms, 0))
     return backlogs

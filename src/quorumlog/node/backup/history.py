@@ -115,6 +115,7 @@ class History:
         self.last_start: tuple[StartCommand, int] | None = None
         self.compacted: BatchHeader | None = None
         self._copy = copy
+        self._start_offset = log.start_offset
         self._moment = moment
         self._is_group = self.topic.config.table and self.topic.name.startswith(
             (GROUP_TABLE, QUEUE_TABLE)
@@ -132,6 +133,12 @@ class History:
     @property
     def client_state(self) -> ClientState:
         return self._machine.client_state
+
+    @property
+    def first_offset(self) -> int:
+        """The records before it are deleted. Later ones may be in object storage."""
+        catalog = self._machine.catalog
+        return catalog.start_offset if catalog and catalog.has_records else self._start_offset
 
     @property
     def positions(self) -> dict[Source, int]:

@@ -209,7 +209,7 @@ class Repair:
             )
             yield Draft.of(command.encode(), kind=Kind.COMMAND)
         for name, earlier in history.earlier_checkpoints.items():
-            offset = max(earlier, log.start_offset)
+            offset = max(earlier, history.first_offset)
             present = history.client_state.checkpoints.get(name, 0)
             if offset < present and not self._keep_all:
                 self.went_back = True

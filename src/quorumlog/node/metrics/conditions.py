@@ -25,7 +25,7 @@ MAX_PER_CONDITION: Final = 5
 
 OVER_TIME: Final = (
     *(f.LEADER_CHANGES, f.REQUEST_ERRORS, f.FLUSH_DURATION, f.DISK_FREE),
-    *(f.CORRUPTIONS, f.CLEANING_FAILURES, f.SCRAPE_FAILURES),
+    *(f.CORRUPTIONS, f.CLEANING_FAILURES, f.OBJECT_FAILURES, f.SCRAPE_FAILURES),
 )
 """The families whose earlier values the conditions need."""
 
@@ -193,6 +193,14 @@ def _corruption(node: NodeFacts) -> Iterator[Finding]:
         )
 
 
+def _object_storage_fails(node: NodeFacts) -> Iterator[Finding]:
+    if +node.metrics.increase(f.OBJECT_FAILURES, 5 * _MINUTE_S):
+        yield Finding(
+            f"object storage has failed on {node.name} in the last 5 minutes",
+            "See object_storage_failed in its log. Records stay on the disks until uploads work.",
+        )
+
+
 def _cleaning_fails(node: NodeFacts) -> Iterator[Finding]:
     if +node.metrics.increase(f.CLEANING_FAILURES, 10 * _MINUTE_S):
         yield Finding(
@@ -308,6 +316,7 @@ CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding
     "SlowDisk": ("warning", _slow_disk),
     "Corruption": ("warning", _corruption),
     "CleaningFails": ("warning", _cleaning_fails),
+    "ObjectStorageFails": ("warning", _object_storage_fails),
     "FrequentElections": ("warning", _frequent_elections),
     "RequestsFail": ("warning", _requests_fail),
     "ClocksDisagree": ("warning", _clocks_disagree),

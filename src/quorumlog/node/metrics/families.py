@@ -144,6 +144,23 @@ CLEANING_FAILURES = _counter(
     "quorumlog_cleaning_failures_total", "Steps of retention or compaction that failed."
 )
 
+CATALOG.begin_section("Object storage")
+OBJECT_BYTES = _gauge(
+    "quorumlog_object_storage_bytes",
+    "Size of the objects of the partitions that this node leads.",
+    "topic",
+)
+UPLOADED_BYTES = _counter(
+    "quorumlog_object_storage_uploaded_bytes_total", "Bytes that this node wrote to the bucket."
+)
+DOWNLOADED_BYTES = _counter(
+    "quorumlog_object_storage_downloaded_bytes_total", "Bytes that this node read from the bucket."
+)
+OBJECT_CACHE = _gauge("quorumlog_object_storage_cache_bytes", "Downloaded bytes in memory.")
+OBJECT_FAILURES = _counter(
+    "quorumlog_object_storage_failures_total", "Uploads, reads and deletions that failed."
+)
+
 CATALOG.begin_section("Gossip and peers")
 GOSSIP_MEMBERS = _gauge(
     "quorumlog_gossip_members",

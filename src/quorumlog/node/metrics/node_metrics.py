@@ -158,6 +158,11 @@ class NodeMetrics:
         samples.set(f.COMPACTED_RECORDS, cleaned.compacted_records)
         samples.set(f.COMPACTED_BYTES, cleaned.compacted_bytes)
         samples.set(f.CLEANING_FAILURES, cleaned.failures)
+        reader = self._controller.bucket_reader
+        samples.set(f.UPLOADED_BYTES, reader.storage.uploaded_bytes)
+        samples.set(f.DOWNLOADED_BYTES, reader.storage.downloaded_bytes)
+        samples.set(f.OBJECT_FAILURES, reader.storage.failures)
+        samples.set(f.OBJECT_CACHE, reader.cache.size_bytes)
 
     def _peers(self, samples: Samples, gossip: "Gossip", peers: "GrpcPeers") -> None:
         members = without_removed(gossip.members(), self._controller.metadata.is_removed)

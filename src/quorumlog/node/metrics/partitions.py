@@ -10,6 +10,7 @@ from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.traffic import Traffic
+from quorumlog.broker.partition.uploaded import catalog_of, start_of
 from quorumlog.broker.reports.replica_states import ReplicaState, seen_by_leader
 from quorumlog.broker.tables import NodeTables
 from quorumlog.node.metrics import families as f
@@ -111,6 +112,7 @@ class _Sums:
         self.states = dict.fromkeys(_STATES, 0)
         self._quiesced = self._under_replicated = self._uncommitted = self._unapplied = 0
         self._records: Counter[str] = Counter()
+        self._uploaded: Counter[str] = Counter()
         self._behind: Counter[NodeId] = Counter()
         self._lag_records: Counter[NodeId] = Counter()
         self._lag_s: dict[NodeId, float] = {}
@@ -123,7 +125,9 @@ class _Sums:
     def add_leader(
         self, replica: Replica, label: str, node_id: NodeId, lacks_replicas: bool
     ) -> None:
-        self._records[label] += max(replica.high_watermark.value - replica.log.start_offset, 0)
+        self._records[label] += max(replica.high_watermark.value - start_of(replica), 0)
+        if (catalog := catalog_of(replica)) is not None:
+            self._uploaded[label] += catalog.size_bytes
         self._uncommitted += replica.log.last_index - replica.core.commit_index
         views = seen_by_leader(node_id, replica)
         behind = [each for each in views if each.state is not ReplicaState.IN_SYNC]
@@ -143,6 +147,8 @@ class _Sums:
         samples.set(f.UNAPPLIED, self._unapplied)
         for label, count in self._records.items():
             samples.set(f.TOPIC_RECORDS, count, label)
+        for label, size_bytes in self._uploaded.items():
+            samples.set(f.OBJECT_BYTES, size_bytes, label)
 
     def write_follower(self, samples: Samples, node: NodeId, peer: str) -> None:
         samples.add(f.FOLLOWERS_BEHIND, self._behind[node], peer)

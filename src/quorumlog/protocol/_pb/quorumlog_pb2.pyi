@@ -567,7 +567,7 @@ class Notes(_message.Message):
     def __init__(self, fencing_token: _Optional[int] = ..., checkpoints: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class TopicConfig(_message.Message):
-    __slots__ = ("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes", "cleanup", "key_index", "min_compaction_lag_ms", "max_compaction_lag_ms", "tombstone_retention_ms", "max_tombstone_retention_ms", "table", "protected")
+    __slots__ = ("fsync", "retention_ms", "retention_bytes", "retention_records", "segment_bytes", "cleanup", "key_index", "min_compaction_lag_ms", "max_compaction_lag_ms", "tombstone_retention_ms", "max_tombstone_retention_ms", "table", "protected", "local_retention_ms", "local_retention_bytes")
     FSYNC_FIELD_NUMBER: _ClassVar[int]
     RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     RETENTION_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -581,6 +581,8 @@ class TopicConfig(_message.Message):
     MAX_TOMBSTONE_RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     TABLE_FIELD_NUMBER: _ClassVar[int]
     PROTECTED_FIELD_NUMBER: _ClassVar[int]
+    LOCAL_RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
+    LOCAL_RETENTION_BYTES_FIELD_NUMBER: _ClassVar[int]
     fsync: str
     retention_ms: int
     retention_bytes: int
@@ -594,7 +596,9 @@ class TopicConfig(_message.Message):
     max_tombstone_retention_ms: int
     table: bool
     protected: bool
-    def __init__(self, fsync: _Optional[str] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., retention_records: _Optional[int] = ..., segment_bytes: _Optional[int] = ..., cleanup: _Optional[str] = ..., key_index: bool = ..., min_compaction_lag_ms: _Optional[int] = ..., max_compaction_lag_ms: _Optional[int] = ..., tombstone_retention_ms: _Optional[int] = ..., max_tombstone_retention_ms: _Optional[int] = ..., table: bool = ..., protected: bool = ...) -> None: ...
+    local_retention_ms: int
+    local_retention_bytes: int
+    def __init__(self, fsync: _Optional[str] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., retention_records: _Optional[int] = ..., segment_bytes: _Optional[int] = ..., cleanup: _Optional[str] = ..., key_index: bool = ..., min_compaction_lag_ms: _Optional[int] = ..., max_compaction_lag_ms: _Optional[int] = ..., tombstone_retention_ms: _Optional[int] = ..., max_tombstone_retention_ms: _Optional[int] = ..., table: bool = ..., protected: bool = ..., local_retention_ms: _Optional[int] = ..., local_retention_bytes: _Optional[int] = ...) -> None: ...
 
 class CreateTopicRequest(_message.Message):
     __slots__ = ("name", "partitions", "replicas", "config")

@@ -24,6 +24,8 @@ const FURTHER = [
   "fsync",
   "key_index",
   "protected",
+  "local_retention_ms",
+  "local_retention_bytes",
   "segment_bytes",
   "min_compaction_lag_ms",
   "max_compaction_lag_ms",

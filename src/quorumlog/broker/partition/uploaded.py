@@ -1,0 +1,152 @@
+"""The records of a replica that are only in the bucket, and where the partition really starts."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import Final, TypeVar
+
+from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.broker.tiering.reader import BucketReader
+from quorumlog.broker.tiering.storage import together
+from quorumlog.errors import NotLeader, OffsetOutOfRange, StorageError, Unavailable
+from quorumlog.log.batch import Batch
+from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.replication.replica import Replica
+from quorumlog.types import Offset
+
+T = TypeVar("T")
+
+_WAIT_S: Final = 4.0
+"""Below the time after which clients give a silent node up. The download continues."""
+
+_PAGE_S: Final = 1.0
+_PAGE_ROUNDS: Final = 8
+_PAGE_READS: Final = 16
+
+
+def catalog_of(replica: Replica) -> Catalog | None:
+    machine = replica.state_machine
+    return machine.catalog if isinstance(machine, PartitionMachine) else None
+
+
+def start_of(replica: Replica) -> Offset:
+    """The first offset that is not deleted. Any thread may call this."""
+    # In this order, because a command changes the catalog before it moves the start of the log.
+    local = replica.log.start_offset
+    catalog = catalog_of(replica)
+    return local if catalog is None or not catalog.has_records else catalog.start_offset
+
+
+def timestamp_of(replica: Replica, offset: int) -> int:
+    """The time of the record at ``offset``, or a later one if it is in the bucket. Makes no request
+    to it. Raises as ``Log.timestamp_of``."""
+    catalog = catalog_of(replica)
+    for each in catalog.recent if catalog and offset < replica.log.start_offset else ():
+        if offset < each.next_offset:
+            return each.last_timestamp_ms
+    return replica.log.timestamp_of(offset)
+
+
+class UploadedRecords:
+    """Implements ``OlderRecords`` of a key index.
+
+    Reads raise:
+        OffsetOutOfRange: the records are deleted.
+        Unavailable: the bucket fails or is slow.
+        NotLeader: this replica may not know the present objects.
+        StorageError, ConfigError: an object is missing or damaged, or the node cannot read it.
+    """
+
+    def __init__(self, replica: Replica, reader: BucketReader) -> None:
+        self._replica = replica
+        self._reader = reader
+
+    @property
+    def is_known(self) -> bool:
+        """Whether the state tells what became of the records before the local log. It may not after
+        a start, until the replica has applied the command that removed them."""
+        replica = self._replica
+        return replica.log.start_offset <= replica.state_machine.log_start.offset or replica.serving
+
+    @property
+    def start_offset(self) -> Offset:
+        start = start_of(self._replica)
+        return start if self.is_known else min(start, self._replica.state_machine.log_start.offset)
+
+    def may_have(self, index: int) -> bool:
+        if not self.is_known:
+            return True
+        catalog = catalog_of(self._replica)
+        return catalog is not None and catalog.has_records and index < catalog.recent[-1].next_index
+
+    async def fetch(
+        self, offset: int, max_bytes: int, wanted: ReadFilter | None
+    ) -> tuple[bytes, int]:
+        """Batches and the next offset. With ``wanted``, they still have to be filtered."""
+        if wanted is None:
+            return await self._read(offset, lambda it: self._reader.fetch(it, offset, max_bytes))
+        return await self._read(
+            offset, lambda it: self._reader.candidates(it, offset, wanted, max_bytes)
+        )
+
+    async def batch_at(self, offset: int) -> Batch:
+        return await self._read(offset, lambda it: self._reader.batch_at(it, offset))
+
+    async def batches_at(self, offsets: Sequence[int]) -> dict[int, Batch]:
+        """The batches of the first ``offsets``, at least of one, as far as that takes about a
+        second. They may be spread over as many objects."""
+        found: dict[int, Batch] = {}
+        end_s = asyncio.get_running_loop().time() + _PAGE_S
+        for _ in range(_PAGE_ROUNDS):
+            missing = [each for each in offsets if each not in found][:_PAGE_READS]
+            async with together() as reads:
+                tasks = [reads.create_task(self.batch_at(each)) for each in missing]
+            for batch in (task.result() for task in tasks):
+                first, end = batch.header.base_offset, batch.header.next_offset
+                found.update((each, batch) for each in offsets if first <= each < end)
+            if len(found) == len(offsets) or asyncio.get_running_loop().time() >= end_s:
+                break
+        return found
+
+    async def batches_from(self, index: int) -> Iterator[Batch]:
+        return await self._read(None, lambda it: self._reader.batches_from(it, index))
+
+    async def offset_for_time(self, timestamp_ms: int, end_offset: int) -> int:
+        """As ``Log.offset_for_time``, for the whole partition."""
+        while (catalog := catalog_of(self._replica)) is not None and catalog.has_records:
+            if timestamp_ms > catalog.recent[-1].last_timestamp_ms:
+                break
+            found = await self._read(
+                None, lambda it: self._reader.offset_for_time(it, timestamp_ms)
+            )
+            if found is not None:
+                return max(found, self.start_offset)
+            if catalog_of(self._replica) == catalog:
+                break
+        return self._replica.log.offset_for_time(timestamp_ms, end_offset)
+
+    async def _read(self, offset: int | None, read: Callable[[Catalog], Awaitable[T]]) -> T:
+        replica = self._replica
+        while True:
+            catalog, start = catalog_of(replica), start_of(replica)
+            if catalog is None or (offset is not None and offset < start):
+                raise OffsetOutOfRange(offset or 0, start, replica.high_watermark.value)
+            try:
+                async with asyncio.timeout(_WAIT_S):
+                    return await read(catalog)
+            except TimeoutError:
+                raise Unavailable(
+                    f"the records are in object storage, which has not answered in {_WAIT_S:g} s"
+                ) from None
+            except FileNotFoundError as error:
+                await self._check_is_removed(catalog, error)
+
+    async def _check_is_removed(self, catalog: Catalog, error: FileNotFoundError) -> None:
+        """Return if a command after ``catalog`` may have removed the missing object."""
+        if not self._replica.serving:
+            raise NotLeader("an object of the partition is not in this node's bucket") from error
+        await self._replica.read_barrier()
+        newer = catalog_of(self._replica) or catalog
+        if newer.first_number == catalog.first_number:
+            self._reader.storage.failed(error)
+            raise StorageError(str(error)) from error

@@ -1,0 +1,69 @@
+"""Announces this node in the bucket. At the metadata's leader, removes the objects of topics that
+were deleted for good."""
+
+from typing import Final
+
+from quorumlog.broker.metadata.events import Change, PartitionRemoved
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.tiering.registry import Registry
+from quorumlog.broker.tiering.storage import ObjectStorage
+from quorumlog.errors import Unavailable
+from quorumlog.replication.host import GroupHost
+from quorumlog.runtime.backoff import Backoff
+from quorumlog.runtime.logger import get_logger
+from quorumlog.types import METADATA_GROUP, GroupId
+
+_log = get_logger(__name__)
+
+_AGAIN_S: Final = 600.0
+"""Longer than an upload can take. A deposed leader may complete one after the objects of its
+partition were removed."""
+
+
+class BucketUpkeep:
+    def __init__(
+        self, host: GroupHost, metadata: MetadataState, storage: ObjectStorage, interval_s: float
+    ) -> None:
+        self._host = host
+        self._metadata = metadata
+        self._storage = storage
+        self._backoff = Backoff(min(1.0, interval_s), interval_s)
+        self._announce_s = self._sweep_s = 0.0
+        self._swept_term = 0
+        self._emptied_s: dict[GroupId, float] = {}
+        metadata.on_change(self._metadata_changed)
+
+    def _metadata_changed(self, change: Change) -> None:
+        if isinstance(change, PartitionRemoved):
+            self._swept_term = 0
+
+    async def reconcile(self) -> float | None:
+        registry = Registry(self._storage, self._metadata.cluster_id)
+        now_s, replica = self._host.clock.monotonic_s(), self._host.replicas.get(METADATA_GROUP)
+        try:
+            if now_s >= self._announce_s:
+                await registry.add_node(self._host.node_id)
+                self._announce_s = now_s + _AGAIN_S
+            if replica is None or not replica.serving:
+                return None
+            if now_s >= self._sweep_s or replica.core.term != self._swept_term:
+                self._sweep_s, self._swept_term = now_s + _AGAIN_S, replica.core.term
+                await self._sweep(registry, now_s)
+        except Unavailable as error:
+            self._swept_term = 0
+            self._storage.failed(error)
+            return self._backoff.next_s()
+        self._backoff.reset()
+        return None
+
+    async def _sweep(self, registry: Registry, now_s: float) -> None:
+        metadata = self._metadata
+        for group in await registry.partitions():
+            # Numbers are not used again, so even old metadata is right about a deleted group.
+            if group >= metadata.next_group or metadata.group(group) or metadata.is_kept(group):
+                continue
+            if count := await registry.empty_partition(group):
+                _log.info("objects_removed", group=group, objects=count)
+            if now_s - self._emptied_s.setdefault(group, now_s) >= _AGAIN_S:
+                await registry.remove_partition(group)
+                del self._emptied_s[group]

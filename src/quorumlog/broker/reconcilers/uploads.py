@@ -1,0 +1,324 @@
+"""Moves the old records of the partitions that this node leads to the bucket (decision 0057).
+
+The leader uploads committed batches. Then one command adds the objects to the catalog and moves the
+start of the local logs. Deletion takes the reverse order: a command, then the objects.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.key_index import PartitionKeyIndex
+from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions
+from quorumlog.broker.reconcilers.partition_ages import PartitionAges
+from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.status.safety import names_of
+from quorumlog.broker.tiering.catalog import Catalog, page_folder, partition_folder
+from quorumlog.broker.tiering.objects import Extent, encode_object, encode_page
+from quorumlog.broker.tiering.reader import BY_OFFSET, BucketReader
+from quorumlog.broker.tiering.registry import Registry
+from quorumlog.broker.tiering.storage import together
+from quorumlog.errors import (
+    Closed,
+    ConfigError,
+    Corrupt,
+    IndexOutOfRange,
+    LogFenced,
+    NotLeader,
+    OffsetOutOfRange,
+    OutcomeUnknown,
+    StorageError,
+    Unavailable,
+)
+from quorumlog.log.batch import Batch
+from quorumlog.log.cleaning.retention import find_deletable
+from quorumlog.log.log import Log
+from quorumlog.replication.host import GroupHost
+from quorumlog.replication.log_trimming import free_index_of
+from quorumlog.replication.replica import Replica
+from quorumlog.replication.state_machine import LogStart
+from quorumlog.runtime.backoff import Backoff
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import Tasks, shielded
+from quorumlog.types import GroupId, Index, NodeId
+
+_log = get_logger(__name__)
+
+_LOCAL: Final = "local retention"
+_INTERVAL_S: Final = 1.0
+_MAX_UPLOADS: Final = 4
+"""The objects that a node has in memory at a time."""
+_CHECKED_S: Final = 60.0
+"""For this time, a node counts as able to read what this one uploads."""
+
+
+@dataclass(slots=True)
+class _Progress:
+    """What this node knows of the work on one replica."""
+
+    replica: Replica
+    backoff: Backoff
+    log_start: LogStart
+    is_working: bool = False
+    is_registered: bool = False
+    seen: tuple[object, ...] = ()
+    """What the last turn has decided by. Without a change, only ages can make work due."""
+    due_s: float = 0.0
+    retry_s: float = 0.0
+    removed_number: int = 0
+    oldest: Sequence[Extent] = ()
+
+
+class UploadReconciler:
+    """Each partition has a task of its own, so nothing here waits for the bucket."""
+
+    def __init__(
+        self,
+        *,
+        host: GroupHost,
+        metadata: MetadataState,
+        partitions: OpenPartitions,
+        ages: PartitionAges,
+        indexes: Mapping[GroupId, PartitionKeyIndex],
+        reader: BucketReader,
+        config: RetentionConfig,
+        on_moved: Callable[[], None],
+    ) -> None:
+        """``on_moved`` is called when retention has new work."""
+        self._host = host
+        self._metadata = metadata
+        self._partitions = partitions
+        self._ages = ages
+        self._indexes = indexes
+        self._reader = reader
+        self._storage = reader.storage
+        self._interval_s = config.interval_s
+        self._max_lag_s = config.max_lag_s
+        self._on_moved = on_moved
+        self._progress: dict[GroupId, _Progress] = {}
+        self._checked_s: dict[NodeId, float] = {}
+        self._slots = asyncio.Semaphore(_MAX_UPLOADS)
+        self._tasks = Tasks()
+
+    async def close(self) -> None:
+        await self._tasks.close()
+
+    def oldest_objects(self, group: GroupId) -> Sequence[Extent]:
+        """At the leader: some objects from the start of the partition on, if they are loaded."""
+        progress = self._progress.get(group)
+        return progress.oldest if progress else ()
+
+    async def reconcile(self) -> float | None:
+        self._ages.update()
+        # A task stays the only one of its group until it ends.
+        before, self._progress = self._progress, {}
+        self._progress.update((group, each) for group, each in before.items() if each.is_working)
+        for partition in self._partitions:
+            _, config, replica, machine = partition
+            if not config._is_tiered and machine.catalog is None:
+                continue
+            progress = before.get(replica.group)
+            if progress is None or (progress.replica is not replica and not progress.is_working):
+                backoff = Backoff(min(self._interval_s, _INTERVAL_S), self._interval_s)
+                progress = _Progress(replica, backoff, machine.log_start)
+            self._progress[replica.group] = progress
+            with self._partitions.isolated(replica, "upload_failed"):
+                self._visit(partition, progress)
+        return min(self._interval_s, _INTERVAL_S) if self._progress else None
+
+    def _visit(self, partition: OpenPartition, progress: _Progress) -> None:
+        _, config, replica, machine = partition
+        limits, active = config._local_retention, replica.log.maintenance.active()
+        self._ages.is_older(replica, _LOCAL, limits.age_s)
+        has_records = active.next_offset > active.base_offset
+        if has_records and self._ages.of(replica, _LOCAL).should_roll(active, limits):
+            replica.trimmer.roll()
+        if progress.log_start != machine.log_start:
+            progress.log_start = machine.log_start
+            self._on_moved()
+        now_s = self._host.clock.monotonic_s()
+        if not replica.serving or progress.is_working or now_s < progress.retry_s:
+            return
+        # A segment becomes due as the active one grows.
+        seen = limits, machine.catalog, replica.high_watermark.value, active.first_index
+        if seen != progress.seen or now_s >= progress.due_s:
+            progress.seen, progress.due_s = seen, now_s + self._interval_s
+            progress.is_working = True
+            self._tasks.start(self._work(partition, progress), "uploads")
+
+    async def _work(self, partition: OpenPartition, progress: _Progress) -> None:
+        has_failed = False
+        try:
+            # A bucket that is full, or that refuses deletions, must not stop the other step.
+            for step in (self._upload_due, self._remove_deleted):
+                with self._partitions.isolated(partition.replica, "upload_failed"):
+                    try:
+                        await step(partition, progress)
+                    except (NotLeader, OutcomeUnknown, IndexOutOfRange, OffsetOutOfRange):
+                        progress.due_s = 0.0  # the leader has changed, or records were deleted
+                    except (Closed, Corrupt, LogFenced):
+                        raise
+                    except (Unavailable, StorageError, ConfigError, FileNotFoundError) as error:
+                        has_failed = True
+                        self._storage.failed(error)
+        finally:
+            progress.is_working = False
+        if has_failed:
+            progress.due_s = 0.0
+            progress.retry_s = self._host.clock.monotonic_s() + progress.backoff.next_s()
+        else:
+            progress.backoff.reset()
+
+    # -- uploads -------------------------------------------------------------------------------
+
+    async def _upload_due(self, partition: OpenPartition, progress: _Progress) -> None:
+        """Upload what is due now. The next turn finds what has become due meanwhile."""
+        name, _, replica, _ = partition
+        end = await self._due_offset(partition)
+        while replica.log.start_offset < end and self._is_unchanged(partition):
+            registry = Registry(self._storage, self._metadata.cluster_id)
+            await self._check_holders(registry, replica.group)
+            if not progress.is_registered:
+                await registry.add_partition(replica.group, name)
+                progress.is_registered = True
+            await self._upload(partition, end)
+            self._on_moved()
+
+    def _is_unchanged(self, partition: OpenPartition) -> bool:
+        group, metadata = partition.replica.group, self._metadata
+        is_led = partition.replica.serving and metadata.group(group) is not None
+        return is_led and metadata.topic_of(group).config == partition.config
+
+    async def _due_offset(self, partition: OpenPartition) -> int:
+        """The records before this offset need not stay on the local disks."""
+        _, config, replica, _ = partition
+        limits = config._local_retention
+        if not limits.is_limited:
+            return 0
+        segments, damage = await replica.trimmer.segments_before_damage()
+        if damage is not None:
+            self._partitions.report_damage(replica, damage)
+        is_older = self._ages.is_older(replica, _LOCAL, limits.age_s)
+        end = find_deletable(segments, limits, is_older, replica.high_watermark.value).offset
+        index = self._indexes.get(replica.group)
+        if index is not None and not replica.is_low_on_space:
+            # Otherwise conditional appends would wait for the bucket.
+            unindexed = (each for each in segments if each.next_index - 1 > index.covered_index)
+            end = min(end, next((each.base_offset for each in unindexed), end))
+        return end
+
+    async def _check_holders(self, registry: Registry, group: GroupId) -> None:
+        partition = self._metadata.group(group)
+        for node in partition.target if partition else ():
+            now_s = self._host.clock.monotonic_s()
+            if node != self._host.node_id and now_s >= self._checked_s.get(node, now_s):
+                await registry.check_node(node, names_of(self._metadata, [node]))
+                self._checked_s[node] = now_s + _CHECKED_S
+
+    async def _upload(self, partition: OpenPartition, end: int) -> None:
+        """Upload some objects with the records before ``end``, and commit them."""
+        name, _, replica, machine = partition
+        config, log = self._storage.config, replica.log
+        before, start = machine.catalog, log.start_offset
+        index = log.index_of_offset(start)
+        if before is not None and before.recent[-1].next_offset == start:
+            # The commands between two objects belong to the history too.
+            index = max(before.recent[-1].next_index, log.start_index)
+        catalog = before or Catalog.before_first(start, config.page_objects)
+        folder = partition_folder(self._metadata.cluster_id, replica.group)
+        # A page may list only committed objects.
+        room = catalog.page_objects - len(catalog.recent) % catalog.page_objects
+        async with together() as uploads:
+            for _ in range(min(room, _MAX_UPLOADS)):
+                batches = _batches(log, index, end, replica.applied_index, config.object_bytes)
+                encode = partial(encode_object, batches, config.keys, config.block_bytes)
+                catalog = await self._start_upload(uploads, catalog, folder, encode)
+                index = catalog.recent[-1].next_index
+                if catalog.recent[-1].next_offset >= end:
+                    break
+        if before is not None and catalog.recent_page > before.recent_page:
+            page = encode_page(before.recent, config.keys)
+            await self._storage.put(catalog.page_name(before.recent_page), page)
+        if _count(machine.catalog) != _count(before):
+            raise NotLeader("another leader has uploaded meanwhile")
+        await self._commit(partition, catalog)
+        last = catalog.recent[-1].next_offset
+        _log.info("records_uploaded", partition=name, first_offset=start, next_offset=last)
+
+    async def _start_upload(
+        self,
+        uploads: asyncio.TaskGroup,
+        catalog: Catalog,
+        folder: str,
+        encode: Callable[[], tuple[bytes, Extent]],
+    ) -> Catalog:
+        await self._slots.acquire()
+        try:
+            data, extent = await self._host.worker.run(encode)
+            after = catalog.with_object(folder, extent)
+            name = after.object_name(catalog.next_number, extent)
+            upload = uploads.create_task(self._storage.put(name, data))
+        except BaseException:
+            self._slots.release()
+            raise
+        upload.add_done_callback(lambda _: self._slots.release())
+        return after
+
+    async def _commit(self, partition: OpenPartition, catalog: Catalog) -> None:
+        _, _, replica, machine = partition
+        free_index = free_index_of(replica, self._host.clock.monotonic_s(), self._max_lag_s)
+        # Without a time limit: the next upload has to know whether this one is committed.
+        await shielded(
+            replica.propose(machine.catalog_draft(catalog, free_index), uses_reserve=True)
+        )
+
+    # -- deletions -----------------------------------------------------------------------------
+
+    async def _remove_deleted(self, partition: OpenPartition, progress: _Progress) -> None:
+        name, config, replica, machine = partition
+        catalog = machine.catalog
+        if catalog is None or not replica.serving:
+            return
+        if catalog.start_offset == 0 and not config.retention.is_limited:
+            return
+        number, oldest = await self._reader.page_with(catalog, BY_OFFSET, catalog.start_offset)
+        if config.retention.is_limited and oldest[:1] != progress.oldest[:1]:
+            self._on_moved()
+        progress.oldest = oldest
+        removed = progress.removed_number = max(progress.removed_number, catalog.removed_number)
+        if number > catalog.first_number:
+            position = oldest[0].position if oldest else catalog.recent[-1].next_position
+            catalog = catalog._replace(
+                first_number=number, first_position=position, removed_number=removed
+            )
+            await self._commit(partition, catalog)
+        if removed == catalog.first_number:
+            return
+        # The objects of the cluster from which this one was restored are not its own.
+        folder = partition_folder(self._metadata.cluster_id, replica.group)
+        size = catalog.page_objects
+        # The page before is written with the first object of this one, so it may have come late.
+        for page in range(max(removed // size - 1, 0), (catalog.first_number - 1) // size + 1):
+            names = await self._storage.names_in(page_folder(folder, page))
+            await self._storage.delete(each for each in names if catalog.is_removable(each, page))
+            progress.removed_number = max(removed, min((page + 1) * size, catalog.first_number))
+        _log.info("objects_removed", partition=name, objects=catalog.first_number - removed)
+
+
+def _count(catalog: Catalog | None) -> int:
+    return 0 if catalog is None else catalog.next_number
+
+
+def _batches(log: Log, first: Index, end: int, applied: Index, max_bytes: int) -> Iterator[Batch]:
+    """The batches of an object. It ends before the records from ``end`` on. Blocks."""
+    size_bytes = 0
+    for batch in log.batches(first):
+        header = batch.header
+        is_later = header.record_count and header.base_offset >= end
+        if size_bytes and (is_later or size_bytes >= max_bytes or header.last_index > applied):
+            return
+        size_bytes += batch.size_bytes
+        yield batch

@@ -1,0 +1,1 @@
+"""The old records of partitions in object storage (decision 0057)."""

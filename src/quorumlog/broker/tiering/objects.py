@@ -1,0 +1,224 @@
+"""The format of the objects in a bucket. All functions are pure. Little-endian.
+
+An object begins with a head:
+
+======  ====  ========  ========================================================================
+offset  size  field     meaning
+======  ====  ========  ========================================================================
+0       4     magic     ``QLO``, 1
+4       140   header    as that of a segment (:mod:`quorumlog.log.segment_header`): names the key
+144     n     extents   68 bytes each, with the fields of :class:`Extent`
+144+n   4     crc       CRC-32C of all bytes before it
+======  ====  ========  ========================================================================
+
+In an object with records, the extents describe the blocks that follow the head. A block consists of
+whole batches of the log. A page of the catalog is only a head, whose extents describe objects.
+
+With a key, the extents and each block are encrypted by themselves (``SegmentCipher.seal``).
+"""
+
+import struct
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from quorumlog.errors import CodecUnavailable, Corrupt, InvalidBatch, StorageError
+from quorumlog.log.batch import HEADER_SIZE, Batch, Kind, join_batches
+from quorumlog.log.cipher import SegmentCipher
+from quorumlog.log.filtering.matching import NO_TIMES, Bounds, bounds_of
+from quorumlog.log.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.types import Buffer, Index, Offset, Term
+
+if TYPE_CHECKING:
+    from quorumlog.log.key_ring import KeyRing
+
+_MAGIC: Final = b"QLO\x01"
+_EXTENT: Final = struct.Struct("<QQQqqqQIII")
+_CRC: Final = struct.Struct("<I")
+_EXTENTS_AT: Final = len(_MAGIC) + HEADER_BYTES
+_OF_EXTENTS: Final = b"extents"
+_ALL_TIMES: Final[Bounds] = NO_TIMES[1], NO_TIMES[0]
+_BATCH: Final = struct.Struct("<8xII16xQ28xB")
+"""``body_length``, ``record_count``, ``base_offset`` and ``kind`` of a header."""
+
+EXTENT_BYTES: Final = _EXTENT.size
+
+
+class Extent(NamedTuple):
+    """Consecutive batches: a block of an object, or an object of a partition.
+
+    Attributes:
+        min_ms, max_ms: no event time of a record is outside of them.
+        position: the size of the earlier blocks of the object, or objects of the partition.
+        head_bytes: the size of the head of an object; 0 in a block.
+        crc: of a block as it is stored, or of the head of an object.
+    """
+
+    base_offset: Offset
+    next_offset: Offset
+    next_index: Index
+    last_timestamp_ms: int
+    min_ms: int
+    max_ms: int
+    position: int
+    size_bytes: int
+    head_bytes: int
+    crc: int
+
+    @property
+    def first_timestamp_ms(self) -> None:
+        """For ``SegmentExtent``. Retention needs it only of the active segment."""
+
+    @property
+    def next_position(self) -> int:
+        return self.position + self.size_bytes
+
+
+class Head(NamedTuple):
+    cipher: SegmentCipher | None
+    extents: Sequence[Extent]
+
+
+def encode_extents(extents: Iterable[Extent]) -> bytes:
+    return b"".join([_EXTENT.pack(*each) for each in extents])
+
+
+def decode_extents(encoded: Buffer) -> tuple[Extent, ...]:
+    """Raises struct.error."""
+    return tuple(map(Extent._make, _EXTENT.iter_unpack(encoded)))
+
+
+def encode_object(
+    batches: Iterable[Batch], keys: "KeyRing | None", block_bytes: int
+) -> tuple[bytes, Extent]:
+    """An object with ``batches``, at least one, and its extent at position 0."""
+    cipher, header = _new_cipher(keys)
+    stored: list[bytes] = []
+    blocks: list[Extent] = []
+    for members in _in_blocks(batches, block_bytes):
+        first, last = members[0].header, members[-1].header
+        position = blocks[-1].next_position if blocks else 0
+        data = join_batches(members)
+        stored.append(data if cipher is None else cipher.seal(data, b"%d" % position))
+        place = first.base_offset, last.next_offset, last.next_index, last.timestamp_ms
+        times = _joined(map(_times_of, members))
+        blocks.append(Extent(*place, *times, position, len(stored[-1]), 0, crc32c(stored[-1])))
+    head = _encode_head(cipher, header, blocks)
+    min_ms, max_ms = _joined((each.min_ms, each.max_ms) for each in blocks)
+    return b"".join((head, *stored)), blocks[-1]._replace(
+        base_offset=blocks[0].base_offset,
+        min_ms=min_ms,
+        max_ms=max_ms,
+        position=0,
+        size_bytes=len(head) + blocks[-1].next_position,
+        head_bytes=len(head),
+        crc=crc32c(head[: -_CRC.size]),
+    )
+
+
+def encode_page(objects: Sequence[Extent], keys: "KeyRing | None") -> bytes:
+    return _encode_head(*_new_cipher(keys), objects)
+
+
+def decode_head(raw: bytes, name: str, keys: "KeyRing | None", crc: int | None = None) -> Head:
+    """Decode a page, or the head of the object with this ``crc``.
+
+    Raises:
+        StorageError: it is damaged, or it is another object.
+        KeyMissing, WrongKey
+    """
+    found = crc32c(raw[: -_CRC.size])
+    if not raw.startswith(_MAGIC) or not raw.endswith(_CRC.pack(found)) or crc not in (None, found):
+        raise _damaged(name, "its head")
+    try:
+        cipher = SegmentCipher.open(keys, decode_segment_header(raw[len(_MAGIC) :], name), name)
+        encoded = raw[_EXTENTS_AT : -_CRC.size]
+        plain = encoded if cipher is None else cipher.unseal(encoded, _OF_EXTENTS)
+        extents = decode_extents(plain)
+    except (Corrupt, ValueError, struct.error) as error:
+        raise _damaged(name, "its head") from error
+    if not extents:
+        raise _damaged(name, "its head")
+    return Head(cipher, extents)
+
+
+def decode_block(stored: bytes, name: str, cipher: SegmentCipher | None, block: Extent) -> bytes:
+    """The batches of a block. Raises StorageError."""
+    try:
+        if crc32c(stored) != block.crc:
+            raise ValueError("wrong checksum")
+        return stored if cipher is None else cipher.unseal(stored, b"%d" % block.position)
+    except ValueError as error:
+        offsets = f"[{block.base_offset}, {block.next_offset})"
+        raise _damaged(name, f"the offsets {offsets}") from error
+
+
+def records_in(
+    blocks: Iterable[bytes], offset: int, max_bytes: int
+) -> tuple[list[memoryview], int]:
+    """The RECORDS batches from the one with ``offset`` on, and the next offset: at least one batch
+    if there is any, and otherwise up to ``max_bytes``. The next offset is 0 if that was all."""
+    parts: list[memoryview] = []
+    taken_bytes = 0
+    for block in blocks:
+        view, at, kept_at = memoryview(block), 0, 0
+        while at < len(block):
+            body_length, record_count, base_offset, kind = _BATCH.unpack_from(block, at)
+            size_bytes = HEADER_SIZE + body_length
+            if kind or base_offset + record_count <= offset:
+                if at > kept_at:
+                    parts.append(view[kept_at:at])
+                kept_at = at + size_bytes
+            elif taken_bytes and taken_bytes + size_bytes > max_bytes:
+                return [*parts, view[kept_at:at]], base_offset
+            else:
+                taken_bytes += size_bytes
+            at += size_bytes
+        parts.append(view[kept_at:])
+    return parts, 0
+
+
+def _in_blocks(batches: Iterable[Batch], block_bytes: int) -> Iterator[list[Batch]]:
+    block: list[Batch] = []
+    size_bytes = 0
+    for batch in batches:
+        if block and size_bytes + batch.size_bytes > block_bytes:
+            yield block
+            block, size_bytes = [], 0
+        block.append(batch)
+        size_bytes += batch.size_bytes
+    yield block
+
+
+def _times_of(batch: Batch) -> Bounds:
+    try:
+        return bounds_of(batch) if batch.header.kind is Kind.RECORDS else NO_TIMES
+    except (InvalidBatch, CodecUnavailable):
+        return _ALL_TIMES
+
+
+def _joined(bounds: Iterable[Bounds]) -> Bounds:
+    lowest, highest = zip(*bounds, strict=True)
+    return min(lowest), max(highest)
+
+
+def _new_cipher(keys: "KeyRing | None") -> tuple[SegmentCipher | None, SegmentHeader]:
+    return SegmentCipher.create(keys, SegmentHeader(Index(0), Offset(0), Term(0), 0, 0))
+
+
+def _encode_head(
+    cipher: SegmentCipher | None, header: SegmentHeader, extents: Sequence[Extent]
+) -> bytes:
+    encoded = encode_extents(extents)
+    if cipher is not None:
+        encoded = cipher.seal(encoded, _OF_EXTENTS)
+    fields = _MAGIC + header.encode() + encoded
+    return fields + _CRC.pack(crc32c(fields))
+
+
+def _damaged(name: str, part: str) -> StorageError:
+    # Not Corrupt, after which a node would replace its replica.
+    return StorageError(
+        f"the object {name} in the bucket is damaged at {part}: restore an earlier version of it"
+    )

@@ -1,0 +1,274 @@
+"""Reads the objects of partitions: by offset, by time and by index, with read-ahead for replays."""
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import groupby
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from quorumlog.broker.tiering.cache import DownloadCache
+from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.broker.tiering.objects import (
+    EXTENT_BYTES,
+    Extent,
+    Head,
+    decode_block,
+    decode_head,
+    records_in,
+)
+from quorumlog.broker.tiering.storage import ObjectStorage
+from quorumlog.errors import OffsetOutOfRange, QuorumlogError
+from quorumlog.log.batch import Batch, gap_batch, iterate_batches
+from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.runtime.tasks import Tasks
+from quorumlog.types import Index, Offset, Term
+
+Field = Callable[[Extent], int]
+
+BY_OFFSET: Final[Field] = attrgetter("next_offset")
+_BY_INDEX: Final[Field] = attrgetter("next_index")
+_BY_TIME: Final[Field] = attrgetter("last_timestamp_ms")
+
+_GROUP_BLOCKS: Final = 16
+"""The blocks of one request that reads ahead."""
+_MAX_AHEAD_BLOCKS: Final = 64
+_MAX_REPLAYS: Final = 10_000
+_DECODED_FACTOR: Final = 6
+"""An extent takes this many times its stored size in memory."""
+
+
+class _Object(NamedTuple):
+    name: str
+    extent: Extent
+    head: Head
+
+    @property
+    def blocks(self) -> Sequence[Extent]:
+        return self.head.extents
+
+    def place_of(self, field: Field, value: int) -> int:
+        """The number of the first block whose ``field`` is above ``value``."""
+        return bisect_right(self.blocks, value, key=field)
+
+
+class BucketReader:
+    """One for each node. Offsets have to be before the end of the catalog.
+
+    Reads raise:
+        Unavailable: the bucket has failed.
+        FileNotFoundError: an object is missing. A newer catalog may have removed it.
+        OffsetOutOfRange: no object has the offset.
+        StorageError, ConfigError: an object is damaged, or the node lacks its key or the bucket.
+    """
+
+    def __init__(self, storage: ObjectStorage) -> None:
+        self.storage = storage
+        self.cache = DownloadCache(storage.config.cache_bytes)
+        self._tasks = Tasks()
+        self._replays: dict[tuple[str, int], int] = {}
+        """By the folder and the offset at which a read has ended: the blocks read in a row."""
+
+    async def close(self) -> None:
+        await self._tasks.close()
+        await self.cache.close()
+
+    async def fetch(self, catalog: Catalog, offset: int, max_bytes: int) -> tuple[bytes, int]:
+        """As ``Log.fetch``: RECORDS batches, and the next offset."""
+        found, first = await self._at(catalog, offset)
+        numbers = _within(found.blocks, first, max_bytes)
+        parts, stop = records_in(await self._blocks(found, numbers), offset, max_bytes)
+        stop = stop or found.blocks[numbers[-1]].next_offset
+        self._read_on(catalog, offset, stop, len(numbers))
+        return b"".join(parts), stop
+
+    async def candidates(
+        self, catalog: Catalog, offset: int, wanted: ReadFilter, max_bytes: int
+    ) -> tuple[bytes, int]:
+        """As :meth:`fetch`, but skips batches whose event times ``wanted`` excludes."""
+
+        def skipped(extents: Sequence[Extent]) -> int:
+            end = offset
+            for each in extents[bisect_right(extents, offset, key=BY_OFFSET) :]:
+                if each.base_offset > end or not wanted.excludes(each.min_ms, each.max_ms):
+                    break
+                end = each.next_offset
+            return end
+
+        if wanted.has_times:
+            end = skipped((await self.page_with(catalog, BY_OFFSET, offset))[1])
+            if end == offset:
+                end = skipped((await self._at(catalog, offset))[0].blocks)
+            if end > offset:
+                return b"", end
+        return await self.fetch(catalog, offset, max_bytes)
+
+    async def offset_for_time(self, catalog: Catalog, timestamp_ms: int) -> int | None:
+        """As ``Log.offset_for_time``. None: all records in the bucket are older."""
+        found = await self._find(catalog, _BY_TIME, timestamp_ms - 1)
+        if found is None:
+            return None
+        first = found.blocks[found.place_of(_BY_TIME, timestamp_ms - 1)]
+        offset: int = max(first.base_offset, catalog.start_offset)
+        while offset < catalog.recent[-1].next_offset:
+            data, stop = await self.fetch(catalog, offset, self.storage.config.block_bytes)
+            for batch in iterate_batches(data):
+                if batch.header.timestamp_ms >= timestamp_ms:
+                    return max(batch.header.base_offset, offset)
+            offset = stop
+        return None
+
+    async def batch_at(self, catalog: Catalog, offset: int) -> Batch:
+        """The batch with the record at ``offset``, or a GAP if compaction has removed it."""
+        found, number = await self._at(catalog, offset)
+        (block,) = await self._blocks(found, range(number, number + 1))
+        for batch in iterate_batches(b"".join(records_in([block], offset, 1)[0])):
+            if batch.header.base_offset <= offset:
+                return batch
+        return gap_batch(Index(0), 1, Offset(offset), 1, Term(0), 0)
+
+    async def batches_from(self, catalog: Catalog, index: int) -> Iterator[Batch]:
+        """Some batches of all kinds from ``index`` on, without those of deleted objects."""
+        found = await self._find(catalog, _BY_INDEX, index)
+        if found is None:
+            return iter(())
+        first = found.place_of(_BY_INDEX, index)
+        numbers = range(first, min(first + _GROUP_BLOCKS, len(found.blocks)))
+        return (
+            batch
+            for block in await self._blocks(found, numbers)
+            for batch in iterate_batches(block)
+            if batch.header.next_index > index
+        )
+
+    # -- the catalog ---------------------------------------------------------------------------
+
+    async def page_with(
+        self, catalog: Catalog, field: Field, value: int
+    ) -> tuple[int, Sequence[Extent]]:
+        """The first object whose ``field`` is above ``value``: its number, and the extents from it
+        to the end of its page. They are empty if there is no such object."""
+        size = catalog.page_objects
+        low, high = catalog.first_number // size, catalog.recent_page
+        extents: Sequence[Extent] = catalog.recent
+        while low < high and field(extents[0]) > value:
+            middle = (low + high) // 2
+            other = await self._page(catalog, middle)
+            if field(other[-1]) > value:
+                high, extents = middle, other
+            else:
+                low = middle + 1
+        at = max(bisect_right(extents, value, key=field), catalog.first_number - high * size)
+        return high * size + at, extents[at:]
+
+    async def _page(self, catalog: Catalog, page: int) -> Sequence[Extent]:
+        head = await self._head(catalog.page_name(page), catalog.page_objects * EXTENT_BYTES, None)
+        return head.extents
+
+    async def _find(self, catalog: Catalog, field: Field, value: int) -> _Object | None:
+        number, extents = await self.page_with(catalog, field, value)
+        if not extents:
+            return None
+        name = catalog.object_name(number, extents[0])
+        return _Object(name, extents[0], await self._head(name, extents[0].head_bytes, extents[0]))
+
+    async def _at(self, catalog: Catalog, offset: int) -> tuple[_Object, int]:
+        """The object and the number of the block with ``offset``."""
+        found, end = await self._find(catalog, BY_OFFSET, offset), catalog.recent[-1].next_offset
+        if found is None or found.extent.base_offset > offset:
+            # `quorumlog log repair` has dropped these records.
+            start = end if found is None else found.extent.base_offset
+            raise OffsetOutOfRange(offset, start, end)
+        return found, found.place_of(BY_OFFSET, offset)
+
+    # -- downloads -----------------------------------------------------------------------------
+
+    async def _head(self, name: str, size_bytes: int, extent: Extent | None) -> Head:
+        async def load() -> list[Head]:
+            with self._counting():
+                raw = await self.storage.get(name, 0, size_bytes if extent else None)
+                crc = extent.crc if extent else None
+                return [decode_head(raw, name, self.storage.config.keys, crc)]
+
+        head: Head = await self.cache.get(name, size_bytes * _DECODED_FACTOR, load)
+        return head
+
+    async def _blocks(self, found: _Object, numbers: range) -> list[bytes]:
+        self._start(found, numbers)
+        return [
+            await self.cache.get(
+                (found.name, number),
+                found.blocks[number].size_bytes,
+                partial(self._download, found, [number]),
+            )
+            for number in numbers
+        ]
+
+    def _start(self, found: _Object, numbers: range, *, is_ahead: bool = False) -> None:
+        """Download the blocks that the cache lacks, with one request for each run of them."""
+        for is_known, run in groupby(numbers, lambda each: (found.name, each) in self.cache):
+            if not is_known:
+                missing = list(run)
+                sizes = [found.blocks[each].size_bytes for each in missing]
+                if not is_ahead or self.cache.has_room_ahead(sum(sizes)):
+                    self.cache.start(
+                        {(found.name, n): size for n, size in zip(missing, sizes, strict=True)},
+                        partial(self._download, found, missing),
+                    )
+
+    async def _download(self, found: _Object, numbers: Sequence[int]) -> list[bytes]:
+        blocks = [found.blocks[each] for each in numbers]
+        first = blocks[0].position
+        with self._counting():
+            raw = await self.storage.get(
+                found.name, found.extent.head_bytes + first, blocks[-1].next_position - first
+            )
+            return [
+                decode_block(
+                    raw[each.position - first : each.next_position - first],
+                    found.name,
+                    found.head.cipher,
+                    each,
+                )
+                for each in blocks
+            ]
+
+    @contextmanager
+    def _counting(self) -> Iterator[None]:
+        try:
+            yield
+        except QuorumlogError as error:
+            self.storage.failed(error)
+            raise
+
+    # -- reading ahead -------------------------------------------------------------------------
+
+    def _read_on(self, catalog: Catalog, offset: int, stop: int, blocks: int) -> None:
+        """Read ahead for a reader that has continued where a read has ended. The distance grows
+        with what it has read, so a reader of one page costs no more than that."""
+        folder = catalog.folders[-1][1]
+        before = self._replays.pop((folder, offset), 0)
+        self._replays[folder, stop] = min(before + blocks, _MAX_AHEAD_BLOCKS)
+        if len(self._replays) > _MAX_REPLAYS:
+            del self._replays[next(iter(self._replays))]
+        if before:
+            self._tasks.start(self._read_ahead(catalog, stop, before), "read ahead")
+
+    async def _read_ahead(self, catalog: Catalog, offset: int, blocks: int) -> None:
+        # The read itself reports errors.
+        with suppress(QuorumlogError, FileNotFoundError):
+            while blocks > 0 and offset < catalog.recent[-1].next_offset:
+                found, first = await self._at(catalog, offset)
+                end = min((first // _GROUP_BLOCKS + 1) * _GROUP_BLOCKS, len(found.blocks))
+                self._start(found, range(first, end), is_ahead=True)
+                blocks -= end - first
+                offset = found.blocks[end - 1].next_offset
+
+
+def _within(blocks: Sequence[Extent], first: int, max_bytes: int) -> range:
+    """The blocks from ``first`` on that have at most ``max_bytes``, and at least that one."""
+    limit = blocks[first].position + max_bytes
+    return range(
+        first, max(first + 1, bisect_right(blocks, limit, key=attrgetter("next_position")))
+    )

@@ -1,0 +1,75 @@
+"""The small objects by which a bucket says which nodes use it, and which partitions it has.
+
+A leader uploads only when it finds the objects of all nodes of the partition. Otherwise a node with
+another bucket, or with a folder that only it can see, would take the only copy of the records.
+"""
+
+import json
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from quorumlog.broker.tiering.catalog import partition_folder
+from quorumlog.broker.tiering.storage import ObjectStorage
+from quorumlog.errors import ConfigError
+from quorumlog.types import GroupId, NodeId
+
+if TYPE_CHECKING:
+    from quorumlog.log.key_ring import KeyRing
+
+
+class Registry:
+    """Its methods raise as those of :class:`ObjectStorage`."""
+
+    def __init__(self, storage: ObjectStorage, cluster_id: str) -> None:
+        self._storage = storage
+        self._cluster_id = cluster_id
+        self._nodes = f"{cluster_id}/nodes"
+        self._partitions = f"{cluster_id}/partitions"
+
+    async def add_node(self, node: NodeId) -> None:
+        keys = self._storage.config.keys
+        prints = [_fingerprint(keys, name) for name in keys.names] if keys else []
+        await self._put(f"{self._nodes}/{node}", keys=prints)
+
+    async def check_node(self, node: NodeId, name: str) -> None:
+        """Raise ConfigError unless ``node`` can read what this node uploads."""
+        try:
+            prints = list(json.loads(await self._storage.get(f"{self._nodes}/{node}"))["keys"])
+        except (FileNotFoundError, ValueError, KeyError, TypeError):
+            raise ConfigError(
+                f"nothing is uploaded, because {name} has not written to this node's bucket: "
+                "start all nodes with the same --object-storage. A folder must be shared by them"
+            ) from None
+        keys = self._storage.config.keys
+        if keys and keys.active and _fingerprint(keys, keys.active) not in prints:
+            raise ConfigError(
+                f"nothing is uploaded, because {name} lacks this node's key {keys.active!r}: "
+                "start all nodes with the same key file"
+            )
+
+    async def add_partition(self, group: GroupId, name: str) -> None:
+        """Call this before its first upload."""
+        await self._put(f"{self._partitions}/{group}", partition=name)
+
+    async def partitions(self) -> Sequence[GroupId]:
+        names = (each.rpartition("/")[2] for each in await self._storage.names_in(self._partitions))
+        return [GroupId(int(each)) for each in names if each.isascii() and each.isdigit()]
+
+    async def empty_partition(self, group: GroupId) -> int:
+        """Remove the objects of a partition, and return their number."""
+        names = await self._storage.names_in(partition_folder(self._cluster_id, group))
+        await self._storage.delete(names)
+        return len(names)
+
+    async def remove_partition(self, group: GroupId) -> None:
+        await self._storage.delete([f"{self._partitions}/{group}"])
+
+    async def _put(self, name: str, **fields: object) -> None:
+        await self._storage.put(name, json.dumps({"format": 1, **fields}).encode())
+
+
+def _fingerprint(keys: "KeyRing", name: str) -> str:
+    import hmac
+
+    text = f"quorumlog key fingerprint {name}".encode()
+    return hmac.digest(keys.key(name) or b"", text, "sha256")[:16].hex()

@@ -1,0 +1,113 @@
+"""The bucket of a node: its settings, and the requests to it with their counters."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from quorumlog.errors import ConfigError, QuorumlogError
+from quorumlog.ports import Bucket
+from quorumlog.runtime.logger import get_logger
+
+if TYPE_CHECKING:
+    from quorumlog.log.key_ring import KeyRing
+
+_log = get_logger(__name__)
+
+NOT_CONFIGURED: Final = (
+    "this node has no object storage: start all nodes with the same --object-storage"
+)
+
+_MAX_DOWNLOADS: Final = 16
+_MAX_DELETIONS: Final = 8
+_LOG_INTERVAL_S: Final = 10.0
+
+
+@dataclass(frozen=True, slots=True)
+class TieringConfig:
+    """
+    Attributes:
+        cache_bytes: the memory for what was downloaded.
+        object_bytes: an object ends when it has this size. It is built in memory.
+        block_bytes: the least that a read downloads.
+    """
+
+    bucket: Bucket | None = None
+    keys: "KeyRing | None" = None
+    cache_bytes: int = 128 * 1024 * 1024
+    object_bytes: int = 16 * 1024 * 1024
+    block_bytes: int = 256 * 1024
+    page_objects: int = 64
+
+
+class ObjectStorage:
+    """Its requests raise as those of a ``Bucket``, and ConfigError if the node has none.
+
+    Attributes:
+        failure: the text of the last failure.
+    """
+
+    def __init__(self, config: TieringConfig) -> None:
+        self.config = config
+        self.uploaded_bytes = self.downloaded_bytes = self.failures = 0
+        self.failure = ""
+        self._downloads = asyncio.Semaphore(_MAX_DOWNLOADS)
+        self._logged_s = -_LOG_INTERVAL_S
+
+    @property
+    def _bucket(self) -> Bucket:
+        if self.config.bucket is None:
+            raise ConfigError(NOT_CONFIGURED)
+        return self.config.bucket
+
+    async def put(self, name: str, data: bytes) -> None:
+        await self._bucket.put(name, data)
+        self.uploaded_bytes += len(data)
+
+    async def get(self, name: str, position: int = 0, size_bytes: int | None = None) -> bytes:
+        async with self._downloads:
+            try:
+                data = await self._bucket.get(name, position, size_bytes)
+            except FileNotFoundError as error:
+                raise FileNotFoundError(
+                    f"the object {error} is missing: check the setting object_storage, and that no "
+                    "rule of the bucket deletes objects"
+                ) from None
+        self.downloaded_bytes += len(data)
+        return data
+
+    async def names_in(self, folder: str) -> Sequence[str]:
+        return [each.name for each in await self._bucket.list(folder)]
+
+    async def delete(self, names: Iterable[str]) -> None:
+        rest = iter(names)
+
+        async def work() -> None:
+            for name in rest:
+                await self._bucket.delete(name)
+
+        async with together() as tasks:
+            for _ in range(_MAX_DELETIONS):
+                tasks.create_task(work())
+
+    def failed(self, error: Exception) -> None:
+        """Count an error of the bucket, or of what it contains."""
+        self.failures += 1
+        self.failure = str(error)
+        now_s = asyncio.get_running_loop().time()
+        if now_s - self._logged_s >= _LOG_INTERVAL_S:
+            self._logged_s = now_s
+            _log.warning("object_storage_failed", error=self.failure)
+
+
+@asynccontextmanager
+async def together() -> AsyncIterator[asyncio.TaskGroup]:
+    """A task group that raises one of its errors, and not a group of them."""
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            yield tasks
+    except ExceptionGroup as errors:
+        _, bugs = errors.split((QuorumlogError, OSError))
+        first = (bugs or errors).exceptions[0]
+        raise first from first.__cause__
