@@ -8,6 +8,7 @@ from typing import Final
 from fastcrc.crc32 import iscsi as crc32c
 
 from fuzz.target import Target, expect
+from fuzz.tiering_targets import CATALOG
 from quorumlog.broker.partition.client_state import ClientState
 from quorumlog.broker.partition.client_state_commands import (
     ForgetCheckpoint,
@@ -42,7 +43,6 @@ from quorumlog.replication.quiescence import heartbeat as heartbeats
 from quorumlog.replication.quiescence.heartbeat import Heartbeat, QuiescedGroup, UnquiescedGroup
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
 from quorumlog.types import GroupId, Index, Offset, Term
-from fuzz.tiering_targets import CATALOG
 from sim.disk import SimDisk
 
 _MARKER_PATH: Final = f"group/{MARKER_NAME}"

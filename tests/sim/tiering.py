@@ -100,7 +100,8 @@ class Tiering:
         self.config = TieringConfig(
             self.bucket if swarm.tiers else None,
             cache_bytes=rng.choice((1, 4096, 1 << 20)),
-            object_bytes=rng.choice((1, 1024, 1 << 20)),
+            # On a full disk, the commands for tiny objects would take more space than they free.
+            object_bytes=1 << 20 if swarm.disk_bytes else rng.choice((1, 1024, 1 << 20)),
             block_bytes=rng.choice((1, 512, 1 << 20)),
             page_objects=rng.choice((1, 2, 5)),
         )
