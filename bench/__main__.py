@@ -21,6 +21,7 @@ from bench.filters import measure_filters
 from bench.groups import measure_groups
 from bench.kafka_port import measure_kafka_port
 from bench.metrics import measure_metrics
+from bench.objects import measure_objects
 from bench.partitions import measure_partitions
 from bench.peers import measure_peers
 from bench.permissions import measure_permissions
@@ -46,6 +47,7 @@ PARTS: Final[dict[str, Callable[[Path, Scale], Report]]] = {
     "aggregates": _table_of(measure_aggregates),
     "directory": _table_of(measure_directory),
     "replay": _table_of(measure_replay),
+    "objects": _table_of(measure_objects),
     "subscriptions": _table_of(measure_subscriptions),
     "eventsourcing": _table_of(measure_eventsourcing),
     "replicated": _table_of(measure_replicated),
