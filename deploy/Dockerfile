@@ -2,7 +2,7 @@
 ARG BASE=python:3.13-slim
 
 FROM ${BASE} AS build
-ARG EXTRAS=dns,encryption,kafka,zstd
+ARG EXTRAS=dns,encryption,kafka,object-storage,zstd
 COPY . /source
 RUN python -m venv /opt/quorumlog \
     && /opt/quorumlog/bin/pip install --no-cache-dir "/source[${EXTRAS}]"
