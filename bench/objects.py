@@ -79,7 +79,7 @@ def _wait_for_objects(store: S3Store, count: int) -> list[str]:
 def _read_s(client: Client, topic: str, count: int) -> float:
     began_s = time.perf_counter()
     with client.consumer(topic, follow=False) as consumer:
-        found = sum(map(len, consumer.batches()))
+        found = sum(len(batch.values()) for batch in consumer.batches())
     if found != count:
         raise RuntimeError(f"{topic} gave {found} records instead of {count}")
     return time.perf_counter() - began_s

@@ -100,6 +100,8 @@ class Replica:
         self.log = log
         self.state_machine = state_machine
         self.failure: Exception | None = None
+        self.declines_leadership: Callable[[], bool] = lambda: False
+        """Whether to refuse a transfer of the leadership. It can still win an election."""
         self._config = config
         self._clock = clock
         self._saver = saver
@@ -364,8 +366,8 @@ class Replica:
         except ProtocolError as error:
             _log.warning("peer_message_refused", group=self.group, peer=sender, error=str(error))
             return
-        if isinstance(message, TimeoutNow) and self._space.is_low:
-            return  # it would have to refuse records that the present leader may accept
+        if isinstance(message, TimeoutNow) and (self._space.is_low or self.declines_leadership()):
+            return  # it would have to refuse requests that the present leader may accept
         now = self._clock.monotonic_s()
         if self.core.is_unquiesced_by(message):
             # A quiesced leader counts as alive as long as its node does.

@@ -244,6 +244,7 @@ class Member:
     - ``expect``: its ``bootstrap_expect``
     - ``ver``: release
     - ``rack``: rack or zone; optional
+    - ``bucket``: a random token of its process, if it has object storage
     - ``lacks``: set if the node has lost the list of its earlier groups
     """
 

@@ -1,6 +1,8 @@
 """A folder and a real S3 server behave alike."""
 
+import asyncio
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -8,6 +10,7 @@ from quorumlog.errors import ConfigError, Unavailable
 from quorumlog.net.buckets.locations import open_bucket, resolved_location
 from quorumlog.runtime.system import SystemDisk, ThreadWorker
 from support.s3_server import running_s3
+from support.virtual_time import simulated
 
 
 @pytest.fixture(scope="module")
@@ -57,6 +60,13 @@ async def test_a_missing_folder_is_a_failure_and_not_an_empty_bucket(opened, tmp
     for call in (bucket.list(""), bucket.get("a"), bucket.put("a", b""), bucket.delete("a")):
         with pytest.raises(Unavailable, match="create or mount it"):
             await call
+
+
+@simulated
+async def test_a_folder_that_hangs_is_a_failure():
+    hung = SimpleNamespace(run=lambda function: asyncio.Future())
+    with pytest.raises(Unavailable, match="no answer in 120 s"):
+        await open_bucket("bucket", "/mount", SystemDisk(), hung).put("a", b"")
 
 
 @pytest.mark.slow

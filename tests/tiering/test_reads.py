@@ -21,6 +21,7 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.log.key_ring import KeyRing
 from quorumlog.log.records import decode_records, encode_body
+from quorumlog.ports import MemberState
 from quorumlog.types import MAX_VERSION, RecordData
 from sim.tiering import SimBucket
 from support.brokers import Brokers
@@ -233,7 +234,8 @@ async def test_retention_and_trimming_remove_objects(limit, kept):
         start = await cluster.start_offset()
         if kept is None:
             stored = sum(len(cluster.bucket.objects[name]) for name in cluster.objects())
-            assert 500_000 <= stored + cluster.replica().log.maintenance.size_bytes() < 560_000
+            # A segment that is uploaded after the deletion loses the 12 KiB of its header.
+            assert 475_000 <= stored + cluster.replica().log.maintenance.size_bytes() < 560_000
         else:
             assert kept <= COUNT - start < kept + 10
         needed = [name for name in before if int(name.split("-")[-2]) > start]
@@ -316,6 +318,85 @@ async def test_a_topic_with_records_in_the_bucket_is_not_compacted():
         start = await cluster.broker.delete_before("t", 0, cluster.replica().log.start_offset)
         await asyncio.sleep(10)
         assert len(await cluster.read(start)) == 3
+
+
+@simulated
+async def test_an_upload_does_not_bring_back_what_compaction_has_removed_meanwhile():
+    async with Tiered() as cluster:
+        await cluster.filled(0)
+        may_end, put = asyncio.Event(), cluster.bucket.put
+
+        async def slow(name, data):
+            if "-" in name.rpartition("/")[2]:
+                await may_end.wait()
+            await put(name, data)
+
+        cluster.bucket.put = slow
+        await cluster.append(0, 200)
+        compact = {"cleanup": "compact", "min_compaction_lag_ms": 0, "max_compaction_lag_ms": 0}
+        await cluster.propose(
+            alter_topic={"name": "t", "config": compact | {"local_retention_bytes": -1}}
+        )
+        await asyncio.sleep(10)
+        assert len(await cluster.read()) == 3
+        may_end.set()
+        await asyncio.sleep(5)
+        assert len(await cluster.read()) == 3
+
+
+@pytest.mark.parametrize("pages", [range(9), [8], [3, 12]])
+@simulated
+async def test_lost_pages_affect_only_their_objects(pages):
+    async with Tiered() as cluster:
+        await cluster.filled()
+        lost = tuple(f"cluster-1/{cluster.group('t')}/{page:08d}/" for page in pages)
+        for folder in lost:
+            del cluster.bucket.objects[f"{folder}catalog"]
+        for name in cluster.objects():
+            first, end = map(int, name.split("-")[-3:-1])
+            if name.startswith(lost) and first < end:
+                start = end
+                with pytest.raises(StorageError, match="catalog is missing"):
+                    await cluster.broker.fetch("t", 0, first, 1, 0)
+            elif first < end:
+                assert (await cluster.broker.fetch("t", 0, first, 1, 0)).next_offset == first + 2
+        await cluster.broker.delete_before("t", 0, start)
+        await asyncio.sleep(5)
+        assert f"-{start}-" in cluster.objects()[0]
+
+
+@simulated
+async def test_what_an_earlier_process_has_announced_does_not_count():
+    async with Tiered() as cluster:
+        await cluster.filled(200)
+        start = cluster.replica().log.start_offset
+        cluster.tags["c"]["bucket"] = "restarted with another bucket"
+        await cluster.append(200, 400)
+        assert cluster.replica().log.start_offset == start
+        assert "node-c has not written" in cluster.storage().failure
+        cluster.states["c"] = MemberState.FAILED
+        await asyncio.sleep(5)
+        assert cluster.replica().log.start_offset > start
+
+
+@pytest.mark.parametrize("has_bucket", [True, False])
+@simulated
+async def test_a_replica_that_cannot_serve_the_history_declines_to_lead(has_bucket):
+    async with Tiered("abcd", d={} if has_bucket else {"bucket": None}) as cluster:
+        await cluster.filled(200, key_index=True)
+        name = cluster.objects()[3]
+        data = cluster.bucket.objects.pop(name)
+        await cluster.propose(assign_replicas={"group": cluster.group("t"), "wanted": [*"abd"]})
+        await asyncio.sleep(5)
+        with pytest.raises(Unavailable, match="did not take over"):
+            await cluster.broker.transfer_leadership("t", 0, "d")
+        cause = f"{name} is missing" if has_bucket else "has no object storage"
+        with pytest.raises(Unavailable, match=cause):
+            await cluster.nodes["d"].controller.key_indexes[cluster.group("t")].catch_up()
+        if has_bucket:
+            cluster.bucket.objects[name] = data
+            await asyncio.sleep(3)
+            assert await cluster.broker.transfer_leadership("t", 0, "d") == "d"
 
 
 @simulated

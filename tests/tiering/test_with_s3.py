@@ -91,6 +91,34 @@ def test_a_topic_of_ten_times_the_disks_is_replayed_whole(tmp_path):
         )
 
 
+def test_a_job_in_a_bucket_that_is_away_does_not_block_the_others(tmp_path):
+    (bucket := tmp_path / "bucket").mkdir()
+    settings = {"QUORUMLOG_OBJECT_STORAGE": str(bucket), "QUORUMLOG_RETENTION_INTERVAL_MS": "100"}
+    with LocalCluster(tmp_path, 1, settings) as cluster, Client(*cluster.servers) as client:
+        client.create_topic("t", 1)
+        with client.producer("t") as producer, client.queue("t", group="g") as queue:
+            producer.send(b"old")
+            queue.get(timeout_s=30).release(delay_s=1)
+            queue.close()
+            client.alter_topic("t", config={"local_retention_ms": 200})
+            output = cluster.nodes[0].output
+            wait_for("the upload", lambda: "records_uploaded" in output.read_text())
+            client.alter_topic("t", config={"local_retention_ms": -1})
+            cluster.nodes[0].terminate()
+            bucket.rename(tmp_path / "away")
+            cluster.start()
+            with client.queue("t", group="g") as later:
+                producer.send(b"new")
+                job = later.get(timeout_s=30)
+                assert job.value == b"new"
+                job.accept()
+                wait_for("an attempt to read", lambda: "queue_not_read" in output.read_text())
+                (tmp_path / "away").rename(bucket)
+                job = later.get(timeout_s=30)
+                assert (job.value, job.attempt) == (b"old", 2)
+                job.accept()
+
+
 def test_a_restored_cluster_reads_the_old_objects_and_leaves_them(tmp_path):
     (bucket := tmp_path / "bucket").mkdir()
     settings = {"QUORUMLOG_OBJECT_STORAGE": str(bucket), "QUORUMLOG_RETENTION_INTERVAL_MS": "100"}

@@ -242,6 +242,7 @@ class Controller:
         self._uploads: UploadReconciler = UploadReconciler(
             host=self._host,
             metadata=self.metadata,
+            gossip=self.gossip,
             partitions=self._retention.partitions,
             ages=self._retention.ages,
             indexes=self.key_indexes,

@@ -86,6 +86,7 @@ class NodeCore:
         on_event: Callable[[Replica, Event], None],
         on_failure: Callable[[BaseException], None],
         require_level: Callable[[Level], Awaitable[None]],
+        bucket_token: str = "",
     ) -> None:
         self._config, self._machine, self._keys = config, machine, keys
         node_id, workers = data.identity.node_id, machine.workers
@@ -123,7 +124,7 @@ class NodeCore:
             key_stores=machine.key_stores,
             index_worker=workers.key_index,
             compaction_worker=workers.compaction,
-            tiering=TieringConfig(bucket, keys, config.object_cache_bytes),
+            tiering=TieringConfig(bucket, keys, config.object_cache_bytes, bucket_token),
         )
         stack.push_async_callback(self.controller.close)
         self.broker = Broker(
@@ -157,9 +158,9 @@ class NodeCore:
 def _open_bucket(stack: AsyncExitStack, config: NodeConfig, disk: Disk) -> Bucket | None:
     if not config.object_storage:
         return None
-    # A network mount that hangs must not take the threads that flush.
+    # A network mount that hangs must neither take the threads that flush, nor prevent a stop.
     worker = ThreadWorker(_FOLDER_THREADS)
-    stack.callback(worker.close)
+    stack.callback(worker.abandon)
     return open_bucket("object_storage", config.object_storage, disk, worker)
 
 

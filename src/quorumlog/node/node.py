@@ -8,6 +8,7 @@
 
 import asyncio
 import contextlib
+import os
 import random
 import socket
 import ssl
@@ -28,6 +29,7 @@ from quorumlog.broker.metadata.events import Applied, Change
 from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, parse_level
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
 from quorumlog.broker.status.gossip_view import KAFKA_TAG, RUNNING, claims_of
+from quorumlog.broker.tiering.registry import TOKEN_TAG
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.errors import (
     ConfigError,
@@ -203,6 +205,7 @@ class Node(KeepsFormerNames):
             metadata=access.tokens.metadata,
         )
         stack.push_async_callback(self._peers.close)
+        self._bucket_token = os.urandom(4).hex() if config.object_storage else ""
         self._gossip = await Gossip.start(
             name=self.name,
             bind=config.gossip_address,
@@ -237,6 +240,7 @@ class Node(KeepsFormerNames):
             on_event=self._replica_event,
             on_failure=self._fail,
             require_level=lambda level: self._bootstrap.require_level(level),
+            bucket_token=self._bucket_token,
         )
         core.scrub(stack)
         self._host, self._controller, self._broker = core.host, core.controller, core.broker
@@ -567,6 +571,8 @@ class Node(KeepsFormerNames):
             optional[LEVEL_TAG] = self._initial_level
         if self.kafka_address:
             optional[KAFKA_TAG] = self.kafka_address
+        if self._bucket_token:
+            optional[TOKEN_TAG] = self._bucket_token
         optional |= self._access.tags()
         return optional | {
             "id": self.node_id,

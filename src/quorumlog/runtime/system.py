@@ -473,11 +473,15 @@ class ThreadWorker:
     def close(self) -> None:
         """Wait for the functions that were started, and end the threads. After this, ``run`` raises
         RuntimeError."""
+        self.abandon()
+        for thread in self._threads:
+            thread.join()
+
+    def abandon(self) -> None:
+        """As :meth:`close`, without waiting. For functions that may hang, and may be lost."""
         with self._lock:
             self._is_closed = True
         self._jobs.put(None)
-        for thread in self._threads:
-            thread.join()
         atexit.unregister(self._close_at_exit)
 
     def _close_at_exit(self, process_id: int) -> None:

@@ -13,7 +13,14 @@ from quorumlog.broker.groups.ports import Topics
 from quorumlog.broker.groups.position_check import PositionCheck
 from quorumlog.broker.groups.queue_state import QueueState, unfinished_limit
 from quorumlog.broker.groups.reading import LaneReader, Rereader, warn_of_deletion
-from quorumlog.errors import InvalidArgument, LeaseEnded, Unavailable, UnknownTopic
+from quorumlog.errors import (
+    ConfigError,
+    InvalidArgument,
+    LeaseEnded,
+    StorageError,
+    Unavailable,
+    UnknownTopic,
+)
 from quorumlog.ports import Clock
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol import table_limits as limits
@@ -37,6 +44,7 @@ _LOST_AT_ONCE: Final = 500
 _LOAD_WAIT_S: Final = 2.0
 """Less than the time after which a client repeats its call."""
 _FIRST_READ_S: Final = 0.2
+_UNREADABLE_MS: Final = 5000
 _WARNING_INTERVAL_S: Final = 60.0
 
 
@@ -153,10 +161,21 @@ class QueueServer:
         response = pb.ReceiveResponse(is_delivered=True)
         reader = Rereader(self._topics)
         removed = []
+        unreadable: list[Pending] = []
         for record in given:
             source, content = record.source, record.content
+            if content is None and unreadable:
+                unreadable.append(record)
+                continue
             if content is None:
-                last, content = reader.last, await reader.read(source, record.offset)
+                try:
+                    async with asyncio.timeout(_LOAD_WAIT_S):
+                        last, content = reader.last, await reader.read(source, record.offset)
+                except (TimeoutError, StorageError, ConfigError) as error:
+                    cause = str(error) or "its leader or its bucket has not answered"
+                    _log.warning("queue_not_read", partition=str(source), error=cause)
+                    unreadable.append(record)
+                    continue
                 if reader.last is not last and queue.loading is None:
                     queue.state.cache(source, reader.last.offsets, reader.last.content)
             if content is None:
@@ -171,6 +190,10 @@ class QueueServer:
             job.is_redriven = source.number != queue.number
             if content.version is not None:
                 job.version = content.version
+        if unreadable:
+            queue = await self._queue_of(request.topic, request.lease)
+            self._change(request.topic, partial(self._postpone, queue, request, unreadable))
+            await self._replica.committed()
         if removed:
             warn_of_deletion(removed[0].source, len(removed))
             gone = pb.SettleRequest(topic=request.topic, lease=request.lease)
@@ -183,6 +206,18 @@ class QueueServer:
                 )
             await self.settle(gone)
         return response
+
+    def _postpone(
+        self, queue: _Open, request: pb.ReceiveRequest, records: Sequence[Pending], changes: Changes
+    ) -> None:
+        """Take records back that cannot be read now, as from a bucket that fails. Otherwise the
+        worker would wait for them, and get no others."""
+        places = {(each.source, each.offset) for each in records}
+        keep_time(changes, due_ms := changes.now_ms + _UNREADABLE_MS)
+        for record in queue.state.delivered(request.lease, request.sequence):
+            if (record.source, record.offset) in places:
+                record.due_ms = due_ms
+                queue.state.give_back(record)
 
     async def settle(self, request: pb.SettleRequest) -> pb.SettleResponse:
         """Raises LeaseEnded."""

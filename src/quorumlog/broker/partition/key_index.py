@@ -50,6 +50,7 @@ class PartitionKeyIndex:
         self._index = KeyIndex(replica.log, buffered, self._uploaded)
         self._appends = KeyedAppends(replica.log, self._index, _MAX_GAP)
         self._term = 0
+        self._stall = ""
         self._is_closing = False
         self._damage: DamagedIndex | None = None
         self._advancing: asyncio.Task[None] | None = None
@@ -99,19 +100,26 @@ class PartitionKeyIndex:
                 await self._worker.run(partial(self._index.discard, damage))
             if await self._add_uploaded():
                 await self._worker.run(partial(self._index.advance, self.replica.applied_index))
+                self._stall = ""
         except QuorumlogError as error:
             # The next call tries again.
+            self._stall = f". It cannot continue: {error}"
             _log.warning("key_index_not_advanced", group=self.replica.group, error=str(error))
         finally:
             self._advancing = None
+
+    @property
+    def lacks_uploaded(self) -> bool:
+        return self._index.first_needed(self._index.covered_index + 1) is None
 
     async def _add_uploaded(self) -> bool:
         """Add the batches that only the bucket has. Returns whether those of the log can follow."""
         index = self._index
         while self._uploaded.is_known and not self._is_closing:
-            if index.first_needed(index.covered_index + 1) is not None:
+            if not self.lacks_uploaded:
                 return True
             batches = await self._uploaded.batches_from(index.covered_index + 1)
+            self._stall = ""
             await self._worker.run(partial(index.add_older, batches))
         return False
 
@@ -134,7 +142,7 @@ class PartitionKeyIndex:
         except TimeoutError:
             raise Unavailable(
                 f"the key index of this partition is being built: {self._index.covered_index} of "
-                f"{wanted} batches are done"
+                f"{wanted} batches are done{self._stall}"
             ) from None
 
     async def read(

@@ -12,12 +12,13 @@ from quorumlog.errors import NotLeader, OffsetOutOfRange, StorageError, Unavaila
 from quorumlog.log.batch import Batch
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.replication.replica import Replica
-from quorumlog.types import Offset
+from quorumlog.types import PAGE_BYTES, Offset
 
 T = TypeVar("T")
 
-_WAIT_S: Final = 4.0
-"""Below the time after which clients give a silent node up. The download continues."""
+_WAIT_S: Final = 2.5
+"""Below the time after which a relay or a client gives a silent node up. The download
+continues."""
 
 _PAGE_S: Final = 1.0
 _PAGE_ROUNDS: Final = 8
@@ -93,18 +94,27 @@ class UploadedRecords:
         return await self._read(offset, lambda it: self._reader.batch_at(it, offset))
 
     async def batches_at(self, offsets: Sequence[int]) -> dict[int, Batch]:
-        """The batches of the first ``offsets``, at least of one, as far as that takes about a
-        second. They may be spread over as many objects."""
+        """The batches of the first ``offsets``, at least of one, up to the size of a page and
+        about a second. They may be spread over as many objects."""
         found: dict[int, Batch] = {}
         end_s = asyncio.get_running_loop().time() + _PAGE_S
+        count, size_bytes = 1, 0
         for _ in range(_PAGE_ROUNDS):
-            missing = [each for each in offsets if each not in found][:_PAGE_READS]
+            missing = [each for each in offsets if each not in found][:count]
             async with together() as reads:
                 tasks = [reads.create_task(self.batch_at(each)) for each in missing]
-            for batch in (task.result() for task in tasks):
+            batches = {task.result().header.base_offset: task.result() for task in tasks}.values()
+            for batch in batches:
+                size_bytes += batch.size_bytes
                 first, end = batch.header.base_offset, batch.header.next_offset
                 found.update((each, batch) for each in offsets if first <= each < end)
-            if len(found) == len(offsets) or asyncio.get_running_loop().time() >= end_s:
+            largest_bytes = max(each.size_bytes for each in batches)
+            count = min(_PAGE_READS, (PAGE_BYTES - size_bytes) // largest_bytes)
+            if (
+                count < 1
+                or len(found) == len(offsets)
+                or asyncio.get_running_loop().time() >= end_s
+            ):
                 break
         return found
 
@@ -144,7 +154,7 @@ class UploadedRecords:
     async def _check_is_removed(self, catalog: Catalog, error: FileNotFoundError) -> None:
         """Return if a command after ``catalog`` may have removed the missing object."""
         if not self._replica.serving:
-            raise NotLeader("an object of the partition is not in this node's bucket") from error
+            raise NotLeader(str(error)) from error
         await self._replica.read_barrier()
         newer = catalog_of(self._replica) or catalog
         if newer.first_number == catalog.first_number:

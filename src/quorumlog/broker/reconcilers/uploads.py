@@ -12,15 +12,17 @@ from typing import Final
 
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
+from quorumlog.broker.partition.uploaded import catalog_of
 from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions
 from quorumlog.broker.reconcilers.partition_ages import PartitionAges
 from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.status.gossip_view import RUNNING, GossipView
 from quorumlog.broker.status.safety import names_of
 from quorumlog.broker.tiering.catalog import Catalog, page_folder, partition_folder
 from quorumlog.broker.tiering.objects import Extent, encode_object, encode_page
 from quorumlog.broker.tiering.reader import BY_OFFSET, BucketReader
-from quorumlog.broker.tiering.registry import Registry
-from quorumlog.broker.tiering.storage import together
+from quorumlog.broker.tiering.registry import TOKEN_TAG, Registry
+from quorumlog.broker.tiering.storage import NOT_CONFIGURED, together
 from quorumlog.errors import (
     Closed,
     ConfigError,
@@ -49,6 +51,8 @@ _log = get_logger(__name__)
 
 _LOCAL: Final = "local retention"
 _INTERVAL_S: Final = 1.0
+_GIVE_UP_S: Final = 30.0
+"""Between the attempts of an unfit leader, each of which may delay producers."""
 _MAX_UPLOADS: Final = 4
 """The objects that a node has in memory at a time."""
 _CHECKED_S: Final = 60.0
@@ -68,6 +72,7 @@ class _Progress:
     """What the last turn has decided by. Without a change, only ages can make work due."""
     due_s: float = 0.0
     retry_s: float = 0.0
+    give_up_s: float = 0.0
     removed_number: int = 0
     oldest: Sequence[Extent] = ()
 
@@ -80,6 +85,7 @@ class UploadReconciler:
         *,
         host: GroupHost,
         metadata: MetadataState,
+        gossip: GossipView,
         partitions: OpenPartitions,
         ages: PartitionAges,
         indexes: Mapping[GroupId, PartitionKeyIndex],
@@ -90,6 +96,7 @@ class UploadReconciler:
         """``on_moved`` is called when retention has new work."""
         self._host = host
         self._metadata = metadata
+        self._gossip = gossip
         self._partitions = partitions
         self._ages = ages
         self._indexes = indexes
@@ -99,7 +106,8 @@ class UploadReconciler:
         self._max_lag_s = config.max_lag_s
         self._on_moved = on_moved
         self._progress: dict[GroupId, _Progress] = {}
-        self._checked_s: dict[NodeId, float] = {}
+        self._checked: dict[NodeId, tuple[str | None, float]] = {}
+        """For each node, the token with which it was checked, and until when that holds."""
         self._slots = asyncio.Semaphore(_MAX_UPLOADS)
         self._tasks = Tasks()
 
@@ -124,6 +132,7 @@ class UploadReconciler:
             if progress is None or (progress.replica is not replica and not progress.is_working):
                 backoff = Backoff(min(self._interval_s, _INTERVAL_S), self._interval_s)
                 progress = _Progress(replica, backoff, machine.log_start)
+                replica.declines_leadership = partial(self._is_unfit, replica)
             self._progress[replica.group] = progress
             with self._partitions.isolated(replica, "upload_failed"):
                 self._visit(partition, progress)
@@ -140,6 +149,12 @@ class UploadReconciler:
             progress.log_start = machine.log_start
             self._on_moved()
         now_s = self._host.clock.monotonic_s()
+        if self._is_unfit(replica) and now_s >= progress.give_up_s:
+            progress.give_up_s = now_s + _GIVE_UP_S
+            if self._storage.config.bucket is None:
+                self._storage.failed(ConfigError(NOT_CONFIGURED))
+            if replica.serving:
+                replica.give_up_leadership()
         if not replica.serving or progress.is_working or now_s < progress.retry_s:
             return
         # A segment becomes due as the active one grows.
@@ -148,6 +163,17 @@ class UploadReconciler:
             progress.seen, progress.due_s = seen, now_s + self._interval_s
             progress.is_working = True
             self._tasks.start(self._work(partition, progress), "uploads")
+
+    def _is_unfit(self, replica: Replica) -> bool:
+        """Whether the replica could not serve the uploaded records, or the keys in them."""
+        catalog, group = catalog_of(replica), replica.group
+        if catalog is None or not catalog.has_records or self._metadata.group(group) is None:
+            return False
+        if self._storage.config.bucket is None:
+            return True
+        index = self._indexes.get(group)
+        has_keys = self._metadata.topic_of(group).config.key_index
+        return has_keys and (index is None or index.lacks_uploaded)
 
     async def _work(self, partition: OpenPartition, progress: _Progress) -> None:
         has_failed = False
@@ -212,17 +238,20 @@ class UploadReconciler:
 
     async def _check_holders(self, registry: Registry, group: GroupId) -> None:
         partition = self._metadata.group(group)
+        claims, now_s = self._gossip.claims(), self._host.clock.monotonic_s()
         for node in partition.target if partition else ():
-            now_s = self._host.clock.monotonic_s()
-            if node != self._host.node_id and now_s >= self._checked_s.get(node, now_s):
-                await registry.check_node(node, names_of(self._metadata, [node]))
-                self._checked_s[node] = now_s + _CHECKED_S
+            running = [each for each in claims.get(node, ()) if each.state in RUNNING]
+            token = running[0].tags.get(TOKEN_TAG, "") if running else None
+            known, until_s = self._checked.get(node, (None, now_s))
+            if node != self._host.node_id and (known != token or now_s >= until_s):
+                await registry.check_node(node, names_of(self._metadata, [node]), token)
+                self._checked[node] = token, now_s + _CHECKED_S
 
     async def _upload(self, partition: OpenPartition, end: int) -> None:
         """Upload some objects with the records before ``end``, and commit them."""
         name, _, replica, machine = partition
         config, log = self._storage.config, replica.log
-        before, start = machine.catalog, log.start_offset
+        before, start, compaction = machine.catalog, log.start_offset, machine.compaction
         index = log.index_of_offset(start)
         if before is not None and before.recent[-1].next_offset == start:
             # The commands between two objects belong to the history too.
@@ -244,6 +273,8 @@ class UploadReconciler:
             await self._storage.put(catalog.page_name(before.recent_page), page)
         if _count(machine.catalog) != _count(before):
             raise NotLeader("another leader has uploaded meanwhile")
+        if not self._is_unchanged(partition) or machine.compaction != compaction:
+            return  # the objects may have records that compaction has removed since
         await self._commit(partition, catalog)
         last = catalog.recent[-1].next_offset
         _log.info("records_uploaded", partition=name, first_offset=start, next_offset=last)

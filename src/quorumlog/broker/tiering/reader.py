@@ -19,7 +19,7 @@ from quorumlog.broker.tiering.objects import (
     records_in,
 )
 from quorumlog.broker.tiering.storage import ObjectStorage
-from quorumlog.errors import OffsetOutOfRange, QuorumlogError
+from quorumlog.errors import OffsetOutOfRange, QuorumlogError, StorageError
 from quorumlog.log.batch import Batch, gap_batch, iterate_batches
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.runtime.tasks import Tasks
@@ -34,6 +34,7 @@ _BY_TIME: Final[Field] = attrgetter("last_timestamp_ms")
 _GROUP_BLOCKS: Final = 16
 """The blocks of one request that reads ahead."""
 _MAX_AHEAD_BLOCKS: Final = 64
+_MAX_LOST_PAGES: Final = 32
 _MAX_REPLAYS: Final = 10_000
 _DECODED_FACTOR: Final = 6
 """An extent takes this many times its stored size in memory."""
@@ -150,17 +151,37 @@ class BucketReader:
         """The first object whose ``field`` is above ``value``: its number, and the extents from it
         to the end of its page. They are empty if there is no such object."""
         size = catalog.page_objects
-        low, high = catalog.first_number // size, catalog.recent_page
-        extents: Sequence[Extent] = catalog.recent
-        while low < high and field(extents[0]) > value:
+        page, extents = catalog.recent_page, catalog.recent
+        ranges = [(catalog.first_number // size, page)]
+        lost: dict[int, Exception] = {}
+
+        def is_found() -> bool:
+            first = extents[0]
+            return (first.base_offset if field is BY_OFFSET else field(first)) <= value
+
+        # A binary search, which continues on both sides of a page that it cannot read.
+        while ranges and not is_found():
+            low, high = ranges.pop()
+            if low >= high:
+                continue
             middle = (low + high) // 2
-            other = await self._page(catalog, middle)
+            try:
+                other = await self._page(catalog, middle)
+            except (FileNotFoundError, StorageError) as error:
+                if len(lost) == _MAX_LOST_PAGES:
+                    raise
+                lost[middle] = error
+                ranges += (low, middle), (middle + 1, high)
+                continue
             if field(other[-1]) > value:
-                high, extents = middle, other
+                page, extents = middle, tuple(other)
+                ranges.append((low, middle))
             else:
-                low = middle + 1
-        at = max(bisect_right(extents, value, key=field), catalog.first_number - high * size)
-        return high * size + at, extents[at:]
+                ranges = [(middle + 1, high)]
+        if page - 1 in lost and not is_found():
+            raise lost[page - 1]
+        at = max(bisect_right(extents, value, key=field), catalog.first_number - page * size)
+        return page * size + at, extents[at:]
 
     async def _page(self, catalog: Catalog, page: int) -> Sequence[Extent]:
         head = await self._head(catalog.page_name(page), catalog.page_objects * EXTENT_BYTES, None)

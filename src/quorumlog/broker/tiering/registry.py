@@ -6,7 +6,7 @@ another bucket, or with a folder that only it can see, would take the only copy 
 
 import json
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from quorumlog.broker.tiering.catalog import partition_folder
 from quorumlog.broker.tiering.storage import ObjectStorage
@@ -15,6 +15,9 @@ from quorumlog.types import GroupId, NodeId
 
 if TYPE_CHECKING:
     from quorumlog.log.key_ring import KeyRing
+
+TOKEN_TAG: Final = "bucket"
+"""The tag of gossip with ``TieringConfig.token``."""
 
 
 class Registry:
@@ -29,17 +32,22 @@ class Registry:
     async def add_node(self, node: NodeId) -> None:
         keys = self._storage.config.keys
         prints = [_fingerprint(keys, name) for name in keys.names] if keys else []
-        await self._put(f"{self._nodes}/{node}", keys=prints)
+        await self._put(f"{self._nodes}/{node}", keys=prints, token=self._storage.config.token)
 
-    async def check_node(self, node: NodeId, name: str) -> None:
-        """Raise ConfigError unless ``node`` can read what this node uploads."""
+    async def check_node(self, node: NodeId, name: str, token: str | None) -> None:
+        """Raise ConfigError unless ``node`` can read what this node uploads. ``token`` is that of
+        its process, or None if it does not run."""
         try:
-            prints = list(json.loads(await self._storage.get(f"{self._nodes}/{node}"))["keys"])
+            found = json.loads(await self._storage.get(f"{self._nodes}/{node}"))
+            prints = list(found["keys"]) if token in (None, found["token"]) else None
         except (FileNotFoundError, ValueError, KeyError, TypeError):
+            prints = None
+        if prints is None:
             raise ConfigError(
-                f"nothing is uploaded, because {name} has not written to this node's bucket: "
-                "start all nodes with the same --object-storage. A folder must be shared by them"
-            ) from None
+                f"nothing is uploaded, because {name} has not written to this node's bucket since "
+                "its start: start all nodes with the same --object-storage, which all of them "
+                "can reach"
+            )
         keys = self._storage.config.keys
         if keys and keys.active and _fingerprint(keys, keys.active) not in prints:
             raise ConfigError(

@@ -29,6 +29,7 @@ class TieringConfig:
     """
     Attributes:
         cache_bytes: the memory for what was downloaded.
+        token: tells what this process has written to the bucket from what earlier ones have.
         object_bytes: an object ends when it has this size. It is built in memory.
         block_bytes: the least that a read downloads.
     """
@@ -36,6 +37,7 @@ class TieringConfig:
     bucket: Bucket | None = None
     keys: "KeyRing | None" = None
     cache_bytes: int = 128 * 1024 * 1024
+    token: str = ""
     object_bytes: int = 16 * 1024 * 1024
     block_bytes: int = 256 * 1024
     page_objects: int = 64

@@ -3,6 +3,7 @@
 The local store of obstore does not call fsync, and records are deleted on the word of ``put``.
 """
 
+import asyncio
 import os
 import posixpath
 from collections.abc import Callable, Iterator, Sequence
@@ -15,6 +16,7 @@ from quorumlog.ports import Disk, StoredObject, Worker
 T = TypeVar("T")
 
 _PARTIAL: Final = ".partial"
+_CALL_S: Final = 120.0
 
 
 class FolderBucket:
@@ -93,8 +95,8 @@ class FolderBucket:
             return function()
 
         try:
-            return await self._worker.run(in_folder)
+            async with asyncio.timeout(_CALL_S):
+                return await self._worker.run(in_folder)
         except OSError as error:
-            raise Unavailable(
-                f"cannot {verb} {self._path(name)}: {error.strerror or error}"
-            ) from error
+            cause = error.strerror or str(error) or f"no answer in {_CALL_S:g} s"
+            raise Unavailable(f"cannot {verb} {self._path(name)}: {cause}") from error
