@@ -310,6 +310,8 @@ class Checker(ConvergenceChecks):
                 if self.ages is not None:
                     self.ages.committed(history.group, batch)
                 self._check_durable(history.group, batch, core)
+                if batch.header.kind is Kind.CONFIG:
+                    self._metadata.check_step(history)
                 if history.group == METADATA_GROUP:
                     self._metadata.committed(batch)
         seen.commit_index = core.commit_index

@@ -7,6 +7,7 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.events import NodeForgotten
 from quorumlog.broker.metadata.model import MembershipStatus, PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.reconcilers import reassignment
 from quorumlog.broker.reconcilers.local_replicas import LocalReplicaReconciler
 from quorumlog.broker.reconcilers.reassignment import ReassignmentReconciler
 from quorumlog.broker.reconcilers.registration import RegistrationReconciler
@@ -16,6 +17,7 @@ from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot
 from quorumlog.replication import host
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.catch_up.recovery import Recovery
+from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.raft import RaftCore
 from quorumlog.replication.core.role import Role
 from quorumlog.replication.group_files import GroupFiles
@@ -144,6 +146,26 @@ def _state_applied_twice(take: Any) -> Any:
     return mutant
 
 
+def _all_voters_at_once(right: Any) -> Any:
+    def wrong(current: Members, voters: Any, learners: Any, **checks: Any) -> Members | None:
+        step = right(current, voters, learners, **checks)
+        return step and Members(tuple(voters), tuple(set(learners) - set(voters)))
+
+    return wrong
+
+
+def _members_not_checked(right: Any) -> Any:
+    def wrong(self: RaftCore, members: Members, timestamp_ms: int, now: float) -> Any:
+        self.unquiesce(now)
+        return self._append_members(members, timestamp_ms, now)
+
+    return wrong
+
+
+def _with_moves(drawn: Swarm) -> Swarm:
+    return replace(drawn, moves=True, nodes=5, recreates_topic=False)
+
+
 def _reassignment_reported_too_early(look_at: Any) -> Any:
     def mutant(
         self: ReassignmentReconciler, replica: Replica, partition: PartitionInfo, **rest: Any
@@ -260,6 +282,15 @@ MEMBER_MUTANTS: Final = (
         "_reconcile_group",
         _reassignment_reported_too_early,
         30,
+    ),
+    Mutant(
+        "a move leaves no majority with the records",
+        reassignment,
+        "next_members",
+        _all_voters_at_once,
+        10,
+        shape=_with_moves,
+        also=Mutant("", RaftCore, "begin_members_change", _members_not_checked, 0),
     ),
     Mutant(
         "replica deleted before the reassignment",

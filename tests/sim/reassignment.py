@@ -111,6 +111,16 @@ class MetadataChecker:
     def _committed_members(self, history: GroupHistory) -> Members:
         return members_at(history, self._first[GroupId(history.group)], len(history.committed))
 
+    def check_step(self, history: GroupHistory) -> None:
+        """Check the configuration that was just committed. Other voters need a joint one first, or
+        the old ones could form a majority of their own."""
+        first = self._first.get(GroupId(history.group))
+        if first is not None:
+            before = members_at(history, first, len(history.committed) - 1)
+            after = self._committed_members(history)
+            if set(before.voters) not in (set(after.voters), set(after.outgoing)):
+                raise Violation(f"group {history.group} goes from {before} to {after} at once")
+
     def may_recover(self, node: NodeId, group: int) -> bool:
         """Whether the replica may be recovering because the node had deleted an earlier one."""
         return (node, group) in self._deleted
