@@ -14,6 +14,7 @@ from quorumlog.log.batch import Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.install import commit_install
 from quorumlog.log.log import Log, LogConfig
+from quorumlog.log.paths import SEGMENT_SUFFIX
 from quorumlog.log.ownership import ReplicaOwner
 from quorumlog.log.state_snapshot import StateSnapshot, load_newest
 from quorumlog.ports import Clock, Disk
@@ -239,6 +240,15 @@ class GroupFiles:
                     # The removal is completed when the group is opened.
                     _log.warning("removed_replica_not_deleted", path=directory, error=str(error))
         return sorted({*groups_in(self._disk, self._directory), *self.listed.groups()})
+
+    def size_bytes(self, group: GroupId) -> int:
+        """The size of the segment files of a group, which need not be open; 0 without any."""
+        path = self.path_of(group)
+        try:
+            names = [it for it in self._disk.list_directory(path) if it.endswith(SEGMENT_SUFFIX)]
+            return sum(self._disk.file_stamps([f"{path}/{name}" for name in names])[::2])
+        except FileNotFoundError:
+            return 0
 
     def is_removed(self, group: GroupId) -> bool:
         """Whether only term and vote of ``group`` are left, because its replica was removed."""

@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -489,6 +489,10 @@ class GroupHost:
         """The groups that this node has data of, open or not, or had data of and lost it;
         sorted."""
         return await self.worker.run(self._files.stored)
+
+    async def stored_bytes(self, groups: Sequence[GroupId]) -> int:
+        """The size of the segment files of these groups, open or not. Raises OSError."""
+        return await self.worker.run(lambda: sum(map(self._files.size_bytes, groups)))
 
     async def has_incomplete_group_list(self) -> bool:
         """Whether the list of this node's groups was lost. A group without a directory may have

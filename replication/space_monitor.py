@@ -125,6 +125,11 @@ class SpaceMonitor:
             self._restoring = asyncio.create_task(self._restore())
             await shielded(self._restoring)
 
+    async def is_still_low(self) -> bool:
+        """Check the disk now. ``is_low`` does not have what was freed since the last check."""
+        await self._restore()
+        return self.is_low
+
     async def close(self) -> None:
         self._closed = True
         if self._timer is not None:
