@@ -10,6 +10,9 @@ from quorumlog.broker.metadata import deleted
 from quorumlog.broker.metadata.events import PartitionRemoved
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import NotFound, TopicExists, TopicRecreated, UnsafeChange
+from quorumlog.log.batch import Draft
+from quorumlog.log.records import encode_body
+from quorumlog.types import RecordData
 from support.brokers import Brokers
 from support.virtual_time import simulated
 
@@ -42,12 +45,63 @@ async def test_replicas_are_closed_and_stay_until_the_time_is_over():
             await topics.undelete("t", 0, "")
 
 
+async def deleted_with_sizes(brokers, topics, **sizes):
+    """Each topic gets one replica on every node, except ``elsewhere``, which is only on a."""
+    for name, size_bytes in sizes.items():
+        nodes = ["a"] if name == "elsewhere" else [*"abc"]
+        topic = {"name": name, "partitions": 1, "replicas": len(nodes), "candidates": nodes}
+        await brokers.propose(create_topic=topic)
+        await brokers.elect(name, "a")
+        draft = Draft.of(encode_body([RecordData(bytes(size_bytes))]), 1)
+        await brokers.broker.produce(name, 0, draft, 0, 0)
+        await asyncio.sleep(0.5)
+        await topics.delete(name, 0)
+
+
+def fill_disk(node, groups_that_fit):
+    """As a real one, the disk counts as full until a check finds space."""
+    reserve = node.host.space.reserve
+
+    def restore():
+        reserve.is_low = len(node.host._files.stored()) > groups_that_fit
+        return not reserve.is_low
+
+    reserve.is_low, reserve.restore = True, restore
+
+
+def kept(brokers):
+    return [each.topic.name for each in brokers.metadata.deleted_topics()]
+
+
+@pytest.mark.parametrize(("fitting", "left"), [(4, ["small", "medium"]), (3, ["small"]), (0, [])])
 @simulated
-async def test_a_node_with_a_full_disk_purges_the_oldest():
+async def test_a_node_with_a_full_disk_purges_its_largest_topics_until_it_has_space(fitting, left):
     async with keeping() as (brokers, topics):
-        await topics.delete("t", 0)
-        brokers.nodes["c"].host.space.reserve.is_low = True
-        assert await stored(brokers) == []
+        sizes = {"elsewhere": 900_000, "small": 1, "large": 600_000, "medium": 300_000}
+        await deleted_with_sizes(brokers, topics, **sizes)
+        fill_disk(brokers.nodes["c"], fitting)
+        await asyncio.sleep(6)
+        assert kept(brokers) == ["elsewhere", *left]
+
+
+@simulated
+async def test_a_node_with_a_full_disk_waits_until_the_files_of_a_purged_topic_are_gone():
+    async with keeping() as (brokers, topics):
+        await deleted_with_sizes(brokers, topics, small=1, large=600_000)
+        host = brokers.nodes["c"].host
+        delete_group, may_delete = host.delete_group, asyncio.Event()
+
+        async def slowly(group):
+            await may_delete.wait()
+            await delete_group(group)
+
+        host.delete_group = slowly
+        fill_disk(brokers.nodes["c"], 3)
+        await asyncio.sleep(6)
+        assert kept(brokers) == ["small"]
+        may_delete.set()
+        await asyncio.sleep(3)
+        assert (kept(brokers), host.space.is_low) == (["small"], False)
 
 
 @simulated

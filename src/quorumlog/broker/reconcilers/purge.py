@@ -7,14 +7,14 @@ from quorumlog.broker.metadata.deleted import DeletedTopic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import METADATA_GROUP, NodeId
+from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 _log = get_logger(__name__)
 
 
 class PurgeReconciler:
     """The metadata's leader purges topics whose time is over. A node with a full disk purges the
-    oldest one of which it has a replica."""
+    one that takes most of that disk."""
 
     def __init__(
         self,
@@ -33,13 +33,29 @@ class PurgeReconciler:
         kept, replica = self._metadata.deleted_topics(), self._host.replicas.get(METADATA_GROUP)
         if not kept or replica is None:
             return
-        if self._host.space.is_low:
-            await self._purge([each for each in kept if self._is_here(each)][:1], "disk_full")
         if replica.serving and (now := self._host.cluster_time) is not None:
             await self._purge([each for each in kept if each.kept_until_ms <= now.wall_ms], "time")
+        if self._host.space.is_low:
+            await self._free_space()
 
-    def _is_here(self, deleted: DeletedTopic) -> bool:
-        return any(self._node_id in each.holders for each in deleted.topic.partitions)
+    async def _free_space(self) -> None:
+        """Purge one topic, unless earlier purges may free enough."""
+        kept = self._metadata.deleted_topics()
+        here = [each for each in kept if self._groups_here(each)]
+        if not here or any(map(self._is_purged, await self._host.stored_groups())):
+            return
+        sizes = [await self._host.stored_bytes(self._groups_here(each)) for each in here]
+        # Another node may have purged a topic meanwhile.
+        if await self._host.space.is_still_low() and self._metadata.deleted_topics() == kept:
+            await self._purge([here[sizes.index(max(sizes))]], "disk_full")
+
+    def _groups_here(self, deleted: DeletedTopic) -> list[GroupId]:
+        return [each.group for each in deleted.topic.partitions if self._node_id in each.holders]
+
+    def _is_purged(self, group: GroupId) -> bool:
+        metadata = self._metadata
+        was_created = METADATA_GROUP < group < metadata.next_group
+        return was_created and metadata.group(group) is None and not metadata.is_kept(group)
 
     async def _purge(self, topics: list[DeletedTopic], reason: str) -> None:
         if topics:
