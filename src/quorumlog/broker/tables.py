@@ -16,7 +16,7 @@ from quorumlog.broker.partition.leader import Lead, LedPartition
 from quorumlog.broker.partition.table_log import PartitionTableLog
 from quorumlog.broker.reconcilers.loop import ReconcileLoop
 from quorumlog.broker.values import Fetch, Latest, ProduceAck, Since, Start
-from quorumlog.errors import InvalidArgument, NotLeader, Unavailable
+from quorumlog.errors import InvalidArgument, NotFound, NotLeader, Unavailable
 from quorumlog.log.batch import Draft
 from quorumlog.ports import Clock, ClockReading
 from quorumlog.protocol._pb import table_pb2 as pb
@@ -201,6 +201,17 @@ class NodeTables:
     def is_deleted(self, number: int) -> bool:
         metadata = self._metadata()
         return number < metadata.next_group and metadata.group(GroupId(number)) is None
+
+    def present_name(self, source: Source) -> str | None:
+        metadata, group = self._metadata(), GroupId(source.number)
+        if metadata.is_kept(group):
+            raise NotFound(
+                f"topic {source.topic!r} is deleted, but kept: its dead letters wait for "
+                "`quorumlog topic undelete` or `quorumlog topic purge`"
+            )
+        if group >= metadata.next_group:
+            raise Unavailable(f"this node does not know topic {source.topic!r} yet")
+        return None if self.is_deleted(group) else metadata.topic_of(group).name
 
     def has_level(self, level: tuple[int, int]) -> bool:
         return self._metadata().has_level(level)

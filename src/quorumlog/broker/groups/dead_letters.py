@@ -66,8 +66,8 @@ class _Letters:
     """The contents of one transaction.
 
     Attributes:
-        errors: of partitions that cannot be read, or whose dead-letter topic is missing. Their
-            records wait, and hold up no others.
+        errors: of partitions that cannot be read, are deleted but kept, or whose dead-letter topic
+            is missing. Their records wait, and hold up no others.
     """
 
     def __init__(self, group: str, topics: Topics) -> None:
@@ -82,15 +82,18 @@ class _Letters:
     async def add(self, key: str, row: Row) -> bool:
         """Returns False if the transaction has no room for the record of this key."""
         parsed, death = keys.parse_numbered(key, keys.DEAD), keys.decode(Death, row.value)
-        if parsed is not None and death and not self._topics.is_deleted(parsed[0].number):
+        if parsed is not None and death:
             source, offset = parsed
             if (source, death.topic) in self.errors:
                 return True
             topic = dead_letter_topic(death.topic, self._group)
             try:
+                if (name := self._topics.present_name(source)) is None:
+                    self.moved[key.encode()] = row
+                    return True
                 if (part := self.parts.get(topic)) is None:
                     self._topics.resolve(part := pb.Part(topic=topic))
-                content = await self._reader.read(source, offset)
+                content = await self._reader.read(source._replace(topic=name), offset)
             except InvariantViolation:
                 raise
             except QuorumlogError as error:

@@ -23,6 +23,15 @@ class Topics(Targets, Protocol):
         """Whether the topic with this number is known to be deleted. Raises Unavailable."""
         ...
 
+    def present_name(self, source: Source) -> str | None:
+        """The name that the topic has now. None: it is deleted, and cannot be brought back.
+
+        Raises:
+            NotFound: it is deleted, but kept.
+            Unavailable
+        """
+        ...
+
     def has_level(self, level: tuple[int, int]) -> bool:
         """Whether the cluster has this feature level or a higher one. Raises Unavailable."""
         ...
