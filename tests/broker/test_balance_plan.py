@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.placement import Load, evacuation, place
+from quorumlog.broker.reconcilers import balance_plan
 from quorumlog.broker.reconcilers.balance_plan import MAX_MOVES, BalancePlanner
 from quorumlog.broker.reports.usage import Usage
 from quorumlog.ports import Space
@@ -124,3 +125,20 @@ def test_new_and_evacuated_partitions_use_the_racks(cluster):
     if len(left) >= 3:
         for _, _, target in evacuation([topic_on(*placed)], "a", nodes, None, racks):
             assert uses_racks(target, left)
+
+
+def test_the_work_of_a_step_and_of_a_plan_is_limited_if_most_replicas_cannot_move(monkeypatch):
+    """Only a shares a rack with d. Four searches find nothing: from b and c, to a and d."""
+    checks, may_take = [0], BalancePlanner._may_take
+
+    def counted(*arguments):
+        checks[-1] += 1
+        return may_take(*arguments)
+
+    monkeypatch.setattr(BalancePlanner, "_may_take", counted)
+    monkeypatch.setattr(balance_plan, "MAX_MOVES", 20)
+    usage, racks = dict.fromkeys("abcd", Usage()), dict(zip("abcd", "1231", strict=True))
+    for _ in BalancePlanner([topic_on(*["abc"] * 3000)], usage, racks, {}).plan():
+        checks.append(0)
+    assert max(checks) <= 1200
+    assert 3000 < sum(checks) <= 4 * 3000 + 20 * 200

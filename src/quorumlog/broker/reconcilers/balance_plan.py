@@ -9,12 +9,12 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from itertools import islice
+from functools import partial
 from typing import Final
 
-from quorumlog.broker.metadata.capacity import descriptors_of, free_descriptors
+from quorumlog.broker.metadata.capacity import descriptors_of
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.reports.usage import Usage, largest_replicas
+from quorumlog.broker.reports.usage import Usage
 from quorumlog.types import GroupId, NodeId
 
 MAX_MOVES: Final = 1000
@@ -32,6 +32,7 @@ HEAVY_BYTES: Final = 256 * 1024 * 1024
 replicas follow each growing segment."""
 
 _PER_STEP: Final = 1000
+"""Partitions that are looked at before other tasks may run."""
 _COMPARED: Final = 200
 """A move is the best of this number of possible ones, so that its cost has a limit."""
 
@@ -71,6 +72,29 @@ _Steps = Generator[None, None, bool]
 """Yields where other tasks may run, and returns whether it has moved anything."""
 
 
+class _Search:
+    """Finds the replicas of one node that fit a move to another one. It continues where it has
+    stopped, so that those which do not fit are looked at once, and not for each move."""
+
+    def __init__(self, replicas: Sequence[_Placed]) -> None:
+        self._rest = iter(replicas)
+        self._found: list[_Placed] = []
+        self.is_over = False
+
+    def find(self, fits: Callable[[_Placed], bool]) -> Generator[None, None, list[_Placed]]:
+        yield
+        self._found = found = [*filter(fits, self._found)]
+        for number, each in enumerate(self._rest if len(found) < _COMPARED else (), 1):
+            if number % _PER_STEP == 0:
+                yield
+            if fits(each):
+                found.append(each)
+                if len(found) == _COMPARED:
+                    break
+        self.is_over = not found
+        return found
+
+
 class BalancePlanner:
     def __init__(
         self,
@@ -85,7 +109,6 @@ class BalancePlanner:
         self._usage = usage
         self._nodes = sorted(usage)
         self._racks = racks
-        self._limits = limits
         self._movable: dict[NodeId, dict[GroupId, _Placed]] = {node: {} for node in usage}
         self._count = Counter[NodeId]()
         self._bytes = Counter[NodeId]()
@@ -93,9 +116,11 @@ class BalancePlanner:
         self._of_topic = Counter[tuple[str, NodeId]]()
         # What a node gives away is free only later, so it makes no room for other moves.
         self._taken_bytes = Counter[NodeId]()
-        self._descriptors: dict[NodeId, int] = {}
+        self._descriptors = dict(limits)
         self._heavy_bytes = 0.0
         self._moved: dict[GroupId, tuple[_Placed, Reason]] = {}
+        self._searches: dict[tuple[Reason, NodeId, NodeId], _Search] = {}
+        self._searched: dict[NodeId, list[_Placed]] = {}
 
     def plan(self) -> Generator[None, None, list[Move]]:
         """Yields where other tasks may run. Equal inputs give equal moves."""
@@ -105,10 +130,8 @@ class BalancePlanner:
         yield from self._spread_over_racks(placed)
         for node in self._nodes:
             yield from self._relieve(node)
-        while (yield from self._one(self._by_count)) or (yield from self._one(self._by_bytes)):
-            pass
-        while (yield from self._one(self._by_leads)):
-            pass
+        yield from self._pursue(self._by_count, self._by_bytes)
+        yield from self._pursue(self._by_leads)
         return [
             Move(each.topic, each.partition, tuple(each.nodes), reason, each.size_bytes)
             for each, reason in self._moved.values()
@@ -116,15 +139,12 @@ class BalancePlanner:
         ]
 
     def _load(self) -> Generator[None, None, list[_Placed]]:
-        sizes = largest_replicas(self._usage.values())
-        yield
-        self._descriptors = free_descriptors(self._topics, self._limits)
         partitions = ((topic, each) for topic in self._topics for each in topic.partitions)
         movable = []
         for number, (topic, partition) in enumerate(partitions):
             if number % _PER_STEP == 0:
                 yield
-            each = _Placed(topic, partition, sizes.get(partition.group, 0), [*partition.replicas])
+            each = _Placed(topic, partition, self._size_of(partition), [*partition.replicas])
             self._leads[each.nodes[0]] += 1
             for node in each.nodes:
                 self._note(each, node, 1)
@@ -134,7 +154,14 @@ class BalancePlanner:
         self._heavy_bytes = max(average * HEAVY, average + HEAVY_BYTES)
         return movable
 
+    def _size_of(self, partition: PartitionInfo) -> int:
+        """A replica that is catching up is smaller."""
+        reports = (self._usage[node] for node in partition.replicas if node in self._usage)
+        return max((each.sizes.get(partition.group, 0) for each in reports), default=0)
+
     def _note(self, each: _Placed, node: NodeId, change: int) -> None:
+        if change > 0 and node in self._descriptors:
+            self._descriptors[node] -= descriptors_of(each.topic.config)
         self._count[node] += change
         self._bytes[node] += change * each.size_bytes
         self._of_topic[each.topic.name, node] += change
@@ -157,8 +184,6 @@ class BalancePlanner:
             self._note(each, source, -1)
             self._note(each, to, 1)
             self._taken_bytes[to] += each.size_bytes
-            if to in self._descriptors:
-                self._descriptors[to] -= descriptors_of(each.topic.config)
         each.nodes = [{source: to, to: source}.get(node, node) for node in each.nodes]
         self._leads[each.nodes[0]] += 1
         self._moved.setdefault(each.partition.group, (each, reason))
@@ -192,11 +217,14 @@ class BalancePlanner:
     # -- the aims ------------------------------------------------------------------------------
 
     def _spread_over_racks(self, placed: Sequence[_Placed]) -> Iterator[None]:
-        if len({self._racks.get(node) for node in self._nodes}) < 2:
+        if len(racks := {self._racks.get(node) for node in self._nodes}) < 2:
             return
         for number, each in enumerate(placed):
             if number % (_PER_STEP // 20) == 0:
                 yield
+            used = [self._racks.get(node) for node in each.nodes]
+            if max(map(used.count, used)) - min(map(used.count, racks)) < 2:
+                continue
             while not self._is_full and (found := self._better_rack(each)):
                 self._move(each, *found, Reason.RACK)
 
@@ -229,8 +257,31 @@ class BalancePlanner:
                 self._move(each, node, min(able, key=self._bytes.__getitem__), Reason.DISK)
                 freed_bytes += each.size_bytes
 
-    def _one(self, aim: Callable[[], _Steps]) -> _Steps:
-        return not self._is_full and (yield from aim())
+    def _pursue(self, *aims: Callable[[], _Steps]) -> Iterator[None]:
+        """Make moves for the first aim that has one. A move can make a replica fit that a search
+        has passed, so this ends only when new searches find nothing."""
+        is_new = False
+        while not self._is_full:
+            for aim in aims:
+                if (yield from aim()):
+                    is_new = False
+                    break
+            else:
+                if is_new or not self._searches:
+                    return
+                is_new, self._searches, self._searched = True, {}, {}
+
+    def _find(
+        self, reason: Reason, source: NodeId, to: NodeId, fits: Callable[[_Placed], bool]
+    ) -> Generator[None, None, list[_Placed]]:
+        """Some replicas on ``source`` that fit."""
+        if source not in self._searched:
+            self._searched[source] = [*self._movable[source].values()]
+        if (search := self._searches.get((reason, source, to))) is None:
+            search = self._searches[reason, source, to] = _Search(self._searched[source])
+        if search.is_over:
+            return []
+        return (yield from search.find(lambda each: source in each.nodes and fits(each)))
 
     def _pairs(self, load: Mapping[NodeId, int], gap: int) -> Iterator[tuple[NodeId, NodeId]]:
         """The nodes whose loads differ by at least ``gap``, the largest and the smallest first."""
@@ -240,54 +291,57 @@ class BalancePlanner:
 
     def _by_count(self) -> _Steps:
         for source, to in self._pairs(self._count, 2):
-            yield
-            # With this size, the bytes become even together with the numbers.
-            ideal = (self._bytes[source] - self._bytes[to]) / (
-                self._count[source] - self._count[to]
-            )
-            room = self._heavy_bytes - self._bytes[to]
-            fitting = (
-                (
-                    self._of_topic[each.topic.name, to] - self._of_topic[each.topic.name, source],
-                    abs(each.size_bytes - ideal),
-                    group,
-                )
-                for group, each in self._movable[source].items()
-                if each.size_bytes <= room and self._may_take(each, source, to)
-            )
-            if able := list(islice(fitting, _COMPARED)):
-                self._move(self._movable[source][min(able)[-1]], source, to, Reason.COUNT)
+            if (yield from self._move_by_count(source, to)):
                 return True
         return False
+
+    def _move_by_count(self, source: NodeId, to: NodeId) -> _Steps:
+        # With this size, the bytes become even together with the numbers.
+        ideal = (self._bytes[source] - self._bytes[to]) / (self._count[source] - self._count[to])
+        room = self._heavy_bytes - self._bytes[to]
+
+        def fits(each: _Placed) -> bool:
+            return each.size_bytes <= room and self._may_take(each, source, to)
+
+        def rank(each: _Placed) -> tuple[int, float, GroupId]:
+            in_topic = self._of_topic[each.topic.name, to] - self._of_topic[each.topic.name, source]
+            return in_topic, abs(each.size_bytes - ideal), each.partition.group
+
+        if able := (yield from self._find(Reason.COUNT, source, to, fits)):
+            self._move(min(able, key=rank), source, to, Reason.COUNT)
+        return bool(able)
 
     def _by_bytes(self) -> _Steps:
         for source, to in self._pairs(self._bytes, HEAVY_BYTES):
-            excess = self._bytes[source] - self._heavy_bytes
-            if excess <= 0:
+            if self._bytes[source] <= self._heavy_bytes:
                 break
-            yield
-            half = (self._bytes[source] - self._bytes[to]) / 2
-            room = max(half, self._heavy_bytes - self._bytes[to])
-            fitting = (
-                (abs(each.size_bytes - half), group)
-                for group, each in self._movable[source].items()
-                if excess / 100 < each.size_bytes <= room
-                and self._bytes[to] < self._heavy_bytes
-                and self._may_take(each, source, to)
-            )
-            if able := list(islice(fitting, _COMPARED)):
-                self._move(self._movable[source][min(able)[-1]], source, to, Reason.BYTES)
+            if self._bytes[to] < self._heavy_bytes and (yield from self._move_by_bytes(source, to)):
                 return True
         return False
 
+    def _move_by_bytes(self, source: NodeId, to: NodeId) -> _Steps:
+        excess = self._bytes[source] - self._heavy_bytes
+        half = (self._bytes[source] - self._bytes[to]) / 2
+        room = max(half, self._heavy_bytes - self._bytes[to])
+
+        def fits(each: _Placed) -> bool:
+            return excess / 100 < each.size_bytes <= room and self._may_take(each, source, to)
+
+        if able := (yield from self._find(Reason.BYTES, source, to, fits)):
+            chosen = min(able, key=lambda each: (abs(each.size_bytes - half), each.partition.group))
+            self._move(chosen, source, to, Reason.BYTES)
+        return bool(able)
+
     def _by_leads(self) -> _Steps:
         for source, to in self._pairs(self._leads, 2):
-            yield
-            held = self._movable[source].values()
-            fitting = (each for each in held if each.nodes[0] == source and to in each.nodes)
-            if able := list(islice(fitting, _COMPARED)):
+            fits = partial(_can_hand_over, source, to)
+            if able := (yield from self._find(Reason.LEADER, source, to, fits)):
                 in_topic = Counter(each.topic.name for each in able)
                 chosen = max(able, key=lambda each: in_topic[each.topic.name])
                 self._move(chosen, source, to, Reason.LEADER)
                 return True
         return False
+
+
+def _can_hand_over(source: NodeId, to: NodeId, each: _Placed) -> bool:
+    return each.nodes[0] == source and to in each.nodes
