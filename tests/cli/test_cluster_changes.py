@@ -2,6 +2,7 @@
 
 import json
 from datetime import UTC, datetime
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -24,7 +25,39 @@ def test_remove_moves_replicas_to_the_replacement() -> None:
     assert requests == [pb.RemoveNodeRequest(node="node3", replacement="node4")]
     cluster.respond("RemoveNode", pb.RemoveNodeResponse(moving=2))
     reported = invoke(cluster, "cluster", "remove", "node3", "--json")
-    assert json.loads(reported.out) == {"node": "node3", "replacement": None, "moving": 2}
+    expected = {"node": "node3", "replacement": None, "moving": 2, "lost_deleted_topics": []}
+    assert json.loads(reported.out) == expected
+
+
+def with_deleted_topics() -> HookedCluster:
+    """Only ``three`` keeps a majority without node4."""
+    cluster = HookedCluster(4)
+    invoke(cluster, "cluster", "settings", "--keep-deleted-s", "60")
+    for name, first in (("one", 3), ("two", 2), ("three", 1)):
+        cluster.add_topic(name, on=cluster.addresses[first:])
+        invoke(cluster, "topic", "delete", name)
+    return cluster
+
+
+def test_remove_names_the_deleted_topics_that_cannot_come_back() -> None:
+    cluster = with_deleted_topics()
+    first = invoke(cluster, "cluster", "remove", "node4")
+    assert (first.code, "cannot be brought back: one, two. " in first.err) == (0, True)
+    cluster.respond("RemoveNode", pb.RemoveNodeResponse())
+    second = invoke(cluster, "cluster", "remove", "node3", "--json")
+    assert json.loads(second.out)["lost_deleted_topics"] == ["three"]
+
+
+@pytest.mark.parametrize(("flags", "removals"), [((), 0), (("--yes",), 1)])
+def test_remove_asks_on_a_terminal_before_deleted_topics_are_lost(
+    flags: tuple[str, ...], removals: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = with_deleted_topics()
+    requests = cluster.record("RemoveNode")
+    terminal = SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True))
+    monkeypatch.setattr("quorumlog.cli.cluster_changes.sys", terminal)
+    invoke(cluster, "cluster", "remove", "node4", *flags, stdin=b"n\n")
+    assert len(requests) == removals
 
 
 def test_an_unsafe_change_is_one_line_that_says_what_to_do(cluster: HookedCluster) -> None:

@@ -2,17 +2,19 @@
 replicas, and raises the feature level."""
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
-from quorumlog.cli.output import plural, print_json
+from quorumlog.cli.output import plural, print_json, print_note
+from quorumlog.errors import NodeTooOld
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
-    from quorumlog.client.models import ClusterInfo
+    from quorumlog.client.models import ClusterInfo, TopicInfo
 
 _CHECK_INTERVAL_S: Final = 0.5
 _MAX_NAMED: Final = 5
@@ -82,16 +84,33 @@ def add(context: CliContext, node: str, wait_s: float) -> None:
     metavar="NODE",
     help="Move the replicas to this node. [default: to the nodes that have the fewest]",
 )
+@click.option("--yes", is_flag=True, help="Do not ask before deleted topics are lost.")
 @wait_option
 @client_options
 @pass_context
-def remove(context: CliContext, node: str, replacement: str | None, wait_s: float) -> None:
+def remove(
+    context: CliContext, node: str, replacement: str | None, yes: bool, wait_s: float
+) -> None:
     """Remove NODE (name or id) from the cluster permanently, whether it is running or not.
 
     Its replicas move to other nodes first, so no partition has fewer replicas meanwhile. To use the
     machine again, start a node with an empty data directory. `cluster drain --undo` cancels the
     removal as long as the node is listed.
+
+    The replicas of deleted topics do not move. The command names those that then cannot be brought
+    back, and on a terminal asks first.
     """
+    lost = with_client(context, lambda client: _lost_without(client, node))
+    if lost:
+        more = f" and {len(lost) - _MAX_NAMED:,} more" if len(lost) > _MAX_NAMED else ""
+        print_note(
+            f"without {node}, these deleted topics lose their majority and cannot be brought back: "
+            f"{', '.join(lost[:_MAX_NAMED])}{more}. To keep one, run `quorumlog topic undelete` "
+            "before the node is removed",
+            context.json,
+        )
+        if not yes and sys.stdin.isatty():
+            click.confirm(f"Remove {node}?", abort=True, err=True)
 
     async def work(client: "AsyncClient") -> int:
         before = await client.cluster_status()
@@ -106,11 +125,29 @@ def remove(context: CliContext, node: str, replacement: str | None, wait_s: floa
 
     moving = with_client(context, work)
     if context.json:
-        print_json({"node": node, "replacement": replacement, "moving": moving})
+        done = {"node": node, "replacement": replacement, "moving": moving}
+        print_json(done | {"lost_deleted_topics": lost})
     elif wait_s:
         print(f"{node} is removed, {plural(moving, 'partition')} moved")
     else:
         print(f"{node} is being removed, {plural(moving, 'partition')} to move; {_FOLLOW}")
+
+
+async def _lost_without(client: "AsyncClient", node: str) -> list[str]:
+    """Return the deleted topics that need ``node`` for the majority of a partition."""
+    try:
+        deleted = await client.list_topics(deleted=True)
+    except NodeTooOld:
+        return []  # such a cluster keeps none
+    nodes = (await client.cluster_status()).nodes if deleted else ()
+    staying = {each.id for each in nodes if each.standing not in ("leaving", "removed")}
+    leaving = {each.id for each in nodes if node in (each.id, each.name)}
+
+    def survives(topic: "TopicInfo", left: set[str]) -> bool:
+        sets = (it for each in topic.partitions for it in (each.replicas, each.wanted) if it)
+        return all(2 * len(left.intersection(voters)) > len(voters) for voters in sets)
+
+    return [it.name for it in deleted if survives(it, staying) > survives(it, staying - leaving)]
 
 
 @click.command()
