@@ -121,10 +121,15 @@ def _create_topic(request: Any) -> Sequence[Need]:
     return ((CREATE, TOPIC, request.name),)
 
 
+def _deleted_topic(request: Any) -> Sequence[Need]:
+    """Tables are not kept, so it does not matter what has the name now."""
+    return ((MANAGE, TOPIC, request.name),)
+
+
 def _undelete_topic(request: Any) -> Iterator[Need]:
-    yield MANAGE, STORED, request.name
+    yield from _deleted_topic(request)
     if request.new_name not in ("", request.name):
-        yield READ, STORED, request.name  # the caller may read the other name
+        yield READ, TOPIC, request.name  # the caller may read the other name
     yield from _create_topic(CreateTopicRequest(name=request.new_name or request.name))
 
 
@@ -235,7 +240,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "AlterTopic": _named(MANAGE, is_audited=True),
         "DeleteTopic": _named(MANAGE, is_audited=True),
         "UndeleteTopic": CallRule(_undelete_topic, is_audited=True),
-        "PurgeTopic": _named(MANAGE, is_audited=True),
+        "PurgeTopic": CallRule(_deleted_topic, is_audited=True),
         "DescribeTopic": _named(DESCRIBE),
         "ListTopics": CallRule(lists_topics=True, only_reads=True),
         "GetMetadata": CallRule(_metadata, lists_topics=True, only_reads=True),
