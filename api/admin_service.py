@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
+from typing import Final
 
 from quorumlog.api.cluster_status import (
     EXPOSED_TAG,
@@ -18,6 +19,7 @@ from quorumlog.api.convert import (
     settings_of,
     topic_message,
 )
+from quorumlog.api.usage_messages import TopicUsage, fill_node_usage
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.admin.cluster import ClusterAdmin
 from quorumlog.broker.admin.topics import TopicAdmin
@@ -27,8 +29,8 @@ from quorumlog.broker.metadata.level_raise import available_level
 from quorumlog.broker.metadata.model import NodeInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.replacements import Replacement
-from quorumlog.broker.reports.usage import largest_replicas
-from quorumlog.broker.status.gossip_view import RUNNING, claims_of
+from quorumlog.broker.reports.usage import KEPT_INTERVALS
+from quorumlog.broker.status.gossip_view import RUNNING, claims_of, http_address_of
 from quorumlog.broker.values import ClusterView
 from quorumlog.errors import Unavailable
 from quorumlog.ports import Member
@@ -38,6 +40,9 @@ from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.types import PAGE_BYTES, NodeId
+
+_TOPICS_PER_TURN: Final = 500
+"""The console asks again and again for the usage of all topics."""
 
 AskProblems = Callable[
     [Sequence[NodeId]], Awaitable[Mapping[NodeId, Sequence[quorumlog_pb2.Problem]]]
@@ -109,16 +114,22 @@ class AdminService:
         self, request: quorumlog_pb2.DescribeTopicRequest, caller: Caller
     ) -> quorumlog_pb2.Topic:
         topic = self._broker.metadata.topic(request.name)
-        states = await self._broker.replica_states([each.group for each in topic.partitions])
+        groups = [each.group for each in topic.partitions]
+        if request.usage:
+            states, usage = await asyncio.gather(
+                self._broker.replica_states(groups), self._broker.usage(groups[0])
+            )
+        else:
+            states, usage = await self._broker.replica_states(groups), {}
         message = topic_message(self._broker, topic)
+        TopicUsage(usage, KEPT_INTERVALS).fill(message, topic)
         fill_replica_states(message, topic, states)
         return message
 
     async def ListTopics(
         self, request: quorumlog_pb2.ListTopicsRequest, caller: Caller
     ) -> quorumlog_pb2.ListTopicsResponse:
-        sizes = largest_replicas((await self._broker.usage()).values()) if request.sizes else {}
-
+        usage = TopicUsage(await self._broker.usage() if request.usage else {}, 1)
         topics, kept_until_ms = self._broker.metadata.topics(), {}
         if request.deleted:
             deleted = self._broker.metadata.deleted_topics()
@@ -128,8 +139,7 @@ class AdminService:
         def described(topic: Topic) -> quorumlog_pb2.Topic:
             message = topic_message(self._broker, topic)
             message.kept_until_ms = kept_until_ms.get(topic.partitions[0].group, 0)
-            if all(each.group in sizes for each in topic.partitions):
-                message.size_bytes = sum(sizes[each.group] for each in topic.partitions)
+            usage.fill(message, topic)
             return message
 
         if not request.HasField("cursor"):
@@ -144,6 +154,8 @@ class AdminService:
                 response.cursor = group
                 break
             response.topics.append(message)
+            if request.usage and len(response.topics) % _TOPICS_PER_TURN == 0:
+                await asyncio.sleep(0)
         return response
 
     async def DeleteBefore(
@@ -188,9 +200,7 @@ class AdminService:
                 node.replacement.CopyFrom(replacement_message(replacements[node.id]))
             summary.fill_node(node)
             if (used := usage.get(NodeId(node.id))) is not None:
-                node.stored_bytes = sum(used.sizes.values())
-                if used.space is not None:
-                    node.disk_bytes, node.free_bytes = used.space.total_bytes, used.space.free_bytes
+                fill_node_usage(node, used)
             unreachable = view.unreachable.get(NodeId(node.id))
             if unreachable is not None:
                 node.unreachable = f"{unreachable.address}: {unreachable.reason}"
@@ -363,6 +373,7 @@ def nodes_of(view: ClusterView, metadata: MetadataState) -> list[quorumlog_pb2.N
             message.state = member.state.value
             message.rack = tags.get("rack", "")
             message.tls_mode = tags.get("tls", "")
+            message.http_address = http_address_of(tags)
             message.exposed = EXPOSED_TAG in tags
             message.unauthenticated = not metadata.policy.is_on and (
                 message.exposed or PUBLIC_TAG in tags

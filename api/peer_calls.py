@@ -148,8 +148,8 @@ class GrpcPeerCalls:
         reply = await self.call(address, "ReplicaStates", request, _SURVEY_TIMEOUT_S)
         return node_report_of(peer, reply)
 
-    async def usage(self, peer: NodeId) -> Usage:
-        address, request = self._address_of(peer), peer_pb2.UsageRequest()
+    async def usage(self, peer: NodeId, topic: GroupId | None) -> Usage:
+        address, request = self._address_of(peer), peer_pb2.UsageRequest(topic=topic)
         return usage_of(await self.call(address, "Usage", request, _SURVEY_TIMEOUT_S))
 
     async def backlogs(

@@ -2,6 +2,7 @@
 replacements."""
 
 from collections.abc import Iterable, Mapping
+from itertools import chain
 from typing import Final
 
 from quorumlog.broker.peer_calls import Introduction, Unreachable
@@ -116,12 +117,21 @@ def usage_reply(usage: Usage) -> peer_pb2.UsageReply:
         sizes=usage.sizes.values(),
         total_bytes=space.total_bytes,
         free_bytes=space.free_bytes,
+        rates=usage.rates,
+        topics=usage.topic_rates.keys(),
+        topic_rates=chain.from_iterable(usage.topic_rates.values()),
     )
 
 
 def usage_of(reply: peer_pb2.UsageReply) -> Usage:
     space = Space(reply.total_bytes, reply.free_bytes) if reply.total_bytes else None
-    return Usage(dict(zip(map(GroupId, reply.groups), reply.sizes, strict=False)), space)
+    sizes = dict(zip(map(GroupId, reply.groups), reply.sizes, strict=False))
+    rates, length = reply.topic_rates, len(reply.topic_rates) // max(len(reply.topics), 1)
+    of_topics = {
+        GroupId(topic): rates[number * length : (number + 1) * length]
+        for number, topic in enumerate(reply.topics)
+    }
+    return Usage(sizes, space, reply.rates[:], of_topics)
 
 
 def node_report_of(node: NodeId, reply: peer_pb2.ReplicaStatesReply) -> NodeReport:

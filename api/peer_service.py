@@ -61,7 +61,7 @@ class PeerPort(Protocol):
 
     async def replica_states(self, groups: Sequence[GroupId]) -> NodeReport: ...
 
-    async def usage(self) -> Usage: ...
+    async def usage(self, topic: GroupId | None) -> Usage: ...
 
     async def backlogs(self, positions: Sequence[Position]) -> Mapping[Position, Backlog]: ...
 
@@ -136,7 +136,7 @@ class PeerService:
         return replica_states_reply(await self._port.replica_states(groups))
 
     async def Usage(self, request: peer_pb2.UsageRequest, caller: Caller) -> peer_pb2.UsageReply:
-        return usage_reply(await self._port.usage())
+        return usage_reply(await self._port.usage(GroupId(request.topic) or None))
 
     async def Problems(
         self, request: peer_pb2.ProblemsRequest, caller: Caller

@@ -415,6 +415,7 @@ AsyncTransaction Change Command ConsumedBatch Consumer Entry Gossip Job Listing 
 Progress SyncJob Transaction ClosedReplicaInfo ClusterInfo ClusterSettings CompactionReport
 CopiedLog Finding GroupInfo GroupMember GroupPartition Identity MaintenanceReport NodeBackup
 NodeInfo OffsetRange PartitionInfo Permissions RecordMetadata RecoveryReport ReplacementInfo
+RatesInfo
 ReplicaInfo RestoreInfo RestoredNode RunMetadata SendSummary StopInfo SubmittedRun Token TopicInfo
 MultiTopicConsumer SyncSubmittedRun Totals Aggregate"""
 """Programs get instances of these classes, and do not create them."""

@@ -19,7 +19,7 @@ def test_records_keys_checkpoints_and_positions_come_back():
                     if record.offset == 3:
                         consumer.commit()
                         break
-        assert client.list_topics(sizes=True)[0].size_bytes > 0
+        assert client.list_topics(usage=True)[0].size_bytes > 0
 
         client.delete_topic("orders")
         with pytest.raises(UnknownTopic):

@@ -152,9 +152,10 @@ class SimPeerCalls:
         )
         return node_report_of(peer, reply)
 
-    async def usage(self, peer: NodeId) -> Usage:
+    async def usage(self, peer: NodeId, topic: GroupId | None) -> Usage:
+        request = peer_pb2.UsageRequest(topic=topic)
         reply = await self._connector.connect(self._address_of(peer)).unary(
-            "/quorumlog.peer.v1.Peer/Usage", peer_pb2.UsageRequest(), peer_pb2.UsageReply, 2.0
+            "/quorumlog.peer.v1.Peer/Usage", request, peer_pb2.UsageReply, 2.0
         )
         return usage_of(reply)
 

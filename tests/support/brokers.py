@@ -6,6 +6,7 @@ from collections import defaultdict, deque
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
+from quorumlog.api.peer_messages import usage_of, usage_reply
 from quorumlog.api.services import Services
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.callers import LOCAL_CALLER
@@ -311,8 +312,8 @@ class _Node:
     async def replica_states(self, peer, groups):
         return await self._peer(peer).controller.survey.states_here(groups)
 
-    async def usage(self, peer):
-        return await self._peer(peer).controller.usage.here()
+    async def usage(self, peer, topic):
+        return usage_of(usage_reply(await self._peer(peer).controller.usage.here(topic)))
 
     async def identify(self, address, caller=None):
         return Introduction(self._peer(address).name, self._cluster.cluster_id, address)

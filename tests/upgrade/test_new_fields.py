@@ -26,6 +26,7 @@ _NO_TOPIC_IDS = (
 _NO_EPOCHS = "The response has no epoch, so the client does not trust a refusal after a retry."
 _ALWAYS_FORCED = "Release 0.2 makes every change, as with force. upgrade.md says so."
 _NOT_FILTERED = "The response lacks is_filtered, so the receiver applies the filter."
+_NO_USAGE = "The response has no size and no rates, which means unknown."
 _ONE_PAGE = "The response has everything, and names no further page."
 
 HARMLESS = {
@@ -60,7 +61,8 @@ HARMLESS = {
     "quorumlog.v1.DeleteTopicRequest.force": _ALWAYS_FORCED,
     "quorumlog.tables.v1.Record.event_time_ms": "Clients send it only at feature level 0.3.",
     "quorumlog.v1.Record.event_time_ms": "The response lacks keeps_event_times. grpc.md says so.",
-    "quorumlog.v1.ListTopicsRequest.sizes": "The topics have no size, which means unknown.",
+    "quorumlog.v1.ListTopicsRequest.usage": _NO_USAGE,
+    "quorumlog.v1.DescribeTopicRequest.usage": _NO_USAGE,
     "quorumlog.v1.AssignReplicasRequest.unpinned": "Below level 0.3, nothing is pinned.",
     "quorumlog.v1.ListTopicsRequest.cursor": _ONE_PAGE,
     "quorumlog.permissions.v1.DescribeRequest.after": _ONE_PAGE,

@@ -672,9 +672,10 @@ class Broker:
             return await survey.recent_states(nodes, self._metadata.next_group)
         return await survey.replica_states(groups, nodes)
 
-    async def usage(self) -> dict[NodeId, Usage]:
-        """The sizes of the replicas of all nodes that report them within two seconds."""
-        return await self._controller.usage.of(sorted({self.node_id, *self._running_nodes()}))
+    async def usage(self, topic: GroupId | None = None) -> dict[NodeId, Usage]:
+        """The sizes and the rates of all nodes that report them, as :meth:`UsageSurvey.of`."""
+        nodes = sorted({self.node_id, *self._running_nodes()})
+        return await self._controller.usage.of(nodes, topic)
 
     def cluster_time_ms(self) -> int:
         """By the clocks of all nodes, if they are known."""

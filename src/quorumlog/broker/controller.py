@@ -35,6 +35,7 @@ from quorumlog.broker.reconcilers.local_replicas import LocalReplicaReconciler
 from quorumlog.broker.reconcilers.loop import ReconcileLoop, Reconciler
 from quorumlog.broker.reconcilers.metadata_voters import MetadataVoterReconciler
 from quorumlog.broker.reconcilers.purge import PurgeReconciler
+from quorumlog.broker.reconcilers.rates import RateMeter
 from quorumlog.broker.reconcilers.reachability import Peer, Reachability
 from quorumlog.broker.reconcilers.reassignment import ReassignmentReconciler
 from quorumlog.broker.reconcilers.registration import RegistrationReconciler
@@ -174,7 +175,6 @@ class Controller:
         self.survey = GroupSurvey(
             node_id=self.node_id, host=self._host, calls=self._calls, closed=self.closed_partitions
         )
-        self.usage = UsageSurvey(self.node_id, self._host, self._calls)
         self.watch = ClusterWatch(
             node_id=self.node_id,
             host=self._host,
@@ -217,6 +217,8 @@ class Controller:
             capacity=capacity,
         )
         self.partitions = local_replicas.machines
+        self._rates = RateMeter(self.partitions, self.metadata, self.clock)
+        self.usage = UsageSurvey(self.node_id, self._host, self._calls, self._rates.add_to)
         self._key_indexes = KeyIndexReconciler(
             node_id=self.node_id,
             host=self._host,
@@ -400,6 +402,7 @@ class Controller:
             PurgeReconciler(
                 node_id=self.node_id, host=self._host, metadata=self.metadata, propose=self.propose
             ),
+            self._rates,
             self.reachability,
             self._metadata_voters,
             _IdleFiles(self._host),

@@ -70,8 +70,8 @@ class PeerCalls(Protocol):
         """
         ...
 
-    async def usage(self, peer: NodeId) -> Usage:
-        """The sizes of the replicas of ``peer``. Raises what :meth:`replica_states` raises."""
+    async def usage(self, peer: NodeId, topic: GroupId | None) -> Usage:
+        """The sizes and the rates of ``peer``. Raises what :meth:`replica_states` raises."""
         ...
 
     async def identify(self, address: str, caller: NodeId | None = None) -> Introduction:

@@ -324,10 +324,13 @@ class AdminClient:
         )
         return response.log_start_offset
 
-    async def describe_topic(self, name: str) -> TopicInfo:
+    async def describe_topic(self, name: str, *, usage: bool = False) -> TopicInfo:
         """Return a topic with its partitions, their leaders and the state of their replicas.
 
         Offsets are exact for the partitions that the answering node leads.
+
+        Args:
+            usage: ask all nodes for its ``size_bytes`` and ``rates``, for two seconds at most.
 
         Raises:
             UnknownTopic.
@@ -335,7 +338,7 @@ class AdminClient:
         describe = partial(
             self._nodes.call,
             ADMIN_SERVICE + "DescribeTopic",
-            pb.DescribeTopicRequest(name=name),
+            pb.DescribeTopicRequest(name=name, usage=usage),
             pb.Topic,
             self._request_timeout_s,
         )
@@ -350,15 +353,15 @@ class AdminClient:
             topic = await describe()
         return topic_info(topic)
 
-    async def list_topics(self, *, sizes: bool = False, deleted: bool = False) -> list[TopicInfo]:
+    async def list_topics(self, *, usage: bool = False, deleted: bool = False) -> list[TopicInfo]:
         """Return all topics, sorted by name.
 
         Args:
-            sizes: ask all nodes for the ``size_bytes`` of the topics, for two seconds at most.
+            usage: as in :meth:`describe_topic`, but ``rates`` has only the newest interval.
             deleted: return the deleted topics that can be brought back instead.
         """
         timeout_s = self._request_timeout_s
-        found = await topic_messages(self._nodes, timeout_s, sizes=sizes, deleted=deleted)
+        found = await topic_messages(self._nodes, timeout_s, usage=usage, deleted=deleted)
         return [*map(topic_info, found)]
 
     # ------------------------------------------------------------------------------ the cluster
@@ -617,11 +620,11 @@ def _config_message(config: Config | None, **given: int | str | None) -> pb.Topi
 
 
 async def topic_messages(
-    nodes: Nodes, timeout_s: float, *, sizes: bool = False, deleted: bool = False
+    nodes: Nodes, timeout_s: float, *, usage: bool = False, deleted: bool = False
 ) -> list[pb.Topic]:
     """Return all topics, sorted by name."""
     topics: dict[tuple[str, int], pb.Topic] = {}
-    request = pb.ListTopicsRequest(cursor=0, sizes=sizes, deleted=deleted)
+    request = pb.ListTopicsRequest(cursor=0, usage=usage, deleted=deleted)
     while True:
         page = await nodes.call(
             ADMIN_SERVICE + "ListTopics", request, pb.ListTopicsResponse, timeout_s

@@ -157,12 +157,26 @@ class PartitionInfo:
 
 
 @dataclass(frozen=True, slots=True)
+class RatesInfo:
+    """What clients wrote (``records_in``, ``bytes_in``) and read (``records_out``, ``bytes_out``)
+    per second. Each has a number for up to 60 intervals of ``interval_s``. The last is the newest.
+    """
+
+    interval_s: int
+    records_in: tuple[float, ...]
+    bytes_in: tuple[float, ...]
+    records_out: tuple[float, ...]
+    bytes_out: tuple[float, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class TopicInfo:
     """A topic. All settings are in ``config``. Those of release 0.1 are attributes as well.
 
     ``id`` distinguishes the topic from deleted topics of the same name. It is empty if a node of
-    release 0.1 responded. ``size_bytes`` is that of one replica of all partitions, or None: see
-    ``list_topics``. ``kept_until_ms`` is the time until which a deleted topic can be brought back.
+    release 0.1 responded. ``size_bytes`` is that of one replica of all partitions. It and
+    ``rates`` are None unless the call has asked for ``usage``, and the nodes have reported it.
+    ``kept_until_ms`` is the time until which a deleted topic can be brought back.
     """
 
     name: str
@@ -176,6 +190,7 @@ class TopicInfo:
     id: str = ""
     config: TopicConfig = field(default_factory=TopicConfig)
     size_bytes: int | None = field(default=None, kw_only=True)
+    rates: RatesInfo | None = field(default=None, kw_only=True)
     kept_until_ms: int | None = field(default=None, kw_only=True)
 
 
@@ -220,7 +235,8 @@ class NodeInfo:
       clear text at an address beyond loopback. ``unauthenticated``: whether callers need neither a
       certificate nor a token there. These are from gossip.
     - ``stored_bytes``: the size of its replicas. ``disk_bytes``, ``free_bytes``: the size and the
-      free space of its file system. None if it does not report them.
+      free space of its file system. ``rates``: its traffic. None if it does not report them.
+    - ``http_address``: that of its HTTP port according to gossip, or empty.
     """
 
     id: str
@@ -251,6 +267,8 @@ class NodeInfo:
     stored_bytes: int | None = field(default=None, kw_only=True)
     disk_bytes: int | None = field(default=None, kw_only=True)
     free_bytes: int | None = field(default=None, kw_only=True)
+    rates: RatesInfo | None = field(default=None, kw_only=True)
+    http_address: str = field(default="", kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -434,8 +452,16 @@ def topic_info(message: pb.Topic) -> TopicInfo:
         text_of(TopicId(message.id)),
         config,
         size_bytes=message.size_bytes if message.HasField("size_bytes") else None,
+        rates=rates_info(message.rates),
         kept_until_ms=message.kept_until_ms or None,
     )
+
+
+def rates_info(message: pb.Rates) -> RatesInfo | None:
+    if not message.interval_s:
+        return None
+    series = message.records_in, message.bytes_in, message.records_out, message.bytes_out
+    return RatesInfo(message.interval_s, *(tuple(round(it, 1) for it in each) for each in series))
 
 
 def cluster_info(message: pb.ClusterStatus) -> ClusterInfo:
@@ -479,6 +505,8 @@ def cluster_info(message: pb.ClusterStatus) -> ClusterInfo:
                 stored_bytes=node.stored_bytes if node.HasField("stored_bytes") else None,
                 disk_bytes=node.disk_bytes if node.HasField("disk_bytes") else None,
                 free_bytes=node.free_bytes if node.HasField("free_bytes") else None,
+                rates=rates_info(node.rates),
+                http_address=node.http_address,
             )
             for node in message.nodes
         ),

@@ -60,6 +60,12 @@ def address_of(listening: socket.socket) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def http_tag(address: str) -> str:
+    """The tags of a node have 512 bytes, so this one does not repeat the advertised host."""
+    host, port = parse_address("http", address)
+    return f":{port}" if is_wildcard(host) else address
+
+
 def console_url(address: str, advertised: str, has_tls: bool) -> str:
     """A port that listens on all interfaces is named with the advertised host of the node."""
     host, port = parse_address("http", address)

@@ -28,7 +28,7 @@ from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
 from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, parse_level
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
-from quorumlog.broker.status.gossip_view import KAFKA_TAG, RUNNING, claims_of
+from quorumlog.broker.status.gossip_view import HTTP_TAG, KAFKA_TAG, RUNNING, claims_of
 from quorumlog.broker.tiering.registry import TOKEN_TAG
 from quorumlog.discovery.gossip import Gossip
 from quorumlog.errors import (
@@ -58,7 +58,7 @@ from quorumlog.node.core import (
 )
 from quorumlog.node.gossip_settings import gossip_advertise, gossip_config, load_gossip_keys
 from quorumlog.node.http_access import HttpAccess
-from quorumlog.node.http_port import HttpPaths, address_of, bind_http, console_url
+from quorumlog.node.http_port import HttpPaths, address_of, bind_http, console_url, http_tag
 from quorumlog.node.identity import Seat
 from quorumlog.node.kafka_port import bind_kafka, kafka_advertise
 from quorumlog.node.lifecycle import Lifecycle
@@ -188,6 +188,7 @@ class Node(KeepsFormerNames):
         await listener.start(config.listen, self.address, config.stream_port)
         if (http_socket := bind_http(config)) is not None:
             stack.enter_context(http_socket)
+        self.http_address = "" if http_socket is None else address_of(http_socket)
         if (kafka_socket := bind_kafka(config)) is not None:
             stack.enter_context(kafka_socket)
             self.kafka_address = kafka_advertise(config, kafka_socket, self.address)
@@ -298,7 +299,7 @@ class Node(KeepsFormerNames):
         )
         if kafka_socket is not None:
             self._serve_kafka(stack, kafka_socket)
-        self.http_address = self._console_url = ""
+        self._console_url = ""
         if http_socket is not None:
             self._serve_http(stack, http_socket, worker)
 
@@ -345,7 +346,6 @@ class Node(KeepsFormerNames):
         from quorumlog.net.http_server.server import HttpServer
 
         metrics, context = self._metrics, self._server_context()
-        self.http_address = address_of(listening)
         access = HttpAccess(self.config, self.http_address, self._gate, has_tls=context is not None)
         if access.is_exposed:
             _log.warning(
@@ -573,6 +573,8 @@ class Node(KeepsFormerNames):
             optional[KAFKA_TAG] = self.kafka_address
         if self._bucket_token:
             optional[TOKEN_TAG] = self._bucket_token
+        if self.http_address:
+            optional[HTTP_TAG] = http_tag(self.http_address)
         optional |= self._access.tags()
         return optional | {
             "id": self.node_id,

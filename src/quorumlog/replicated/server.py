@@ -59,7 +59,7 @@ class GroupPeerPort:
         """Return nothing: only a cluster reports the state of replicas."""
         return NodeReport()
 
-    async def usage(self) -> Usage:
+    async def usage(self, topic: GroupId | None) -> Usage:
         return Usage()
 
     async def problems(self) -> Sequence[quorumlog_pb2.Problem]:

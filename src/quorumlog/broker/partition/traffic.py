@@ -1,6 +1,10 @@
 """Counts the records that clients write to a partition and read from it."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from operator import sub
+
+Counts = tuple[int, ...]
+"""Appended records and bytes, then fetched records and bytes."""
 
 
 @dataclass(slots=True)
@@ -11,6 +15,7 @@ class Traffic:
     appended_bytes: int = 0
     fetched_records: int = 0
     fetched_bytes: int = 0
+    _taken: dict[str, Counts] = field(default_factory=dict)
 
     def count_append(self, records: int, size_bytes: int) -> None:
         self.appended_records += records
@@ -20,9 +25,16 @@ class Traffic:
         self.fetched_records += records
         self.fetched_bytes += size_bytes
 
+    def take(self, reader: str) -> Counts | None:
+        """What was counted since the last call with this ``reader``; None: nothing."""
+        now = self.appended_records, self.appended_bytes, self.fetched_records, self.fetched_bytes
+        if now == (before := self._taken.get(reader, (0, 0, 0, 0))):
+            return None
+        self._taken[reader] = now
+        return tuple(map(sub, now, before))
+
     def take_from(self, other: "Traffic") -> None:
-        """Add the counts of ``other``, and set them to 0."""
-        self.count_append(other.appended_records, other.appended_bytes)
-        self.count_fetch(other.fetched_records, other.fetched_bytes)
-        other.appended_records = other.appended_bytes = 0
-        other.fetched_records = other.fetched_bytes = 0
+        """Add what ``other`` has counted since the metrics last took its counts."""
+        if counts := other.take("metrics"):
+            self.count_append(*counts[:2])
+            self.count_fetch(*counts[2:])

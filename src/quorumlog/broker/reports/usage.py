@@ -1,19 +1,31 @@
-"""The disk space that the replicas of nodes take."""
+"""The disk space that the replicas of nodes take, and their traffic."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Final
 
 from quorumlog.ports import Space
 from quorumlog.types import GroupId
+
+INTERVAL_S: Final = 5
+KEPT_INTERVALS: Final = 60
+WIDTH: Final = 4
+
+Series = Sequence[float]
+"""``WIDTH`` numbers for each interval, oldest first: the records and the bytes per second that
+clients wrote, and those that they read."""
 
 
 @dataclass(frozen=True, slots=True)
 class Usage:
     """The report of one node. ``sizes`` has the bytes of the segments of each open replica.
-    ``space`` is that of its file system; None: it has no limit."""
+    ``space`` is that of its file system; None: it has no limit. ``topic_rates`` are by first
+    group, and leave out what had no traffic."""
 
     sizes: Mapping[GroupId, int] = field(default_factory=dict)
     space: Space | None = None
+    rates: Series = ()
+    topic_rates: Mapping[GroupId, Series] = field(default_factory=dict)
 
 
 def largest_replicas(reports: Iterable[Usage]) -> dict[GroupId, int]:
@@ -23,3 +35,14 @@ def largest_replicas(reports: Iterable[Usage]) -> dict[GroupId, int]:
         for group, size_bytes in report.sizes.items():
             sizes[group] = max(size_bytes, sizes.get(group, 0))
     return sizes
+
+
+def rates_of_topic(reports: Collection[Usage], topic: GroupId, intervals: int) -> Series:
+    """The sum over the nodes in up to this number of intervals, aligned at the newest one."""
+    length = min(max((len(each.rates) for each in reports), default=0), intervals * WIDTH)
+    total = [0.0] * length
+    for report in reports:
+        series = report.topic_rates.get(topic, ())
+        for at in range(-min(len(series), length), 0):
+            total[at] += series[at]
+    return total

@@ -4,7 +4,7 @@ The tags of a member claim that it is a certain node. Members of other clusters,
 are no nodes (Serf agents), are ignored.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from quorumlog.broker.metadata.capacity import CAPACITY_TAG, DESCRIPTORS_PER_PARTITION
@@ -19,6 +19,9 @@ The node lost the list of the groups that it had, and opens no group that may ha
 
 KAFKA_TAG: Final = "kafka"
 """The tag with the HOST:PORT at which Kafka's clients reach a node."""
+
+HTTP_TAG: Final = "http"
+"""The gossip tag with the address of a node's HTTP port. ``:PORT`` has the host of ``rpc``."""
 
 RUNNING = (MemberState.ALIVE, MemberState.SUSPECT)
 """A suspect member counts as running, because it may refute the suspicion."""
@@ -111,3 +114,9 @@ class GossipView:
         if len(members) != 1 or members[0].state not in RUNNING:
             return None
         return members[0].tags.get("rpc")
+
+
+def http_address_of(tags: Mapping[str, str]) -> str:
+    """``HOST:PORT`` of the HTTP port of a node, or empty."""
+    address = tags.get(HTTP_TAG, "")
+    return tags.get("rpc", "").rpartition(":")[0] + address if address.startswith(":") else address

@@ -1,7 +1,7 @@
-"""Asks nodes for the disk space that their replicas take."""
+"""Asks nodes for the disk space that their replicas take, and for their traffic."""
 
 import asyncio
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Final
 
@@ -18,24 +18,36 @@ _TIMEOUT_S: Final = 1.0
 class UsageSurvey:
     """A thread reads the sizes, because a disk may hang. It is one thread for all callers."""
 
-    def __init__(self, node_id: NodeId, host: GroupHost, calls: PeerCalls) -> None:
+    def __init__(
+        self,
+        node_id: NodeId,
+        host: GroupHost,
+        calls: PeerCalls,
+        add_rates: Callable[[Usage, GroupId | None], Usage],
+    ) -> None:
         self._node_id = node_id
         self._host = host
         self._calls = calls
+        self._add_rates = add_rates
         self._reading: asyncio.Future[Usage] | None = None
 
-    async def of(self, nodes: Collection[NodeId]) -> dict[NodeId, Usage]:
-        """The reports of those ``nodes`` that give one within two seconds."""
-        reports = await asyncio.gather(*(self._report_of(node) for node in nodes))
+    async def of(
+        self, nodes: Collection[NodeId], topic: GroupId | None = None
+    ) -> dict[NodeId, Usage]:
+        """The reports of those ``nodes`` that give one within two seconds. With the first group of a
+        ``topic``, they have all of its rates instead of the newest of each topic."""
+        reports = await asyncio.gather(*(self._report_of(node, topic) for node in nodes))
         return {node: it for node, it in zip(nodes, reports, strict=True) if it is not None}
 
-    async def _report_of(self, node: NodeId) -> Usage | None:
+    async def _report_of(self, node: NodeId, topic: GroupId | None) -> Usage | None:
         try:
-            return await (self.here() if node == self._node_id else self._calls.usage(node))
+            if node == self._node_id:
+                return await self.here(topic)
+            return await self._calls.usage(node, topic)
         except QuorumlogError:
             return None
 
-    async def here(self) -> Usage:
+    async def here(self, topic: GroupId | None = None) -> Usage:
         """Raises Unavailable."""
         if self._reading is None or self._reading.done():
             read = partial(self._read, self._host.replicas.copy())
@@ -46,7 +58,7 @@ class UsageSurvey:
         await asyncio.wait([reading], timeout=_TIMEOUT_S)
         if not reading.done() or reading.cancelled() or isinstance(reading.exception(), OSError):
             raise Unavailable("the disk of this node does not report its sizes")
-        return reading.result()
+        return self._add_rates(reading.result(), topic)
 
     def _read(self, replicas: Mapping[GroupId, Replica]) -> Usage:
         sizes = {

@@ -346,24 +346,27 @@ class Client(Coordinator):
             self._client.delete_before(topic, partition, offset, topic_id=topic_id, force=force)
         )
 
-    def describe_topic(self, name: str) -> TopicInfo:
+    def describe_topic(self, name: str, *, usage: bool = False) -> TopicInfo:
         """Return a topic with its partitions, their leaders and the state of their replicas.
 
         Offsets are exact for the partitions that the answering node leads.
 
+        Args:
+            usage: ask all nodes for its ``size_bytes`` and ``rates``, for two seconds at most.
+
         Raises:
             UnknownTopic.
         """
-        return self._background.run(self._client.describe_topic(name))
+        return self._background.run(self._client.describe_topic(name, usage=usage))
 
-    def list_topics(self, *, sizes: bool = False, deleted: bool = False) -> list[TopicInfo]:
+    def list_topics(self, *, usage: bool = False, deleted: bool = False) -> list[TopicInfo]:
         """Return all topics, sorted by name.
 
         Args:
-            sizes: ask all nodes for the ``size_bytes`` of the topics, for two seconds at most.
+            usage: as in :meth:`describe_topic`, but ``rates`` has only the newest interval.
             deleted: return the deleted topics that can be brought back instead.
         """
-        return self._background.run(self._client.list_topics(sizes=sizes, deleted=deleted))
+        return self._background.run(self._client.list_topics(usage=usage, deleted=deleted))
 
     def cluster_status(self) -> ClusterInfo:
         """Return the nodes of the cluster, their state, and all that needs an operator.

@@ -263,20 +263,28 @@ class ReplicaStatesReply(_message.Message):
     def __init__(self, led: _Optional[_Iterable[_Union[ReplicaStatesReply.Led, _Mapping]]] = ..., closed: _Optional[_Iterable[_Union[ReplicaStatesReply.Closed, _Mapping]]] = ..., clock: _Optional[str] = ...) -> None: ...
 
 class UsageRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("topic",)
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    topic: int
+    def __init__(self, topic: _Optional[int] = ...) -> None: ...
 
 class UsageReply(_message.Message):
-    __slots__ = ("groups", "sizes", "total_bytes", "free_bytes")
+    __slots__ = ("groups", "sizes", "total_bytes", "free_bytes", "rates", "topics", "topic_rates")
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     SIZES_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RATES_FIELD_NUMBER: _ClassVar[int]
+    TOPICS_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_RATES_FIELD_NUMBER: _ClassVar[int]
     groups: _containers.RepeatedScalarFieldContainer[int]
     sizes: _containers.RepeatedScalarFieldContainer[int]
     total_bytes: int
     free_bytes: int
-    def __init__(self, groups: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ...) -> None: ...
+    rates: _containers.RepeatedScalarFieldContainer[float]
+    topics: _containers.RepeatedScalarFieldContainer[int]
+    topic_rates: _containers.RepeatedScalarFieldContainer[float]
+    def __init__(self, groups: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., rates: _Optional[_Iterable[float]] = ..., topics: _Optional[_Iterable[int]] = ..., topic_rates: _Optional[_Iterable[float]] = ...) -> None: ...
 
 class BacklogsRequest(_message.Message):
     __slots__ = ("positions",)

@@ -665,20 +665,22 @@ class PurgeTopicResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class DescribeTopicRequest(_message.Message):
-    __slots__ = ("name",)
+    __slots__ = ("name", "usage")
     NAME_FIELD_NUMBER: _ClassVar[int]
+    USAGE_FIELD_NUMBER: _ClassVar[int]
     name: str
-    def __init__(self, name: _Optional[str] = ...) -> None: ...
+    usage: bool
+    def __init__(self, name: _Optional[str] = ..., usage: bool = ...) -> None: ...
 
 class ListTopicsRequest(_message.Message):
-    __slots__ = ("cursor", "sizes", "deleted")
+    __slots__ = ("cursor", "usage", "deleted")
     CURSOR_FIELD_NUMBER: _ClassVar[int]
-    SIZES_FIELD_NUMBER: _ClassVar[int]
+    USAGE_FIELD_NUMBER: _ClassVar[int]
     DELETED_FIELD_NUMBER: _ClassVar[int]
     cursor: int
-    sizes: bool
+    usage: bool
     deleted: bool
-    def __init__(self, cursor: _Optional[int] = ..., sizes: bool = ..., deleted: bool = ...) -> None: ...
+    def __init__(self, cursor: _Optional[int] = ..., usage: bool = ..., deleted: bool = ...) -> None: ...
 
 class ListTopicsResponse(_message.Message):
     __slots__ = ("topics", "cursor")
@@ -689,7 +691,7 @@ class ListTopicsResponse(_message.Message):
     def __init__(self, topics: _Optional[_Iterable[_Union[Topic, _Mapping]]] = ..., cursor: _Optional[int] = ...) -> None: ...
 
 class Topic(_message.Message):
-    __slots__ = ("name", "partitions", "replicas", "config", "id", "size_bytes", "kept_until_ms")
+    __slots__ = ("name", "partitions", "replicas", "config", "id", "size_bytes", "kept_until_ms", "rates")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
@@ -697,6 +699,7 @@ class Topic(_message.Message):
     ID_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     KEPT_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
+    RATES_FIELD_NUMBER: _ClassVar[int]
     name: str
     partitions: _containers.RepeatedCompositeFieldContainer[Partition]
     replicas: int
@@ -704,7 +707,22 @@ class Topic(_message.Message):
     id: int
     size_bytes: int
     kept_until_ms: int
-    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[_Iterable[_Union[Partition, _Mapping]]] = ..., replicas: _Optional[int] = ..., config: _Optional[_Union[TopicConfig, _Mapping]] = ..., id: _Optional[int] = ..., size_bytes: _Optional[int] = ..., kept_until_ms: _Optional[int] = ...) -> None: ...
+    rates: Rates
+    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[_Iterable[_Union[Partition, _Mapping]]] = ..., replicas: _Optional[int] = ..., config: _Optional[_Union[TopicConfig, _Mapping]] = ..., id: _Optional[int] = ..., size_bytes: _Optional[int] = ..., kept_until_ms: _Optional[int] = ..., rates: _Optional[_Union[Rates, _Mapping]] = ...) -> None: ...
+
+class Rates(_message.Message):
+    __slots__ = ("interval_s", "records_in", "bytes_in", "records_out", "bytes_out")
+    INTERVAL_S_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_IN_FIELD_NUMBER: _ClassVar[int]
+    BYTES_IN_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_OUT_FIELD_NUMBER: _ClassVar[int]
+    BYTES_OUT_FIELD_NUMBER: _ClassVar[int]
+    interval_s: int
+    records_in: _containers.RepeatedScalarFieldContainer[float]
+    bytes_in: _containers.RepeatedScalarFieldContainer[float]
+    records_out: _containers.RepeatedScalarFieldContainer[float]
+    bytes_out: _containers.RepeatedScalarFieldContainer[float]
+    def __init__(self, interval_s: _Optional[int] = ..., records_in: _Optional[_Iterable[float]] = ..., bytes_in: _Optional[_Iterable[float]] = ..., records_out: _Optional[_Iterable[float]] = ..., bytes_out: _Optional[_Iterable[float]] = ...) -> None: ...
 
 class Partition(_message.Message):
     __slots__ = ("partition", "group", "replicas", "leader", "term", "log_start_offset", "high_watermark", "exact", "wanted", "replica_states", "pinned")
@@ -932,7 +950,7 @@ class Replacement(_message.Message):
     def __init__(self, stage: _Optional[str] = ..., silent_s: _Optional[float] = ..., remaining_s: _Optional[float] = ..., partitions: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class Node(_message.Message):
-    __slots__ = ("id", "name", "address", "role", "state", "version", "leads", "replicas", "gossip_address", "standing", "replacement", "rack", "presence", "absent_since_ms", "claimed_by", "gossip_name", "replicas_in_sync", "lag_records", "lag_bytes", "clock", "clock_ahead_ms", "unreachable", "tls_mode", "exposed", "unauthenticated", "stored_bytes", "disk_bytes", "free_bytes")
+    __slots__ = ("id", "name", "address", "role", "state", "version", "leads", "replicas", "gossip_address", "standing", "replacement", "rack", "presence", "absent_since_ms", "claimed_by", "gossip_name", "replicas_in_sync", "lag_records", "lag_bytes", "clock", "clock_ahead_ms", "unreachable", "tls_mode", "exposed", "unauthenticated", "stored_bytes", "disk_bytes", "free_bytes", "rates", "http_address")
     ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -961,6 +979,8 @@ class Node(_message.Message):
     STORED_BYTES_FIELD_NUMBER: _ClassVar[int]
     DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
     FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RATES_FIELD_NUMBER: _ClassVar[int]
+    HTTP_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     id: str
     name: str
     address: str
@@ -989,7 +1009,9 @@ class Node(_message.Message):
     stored_bytes: int
     disk_bytes: int
     free_bytes: int
-    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., role: _Optional[str] = ..., state: _Optional[str] = ..., version: _Optional[str] = ..., leads: _Optional[int] = ..., replicas: _Optional[int] = ..., gossip_address: _Optional[str] = ..., standing: _Optional[str] = ..., replacement: _Optional[_Union[Replacement, _Mapping]] = ..., rack: _Optional[str] = ..., presence: _Optional[str] = ..., absent_since_ms: _Optional[int] = ..., claimed_by: _Optional[_Iterable[str]] = ..., gossip_name: _Optional[str] = ..., replicas_in_sync: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_bytes: _Optional[int] = ..., clock: _Optional[str] = ..., clock_ahead_ms: _Optional[int] = ..., unreachable: _Optional[str] = ..., tls_mode: _Optional[str] = ..., exposed: bool = ..., unauthenticated: bool = ..., stored_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ...) -> None: ...
+    rates: Rates
+    http_address: str
+    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., role: _Optional[str] = ..., state: _Optional[str] = ..., version: _Optional[str] = ..., leads: _Optional[int] = ..., replicas: _Optional[int] = ..., gossip_address: _Optional[str] = ..., standing: _Optional[str] = ..., replacement: _Optional[_Union[Replacement, _Mapping]] = ..., rack: _Optional[str] = ..., presence: _Optional[str] = ..., absent_since_ms: _Optional[int] = ..., claimed_by: _Optional[_Iterable[str]] = ..., gossip_name: _Optional[str] = ..., replicas_in_sync: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_bytes: _Optional[int] = ..., clock: _Optional[str] = ..., clock_ahead_ms: _Optional[int] = ..., unreachable: _Optional[str] = ..., tls_mode: _Optional[str] = ..., exposed: bool = ..., unauthenticated: bool = ..., stored_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., rates: _Optional[_Union[Rates, _Mapping]] = ..., http_address: _Optional[str] = ...) -> None: ...
 
 class MetadataRequest(_message.Message):
     __slots__ = ("topics",)
