@@ -5,16 +5,19 @@ import json
 import os
 import stat
 import zipfile
+from dataclasses import replace
 from datetime import date
 from pathlib import Path
 
 import pytest
 
 from quorumlog import Rule
+from quorumlog.broker.status.gossip_view import http_address_of
 from quorumlog.cli import bundle as bundle_module
 from quorumlog.cli.main import run
 from quorumlog.cli.redaction import Redaction
 from quorumlog.log.key_ring import write_new_key
+from quorumlog.node.http_port import http_tag
 from quorumlog.permissions.tokens import digest_of, new_secret
 from quorumlog.runtime.system import environment_without_settings
 from quorumlog.testing import Cluster
@@ -132,24 +135,34 @@ def test_a_bundle_has_what_the_last_node_knows(collect):
 
 @pytest.mark.slow
 @pytest.mark.cluster
-def test_a_guessed_port_gets_no_token_and_must_belong_to_the_node(collect, monkeypatch, tmp_path):
-    def metrics(node, http_address, *flags):
-        port, http_port = (int(it.rpartition(":")[2]) for it in (node.address, http_address))
-        monkeypatch.setattr(bundle_module, "_USUAL_PORTS", [port])
-        monkeypatch.setattr(bundle_module, "HTTP_PORT_ABOVE", http_port - port)
+def test_metrics_come_from_the_port_that_a_node_announces(collect, monkeypatch, tmp_path):
+    def metrics(*flags, **announced):
+        monkeypatch.setattr(
+            bundle_module._Survey,
+            "_metrics_of",
+            lambda survey, node, token: metrics_of(survey, replace(node, **announced), token),
+        )
         files, missing = collect(node.address, *flags)
         return (files | missing)[f"metrics/node-1-{node.id[:8]}.txt"]
 
+    metrics_of = bundle_module._Survey._metrics_of
     settings = token_settings(tmp_path) | {"http": "auto"}
     with Cluster(1, **settings) as cluster, Cluster(1, http="auto") as other:
         node, permissions = cluster.nodes[0], cluster.client().permissions
-        assert "quorumlog_node_info" in metrics(node, node.http_address)
-        assert "does not belong to this node" in metrics(node, other.nodes[0].http_address)
+        assert "does not belong to this node" in metrics(http_address=other.nodes[0].http_address)
+        assert "no HTTP port, or runs a release before 0.3" in metrics(http_address="")
         Path("token").write_text(token := permissions.create_token("ops"))
         permissions.add(*Rule.operator("ops"))
         cluster.client(token=token).permissions.enable()
-        refused = metrics(node, node.http_address, "--token-file=token")
-        assert "status 401: name the HTTP port of the node with --http" in refused
+        assert "quorumlog_node_info" in metrics("--token-file=token")
+        for doubtful in ({"address": "elsewhere.invalid:7400"}, {"state": "failed"}):
+            refused = metrics("--token-file=token", **doubtful)
+            assert "without the token: GET /metrics has status 401" in refused
+
+
+def test_a_port_on_all_interfaces_is_announced_with_the_advertised_host():
+    for listening, announced in (("0.0.0.0:81", "[fd00::1]:81"), ("[::1]:81", "[::1]:81")):
+        assert http_address_of({"rpc": "[fd00::1]:7400", "http": http_tag(listening)}) == announced
 
 
 def test_without_a_cluster_the_bundle_has_the_local_parts(collect, closed):

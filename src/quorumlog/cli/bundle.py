@@ -22,14 +22,13 @@ import click
 import h11
 
 from quorumlog.cli.connect import CliContext, chosen_access, destination, new_client
-from quorumlog.cli.dev import DEFAULT_PORT, HTTP_PORT_ABOVE
 from quorumlog.cli.redaction import REDACTED, Redaction
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.documents import group_document
 from quorumlog.client.groups.admin import groups_among
 from quorumlog.client.models import NodeInfo
 from quorumlog.errors import ConfigError, QuorumlogError, Unavailable
-from quorumlog.net.addresses import parse_address
+from quorumlog.net.addresses import is_loopback, parse_address
 from quorumlog.net.tls.certificates import Certificates
 from quorumlog.node.config import PREFIX, load_config
 from quorumlog.permissions.tokens import VARIABLE, bearer, chosen_token
@@ -42,8 +41,6 @@ MAX_LISTED_FILES: Final = 100_000
 _PARALLEL_GROUPS: Final = 16
 _GRACE_S: Final = 0.5
 """After its own time limit, the client raises an error that has the cause."""
-_USUAL_PORTS: Final = range(DEFAULT_PORT, DEFAULT_PORT + 9)
-"""Those of ``serve`` and ``dev``. The status does not have the HTTP ports of the nodes."""
 _KEY_FILES: Final = ("gossip_keys", "keys", "tls_key")
 
 
@@ -153,7 +150,7 @@ class _Survey:
             name = _file_name(f"{node.name}-{node.id[:8]}")
             parts[f"status/{name}.json"] = self._status_of(node)
             if not http:
-                parts[f"metrics/{name}.txt"] = self._guess_metrics(node)
+                parts[f"metrics/{name}.txt"] = self._metrics_of(node, token)
         await self._collect(parts)
         if "topics.json" in self._bundle.missing:
             self._bundle.missing["groups"] = "they are found in the list of topics"
@@ -191,19 +188,22 @@ class _Survey:
             raise Unavailable(f"the node does not respond at {node.address}")
         return asdict(status)
 
-    async def _guess_metrics(self, node: NodeInfo) -> str:
-        """Sends no token, because another program may listen at the guessed port."""
+    async def _metrics_of(self, node: NodeInfo, token: str) -> str:
+        """The token goes only to a running node, and to the host that its gRPC calls go to. At the
+        loopback address of another machine, any program of this one may listen."""
         advice = "name the HTTP port of the node with --http"
-        if parse_address("a node", node.address)[1] not in _USUAL_PORTS:
-            raise Unavailable(f"the node does not use the default ports: {advice}")
-        host, _, port = node.address.rpartition(":")
-        address = f"{host}:{int(port) + HTTP_PORT_ABOVE}"
+        if not (address := node.http_address):
+            raise Unavailable(f"the node has no HTTP port, or runs a release before 0.3: {advice}")
+        host, grpc_host = (parse_address("a node", each)[0] for each in (address, node.address))
+        is_same_host = host == grpc_host or (is_loopback(host) and is_loopback(grpc_host))
+        tls = self._tls if node.tls_mode == "require" else None
+        # With tls_mode accept and prefer, the HTTP port has no TLS.
+        is_trusted = is_same_host and node.state == "alive" and tls is self._tls
         try:
-            text = await _get_metrics(
-                address, self._tls if node.tls_mode == "require" else None, ""
-            )
+            text = await _get_metrics(address, tls, token if is_trusted else "")
         except (Unavailable, OSError, h11.ProtocolError) as error:
-            raise Unavailable(f"{address}, without a token: {error}: {advice}") from error
+            how = ", without the token" if token and not is_trusted else ""
+            raise Unavailable(f"{address}{how}: {error}: {advice}") from error
         if f'node_id="{node.id}"' not in text:
             raise Unavailable(f"{address} does not belong to this node: {advice}")
         return text

@@ -22,8 +22,8 @@ def debug() -> None:
     "--http",
     multiple=True,
     metavar="[http://]HOST:PORT",
-    help="Get metrics from this HTTP port, with the token (repeatable). [default: the default "
-    "ports of the nodes, without the token]",
+    help="Get metrics from this HTTP port, with the token (repeatable). [default: the ports "
+    "that the nodes announce]",
 )
 @click.option("--config", metavar="FILE", help="Add the settings of the node that uses FILE.")
 @click.option(
