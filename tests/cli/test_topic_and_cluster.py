@@ -16,6 +16,8 @@ from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.types import METADATA_GROUP
 from support.hooked_cluster import HookedCluster
 
+NO_CONSUMERS = {"consumers": [], "has_all_consumers": True}
+
 
 def json_of(cluster: HookedCluster, *arguments: str) -> Any:
     outcome = invoke(cluster, *arguments, "--json")
@@ -48,7 +50,7 @@ def test_list_prints_a_table_or_json(cluster: HookedCluster) -> None:
         ["a", "2", "3", "always", "-"],
         ["b", "1", "3", "always", "-"],
     ]
-    assert outcome.out.endswith(" KiB\n")
+    assert outcome.out.splitlines()[-1].split()[6] == "KiB"
     a, b = json_of(cluster, "topic", "list")
     assert (a["name"], b["name"], a["size_bytes"] > b["size_bytes"] > 0) == ("a", "b", True)
 
@@ -117,9 +119,9 @@ def test_describe_gets_exact_offsets_from_the_leaders(
         topic.partitions[0].high_watermark = 0
 
     cluster.intercept("DescribeTopic", after=inexact)
-    assert invoke(cluster, "topic", "describe", "t").out.splitlines()[-1].split()[-1] == "2"
+    assert invoke(cluster, "topic", "describe", "t").out.splitlines()[2].split()[-1] == "2"
     cluster.fail("ListOffsets", InvalidArgument("refused"))
-    assert invoke(cluster, "topic", "describe", "t").out.splitlines()[-1].split()[-1] == ">=0"
+    assert invoke(cluster, "topic", "describe", "t").out.splitlines()[2].split()[-1] == ">=0"
 
 
 def test_alter_changes_the_given_settings_and_needs_at_least_one(cluster: HookedCluster) -> None:
@@ -153,11 +155,13 @@ def test_retention_limits_can_be_shown_set_and_removed(cluster: HookedCluster) -
         "retention_records": 9,
         "segment_bytes": 65536,
         "size_bytes": None,
+        "rates": None,
         "kept_until_ms": None,
     }
     described = json_of(cluster, "topic", "describe", "t")
     described["partitions"][0]["replica_states"] = []  # only this command asks for them
-    assert described == changed
+    assert described.pop("size_bytes") > 0
+    assert described | {"size_bytes": None} == changed | NO_CONSUMERS
 
 
 def test_every_setting_can_be_changed_and_is_shown_unless_it_is_the_default(

@@ -38,6 +38,8 @@ async def operator(node):
     async with AsyncClient(node.address, token="") as client:
         await client.create_topic("t", config={"key_index": True})
         await client.append_keyed("t", [(b"k", b"v")])
+        await client.create_topic("gone")
+        await client.delete_topic("gone")
         await client.table("x").put("k", b"v")
         async with client.queue("t", "g") as queue:
             await (await anext(aiter(queue))).reject("bad")
@@ -67,6 +69,14 @@ NEEDS = {
     "create_topic": ("PUT /topics/new", b"", ("create", "topic:new")),
     "alter_topic": ("PATCH /topics/new", {"partitions": 2}, ("manage", "topic:new")),
     "delete_topic": ("DELETE /topics/new", b"", ("manage", "topic:new")),
+    "list_deleted_topics": ("GET /deleted-topics", b""),
+    "undelete_topic": (
+        "POST /deleted-topics/new/undelete",
+        {"new_name": "back"},
+        *(("manage", "topic:new"), ("read", "topic:new"), ("create", "topic:back")),
+    ),
+    "purge_topic": ("DELETE /deleted-topics/gone", b"", ("manage", "topic:gone")),
+    "list_consumers": ("GET /topics/t/consumers", b"", DESCRIBE_T),
     "list_tables": ("GET /tables", b""),
     "list_entries": ("GET /tables/x/keys", b"", READ_X),
     "get_entry": ("GET /tables/x/keys/k", b"", READ_X),
@@ -85,6 +95,7 @@ NEEDS = {
     "delete_group": ("DELETE /groups/g", b"", READ_G, WRITE_G, ("manage", "group:g")),
     "cluster_status": ("GET /cluster", b"", ("describe", "cluster")),
     "list_members": ("GET /cluster/members", b"", ("describe", "cluster")),
+    "plan_balance": ("GET /cluster/balance", b"", ("describe", "cluster")),
     "whoami": ("GET /whoami", b""),
     "can_i": ("GET /can-i?operation=read&resource=topic:t", b""),
     "can_i_all": ("POST /can-i", [{"operation": "read", "resource": "topic:t"}]),
@@ -142,6 +153,15 @@ async def test_each_route_needs_its_permissions_and_no_others(node, operator):
         assert await status(user, name) == 200, name
         await permissions.remove(*rules)
     await held.release()
+
+
+@in_module
+async def test_the_consumers_of_a_topic_are_those_that_the_caller_may_read(node, operator):
+    async with operator.queue("t", "hidden"), operator.queue("t", "shown"):
+        token = await token_for(operator, "owner", DESCRIBE_T, ("read", "group:shown"))
+        found = await Api(node.http_address, token=token)("GET /topics/t/consumers")
+    assert [each["name"] for each in found["consumers"]] == ["shown"]
+    assert found["has_all_consumers"]
 
 
 @in_module

@@ -513,7 +513,10 @@ async def test_the_shapes_are_those_of_the_command_line(api, node, topic, capsys
     assert [await printed("consume", topic)] == (await api(f"GET /topics/{topic}/records"))[
         "records"
     ]
-    assert await printed("topic", "describe", topic) == await api(f"GET /topics/{topic}")
+    described = await api(f"GET /topics/{topic}?usage")
+    described |= await api(f"GET /topics/{topic}/consumers")
+    changing = {"rates": None}
+    assert await printed("topic", "describe", topic) | changing == described | changing
     assert (await printed("cluster", "status")).keys() == (await api("GET /cluster")).keys()
     (member,) = await api("GET /cluster/members")
     assert (await printed("cluster", "members"))[0].keys() == member.keys()

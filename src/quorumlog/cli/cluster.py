@@ -13,6 +13,7 @@ from quorumlog.cli.cluster_changes import add, drain, move, raise_level, remove
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
 from quorumlog.cli.recover import recover
+from quorumlog.cli.usage import RATE_HEADERS, rate_cells
 from quorumlog.client.documents import members_document
 from quorumlog.client.member_views import difference, explanation
 
@@ -387,7 +388,8 @@ def _print_nodes(info: "ClusterInfo") -> None:
             *("NODE", "ADDRESS", "ROLE", "STATE", "STANDING"),
             *racks,
             *tls,
-            *("LEADS", "REPLICAS", "IN SYNC", "STORED", "DISK FREE", "VERSION", "ID"),
+            *("LEADS", "REPLICAS", "IN SYNC", "STORED", "DISK FREE"),
+            *(*RATE_HEADERS, "VERSION", "ID"),
         ],
         [
             [
@@ -403,6 +405,7 @@ def _print_nodes(info: "ClusterInfo") -> None:
                 "?" if node.replicas and node.replicas_in_sync is None else node.replicas_in_sync,
                 None if node.stored_bytes is None else byte_size(node.stored_bytes),
                 None if node.free_bytes is None else byte_size(node.free_bytes),
+                *rate_cells(node.rates),
                 node.version,
                 node.id,
             ]

@@ -1,8 +1,10 @@
 """``quorumlog topic``: creates, shows, changes and deletes topics."""
 
+import asyncio
 import dataclasses
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
@@ -15,12 +17,15 @@ from quorumlog.cli.connect import (
     with_client,
 )
 from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
+from quorumlog.cli.usage import RATE_HEADERS, print_consumers, print_usage, rate_cells
 from quorumlog.client.exact_offsets import with_exact_offsets
+from quorumlog.errors import PermissionDenied
 from quorumlog.protocol.names import is_internal_table
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
     from quorumlog.client.models import PartitionInfo, ReplicaInfo, TopicInfo
+    from quorumlog.client.topic_consumers import TopicConsumers
 
 fsync_choice = click.Choice(["always", "interval"])
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -217,7 +222,7 @@ def create(
 def list_topics(context: CliContext, everything: bool, deleted: bool) -> None:
     """List the topics. With --json, the list always has all of them."""
     topics = with_client(
-        context, lambda client: client.list_topics(sizes=not deleted, deleted=deleted)
+        context, lambda client: client.list_topics(usage=not deleted, deleted=deleted)
     )
     if context.json:
         print_json([dataclasses.asdict(item) for item in topics])
@@ -229,7 +234,7 @@ def list_topics(context: CliContext, everything: bool, deleted: bool) -> None:
         print_table(["TOPIC", "PARTITIONS", "KEPT UNTIL", "ID"], rows)
         return
     print_table(
-        ["TOPIC", "PARTITIONS", "REPLICAS", "FSYNC", "RETENTION", "SIZE"],
+        ["TOPIC", "PARTITIONS", "REPLICAS", "FSYNC", "RETENTION", "SIZE", *RATE_HEADERS],
         [
             [
                 item.name,
@@ -238,6 +243,7 @@ def list_topics(context: CliContext, everything: bool, deleted: bool) -> None:
                 item.fsync,
                 _retention(item),
                 None if item.size_bytes is None else byte_size(item.size_bytes),
+                *rate_cells(item.rates),
             ]
             for item in topics
             if everything or not (item.config.table and is_internal_table(item.name))
@@ -250,10 +256,11 @@ def list_topics(context: CliContext, everything: bool, deleted: bool) -> None:
 @client_options
 @pass_context
 def describe(context: CliContext, name: str) -> None:
-    """Show the partitions of a topic: leaders, replicas, which of them are in sync, and offsets."""
-    described, names = with_client(context, lambda client: _describe(client, name))
+    """Show a topic: its partitions with leaders, replicas and offsets, its size and its rates, and
+    its groups, queues and checkpoints with their lag."""
+    described, names, consumers = with_client(context, lambda client: _describe(client, name))
     if context.json:
-        print_json(dataclasses.asdict(described))
+        print_json(dataclasses.asdict(described) | dataclasses.asdict(consumers))
         return
     print(_headline(described) + (f", id {described.id}" if described.id else ""))
     print_table(
@@ -278,6 +285,8 @@ def describe(context: CliContext, name: str) -> None:
         for replica in item.replica_states:
             if replica.state in _LAGGING:
                 print(f"partition {item.partition}: {_lag(replica, names)}")
+    print_usage(described)
+    print_consumers(consumers)
 
 
 _LAGGING: Final = ("behind", "silent", "closed")
@@ -315,13 +324,21 @@ def _replicas(partition: "PartitionInfo", names: dict[str, str]) -> str:
     return " > ".join(shown)
 
 
-async def _describe(client: "AsyncClient", name: str) -> "tuple[TopicInfo, dict[str, str]]":
-    """Return the topic and the names of the nodes. Offsets are from the leaders if these
-    respond."""
-    described = await client.describe_topic(name)
-    status = await client.cluster_status()
-    names = {node.id: node.name for node in status.nodes if node.name}
-    return await with_exact_offsets(client, described), names
+async def _describe(
+    client: "AsyncClient", name: str
+) -> "tuple[TopicInfo, dict[str, str], TopicConsumers]":
+    """Return the topic, the names of the nodes, and the consumers. Offsets are from the leaders if
+    these respond."""
+    from quorumlog.client.topic_consumers import consumers_of
+
+    described = await client.describe_topic(name, usage=True)
+    names = {}
+    with suppress(PermissionDenied):  # the owner of a topic need not be an operator
+        names = {node.id: node.name for node in (await client.cluster_status()).nodes if node.name}
+    described, consumers = await asyncio.gather(
+        with_exact_offsets(client, described), consumers_of(client, name, described.id)
+    )
+    return described, names, consumers
 
 
 @topic.command()

@@ -38,8 +38,10 @@ class PagedCalls:
         """Asks the cluster only if the client does not know the topic yet."""
         return await self._routing.leader_calls.topic_id(topic, self._timeout_s)
 
-    async def topics(self) -> list[quorumlog_pb2.Topic]:
-        return await topic_messages(self._routing.nodes, self._timeout_s)
+    async def topics(self, *, usage: bool, deleted: bool) -> list[quorumlog_pb2.Topic]:
+        return await topic_messages(
+            self._routing.nodes, self._timeout_s, usage=usage, deleted=deleted
+        )
 
     async def list_offsets(
         self, topic: str, partition: int, start: Start, topic_id: TopicId

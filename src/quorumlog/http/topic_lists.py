@@ -4,9 +4,9 @@ from quorumlog.http.route import Call
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
 
-async def all_topics(call: Call) -> list[pb.Topic]:
+async def all_topics(call: Call, *, usage: bool = False, deleted: bool = False) -> list[pb.Topic]:
     await call.reserve()
-    return await call.pages.topics()
+    return await call.pages.topics(usage=usage, deleted=deleted)
 
 
 async def table_names(call: Call) -> list[str]:

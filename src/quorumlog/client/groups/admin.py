@@ -47,7 +47,7 @@ from quorumlog.types import Start
 
 Kind = Literal["consumer", "queue"]
 
-_TABLES: Final[dict[Kind, str]] = {"consumer": GROUP_TABLE, "queue": QUEUE_TABLE}
+TABLES: Final[dict[Kind, str]] = {"consumer": GROUP_TABLE, "queue": QUEUE_TABLE}
 _FETCH_BYTES: Final = 1024 * 1024
 _DROP_ATTEMPTS: Final = 10
 """Each member that joins makes an attempt fail, whichever topics it reads."""
@@ -69,7 +69,7 @@ async def list_groups(services: GroupServices) -> dict[str, Kind]:
 def groups_among(tables: Sequence[str]) -> dict[str, Kind]:
     found = {
         name.removeprefix(prefix): kind
-        for kind, prefix in _TABLES.items()
+        for kind, prefix in TABLES.items()
         for name in tables
         if name.startswith(prefix)
     }
@@ -86,7 +86,7 @@ class Group:
         self._services = services
 
     async def _table(self) -> tuple[Kind, AsyncTable[bytes]]:
-        for kind, prefix in _TABLES.items():
+        for kind, prefix in TABLES.items():
             if await self._services.find(prefix + self.name) is not None:
                 return kind, AsyncTable(self._services.port(prefix + self.name), None)
         raise UnknownGroup(self.name)
@@ -283,7 +283,8 @@ class Group:
         if stored.deaths or result.has_pending_parts:
             raise UnsafeChange(
                 f"group {self.name!r} has outputs or dead letters that have not reached their "
-                "topics: check that those exist and have leaders, and try again"
+                "topics: check that those exist and have leaders, purge the deleted topics that "
+                "the group has read, and try again"
             )
         await self._services.delete_topic(table.name)
 

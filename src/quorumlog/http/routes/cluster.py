@@ -3,7 +3,7 @@
 from typing import Final
 
 from quorumlog.client.documents import members_document
-from quorumlog.client.models import ClusterInfo, GossipMemberInfo, NodeInfo
+from quorumlog.client.models import BalanceInfo, ClusterInfo, GossipMemberInfo, NodeInfo
 from quorumlog.errors import InvalidArgument
 from quorumlog.http.json_input import documents
 from quorumlog.http.openapi import body_schema
@@ -45,6 +45,12 @@ async def cluster_status(call: Call) -> object:
 async def list_members(call: Call) -> object:
     """List the nodes according to gossip and to the metadata, and the differences."""
     return members_document(await call.client.cluster_status())
+
+
+@route("GET", "/v1/cluster/balance", needs=["Admin/PlanBalance"], returns=schema_of(BalanceInfo))
+async def plan_balance(call: Call) -> object:
+    """Return the moves that would spread replicas and leaders evenly. This changes nothing."""
+    return await call.client.plan_balance()
 
 
 @route("GET", "/v1/whoami", needs=["Permissions/WhoAmI"], returns=schema_of(Identity))

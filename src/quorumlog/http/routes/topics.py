@@ -1,4 +1,4 @@
-"""Creates, describes, changes and deletes topics."""
+"""Creates, describes, changes and deletes topics, and brings deleted ones back."""
 
 from dataclasses import fields
 from typing import Any, Final
@@ -6,10 +6,11 @@ from typing import Any, Final
 from quorumlog.broker.metadata.model import MAX_PARTITIONS_PER_TOPIC
 from quorumlog.client.documents import Document
 from quorumlog.client.exact_offsets import with_exact_offsets
-from quorumlog.client.models import TopicInfo, topic_info
+from quorumlog.client.models import RatesInfo, TopicInfo, rates_info, topic_info
+from quorumlog.client.topic_consumers import TopicConsumers, consumers_of
 from quorumlog.errors import InvalidArgument
 from quorumlog.http.limits import MAX_READ_PARTITIONS
-from quorumlog.http.parameters import FLAG, TEXT, TOPIC, Kind, flag, integer, optional
+from quorumlog.http.parameters import FLAG, NAME, TEXT, TOPIC, Kind, flag, integer, optional
 from quorumlog.http.responses import Page, json_response
 from quorumlog.http.route import Call, route
 from quorumlog.http.schemas import (
@@ -18,6 +19,7 @@ from quorumlog.http.schemas import (
     STRING,
     array_of,
     enum,
+    nullable,
     object_of,
     schema_of,
 )
@@ -38,9 +40,18 @@ _SUMMARY: Final = object_of(
     replicas=INTEGER,
     partitions_without_leader=INTEGER,
     config=schema_of(TopicConfig),
+    size_bytes=nullable(INTEGER),
+    rates=nullable(schema_of(RatesInfo)),
+    kept_until_ms=nullable(INTEGER),
 )
+_DELETED_PATH: Final = "/v1/deleted-topics/{topic}"
 
 _IF_NOT_EXISTS: Final = flag("if_not_exists", "If the topic exists, return it unchanged.")
+_USAGE: Final = flag(
+    "usage", "Ask all nodes for `size_bytes` and `rates`, for two seconds at most."
+)
+_ID: Final = optional("id", TEXT, "Chooses among the deleted topics with this name.")
+_NEW_NAME: Final = optional("new_name", NAME, "Give the topic this name, if its own is taken.")
 _FORCE: Final = flag("force", "Also make a change that is refused because it can lose data.")
 _PARTITIONS: Final = optional("partitions", integer(1, MAX_PARTITIONS_PER_TOPIC), "Their number.")
 _REPLICAS: Final = optional("replicas", integer(1, 1000), "Their number for each partition.")
@@ -52,21 +63,25 @@ _SETTINGS: Final = {
 _MEMBERS: Final = _PARTITIONS, _REPLICAS, *_SETTINGS.values()
 
 
-@route("GET", "/v1/topics", needs=["Admin/ListTopics"], returns=array_of(_INFO))
+@route("GET", "/v1/topics", _USAGE, needs=["Admin/ListTopics"], returns=array_of(_INFO))
 async def list_topics(call: Call) -> object:
     """List all topics and tables with their partitions."""
     page = Page()
-    for topic in await all_topics(call):
+    for topic in await all_topics(call, usage=call[_USAGE]):
         await call.slices.pause_if_due()
         page.add_encoded(await _encoded(call, topic_info(topic)))
     return page.as_array()
 
 
-@route("GET", "/v1/topic-summaries", needs=["Admin/ListTopics"], returns=array_of(_SUMMARY))
+@route("GET", "/v1/topic-summaries", _USAGE, needs=["Admin/ListTopics"], returns=array_of(_SUMMARY))
 async def list_topic_summaries(call: Call) -> object:
     """List all topics and tables without their partitions."""
+    return await _summaries(call, await all_topics(call, usage=call[_USAGE]))
+
+
+async def _summaries(call: Call, topics: list[pb.Topic]) -> object:
     page = Page()
-    for topic in await all_topics(call):
+    for topic in topics:
         await call.slices.pause_if_due()
         page.add(_summary(topic))
     return page.as_array()
@@ -86,6 +101,9 @@ def _summary(topic: pb.Topic) -> Document:
         "replicas": topic.replicas,
         "partitions_without_leader": sum(not each.leader for each in topic.partitions),
         "config": config,
+        "size_bytes": topic.size_bytes if topic.HasField("size_bytes") else None,
+        "rates": rates_info(topic.rates),
+        "kept_until_ms": topic.kept_until_ms or None,
     }
 
 
@@ -98,17 +116,32 @@ async def _encoded(call: Call, topic: TopicInfo) -> bytes:
     return partitions.encode_in("partitions", {name: getattr(topic, name) for name in names})
 
 
-@route("GET", _PATH, TOPIC, needs=["Admin/DescribeTopic"], returns=_INFO)
+@route("GET", _PATH, TOPIC, _USAGE, needs=["Admin/DescribeTopic"], returns=_INFO)
 async def describe_topic(call: Call) -> object:
     """Return the partitions of a topic: leaders, replicas and offsets.
 
     With more than 256 partitions, only the offsets that one node leads are `exact`.
     """
     await call.reserve()
-    topic = await call.client.describe_topic(call[TOPIC])
+    topic = await call.client.describe_topic(call[TOPIC], usage=call[_USAGE])
     if len(topic.partitions) <= MAX_READ_PARTITIONS:
         topic = await with_exact_offsets(call.client, topic)
     return json_response(await _encoded(call, topic))
+
+
+@route(
+    "GET",
+    f"{_PATH}/consumers",
+    TOPIC,
+    needs=["Log/GetNotes", "Log/ListOffsets"],
+    returns=schema_of(TopicConsumers),
+)
+async def list_consumers(call: Call) -> object:
+    """List the checkpoints of a topic, and those of its groups and queues that the caller may
+    read, with their lag."""
+    await call.reserve()
+    layout = await call.identify(call[TOPIC])
+    return await consumers_of(call.client, call[TOPIC], text_of(layout.id))
 
 
 @route(
@@ -156,6 +189,41 @@ def _config(call: Call) -> dict[str, Any]:
 @route("DELETE", _PATH, TOPIC, _FORCE, needs=["Admin/DeleteTopic"], returns=DELETED)
 async def delete_topic(call: Call) -> object:
     """Delete a topic or a table, and all of its records. Those of a topic stay on the disks for
-    the cluster's `keep_deleted_s`, or until `quorumlog topic purge`."""
+    the cluster's `keep_deleted_s`, or until it is purged."""
     await call.client.delete_topic(call[TOPIC], force=call[_FORCE])
     return {"deleted": call[TOPIC]}
+
+
+@route("GET", "/v1/deleted-topics", needs=["Admin/ListTopics"], returns=array_of(_SUMMARY))
+async def list_deleted_topics(call: Call) -> object:
+    """List the deleted topics that can be brought back."""
+    return await _summaries(call, await all_topics(call, deleted=True))
+
+
+@route(
+    "POST",
+    f"{_DELETED_PATH}/undelete",
+    TOPIC,
+    members=[_ID, _NEW_NAME],
+    needs=["Admin/UndeleteTopic"],
+    returns=_INFO,
+)
+async def undelete_topic(call: Call) -> object:
+    """Bring back a deleted topic with its records. Without `id`, the one deleted last."""
+    topic = await call.client.undelete_topic(
+        call[TOPIC], topic_id=call[_ID], new_name=call[_NEW_NAME]
+    )
+    return json_response(await _encoded(call, topic))
+
+
+@route(
+    "DELETE",
+    _DELETED_PATH,
+    *(TOPIC, _ID),
+    needs=["Admin/PurgeTopic"],
+    returns=object_of("Purged", purged=STRING),
+)
+async def purge_topic(call: Call) -> object:
+    """Delete the records of a deleted topic permanently. Without `id`, of all with this name."""
+    await call.client.purge_topic(call[TOPIC], topic_id=call[_ID])
+    return {"purged": call[TOPIC]}
