@@ -14,8 +14,8 @@ from quorumlog.log.batch import Kind
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.install import commit_install
 from quorumlog.log.log import Log, LogConfig
-from quorumlog.log.paths import SEGMENT_SUFFIX
 from quorumlog.log.ownership import ReplicaOwner
+from quorumlog.log.paths import SEGMENT_SUFFIX
 from quorumlog.log.state_snapshot import StateSnapshot, load_newest
 from quorumlog.ports import Clock, Disk
 from quorumlog.replication.catch_up.replica_removal import (

@@ -1,11 +1,12 @@
-"""Creating and changing topics, and the matches of a search."""
+"""Creating and changing topics, bringing them back, their usage, and the matches of a search."""
 
+import re
 from dataclasses import fields
 
 import pytest
 from playwright.sync_api import expect
 
-from quorumlog import Rule
+from quorumlog import Rule, UnsafeChange
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.testing import Cluster
 from support.permissions import token_settings
@@ -80,6 +81,63 @@ def test_an_unsafe_change_needs_consent_for_exactly_that_change(console, client)
     assert len(client.describe_topic("keyed").partitions) == 1
     console.button("Save").click()
     expect(console.text("3 partitions")).to_be_visible()
+
+
+def test_a_topic_is_protected_and_released(console, client):
+    console.open("topics")
+    console.button("Create…").click()
+    console.field("Name").fill("ledger")
+    console.text("More settings").click()
+    console.field("protected").select_option("true")
+    console.button("Create").click()
+    console.button("Change…").click()
+    with pytest.raises(UnsafeChange, match="protected"):
+        client.delete_topic("ledger")
+    console.text("More settings").click()
+    expect(console.field("protected")).to_have_value("true")
+    console.field("protected").select_option("false")
+    console.button("Save").click()
+    expect(console.dialog).to_be_hidden()
+    client.delete_topic("ledger")
+    client.purge_topic("ledger")
+
+
+def test_the_chosen_one_of_two_deleted_topics_is_brought_back(console, client):
+    ids = []
+    for value in (b"first", b"second"):
+        ids.append(client.create_topic("mistake").id)
+        with client.producer("mistake") as producer:
+            producer.send(value)
+        client.delete_topic("mistake")
+    client.create_topic("mistake")
+    console.open("topics?kind=deleted")
+    expect(console.rows("Deleted topics")).to_have_count(2)
+    console.rows("Deleted topics").filter(has_text=ids[0]).get_by_role("button").click()
+    assert console.accessibility_violations() == []
+    console.button("Bring back").click()
+    expect(console.alert).to_contain_text("already exists")
+    console.field("Name").fill("rescued")
+    console.field("Name").press("Enter")
+    expect(console.rows("Records")).to_contain_text("first")
+    assert [each.id for each in client.list_topics(deleted=True)] == ids[1:]
+
+
+def test_traffic_appears_for_its_topic_and_its_node(console, client):
+    client.create_topic("busy")
+    with client.producer("busy") as producer:
+        producer.send_many([bytes(1000)] * 500)
+    client.commit_checkpoint("busy", "export", {0: 100})
+    has_traffic = re.compile(r"peak [\d.]+ KiB")
+    console.open("topics/busy/usage")
+    expect(console.rows("Consumers").locator("td")).to_have_text(
+        ["export", "checkpoint", "\N{EN DASH}", "400"]
+    )
+    expect(console.page.locator("dt:text-is('Bytes in') ~ .muted")).to_contain_text(has_traffic)
+    expect(console.figure("Size of one replica")).to_contain_text("KiB")
+    console.open("cluster")
+    expect(console.rows("Usage")).to_contain_text(re.compile(r"KiB.*iBof .*iB"))
+    expect(console.rows("Usage").locator("path").first).to_have_attribute("d", re.compile("V0.0h1"))
+    assert console.accessibility_violations() == []
 
 
 def test_a_search_marks_its_match_wherever_it_is(console, client):

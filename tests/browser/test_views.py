@@ -18,6 +18,8 @@ VIEWS = {
     "topics/orders/tail": "Waiting for records",
     "topics/orders/search?text=1-11": "The search is complete",
     "topics/orders/partitions": "Led by node-",
+    "topics?kind=deleted": "No deleted topics",
+    "topics/orders/usage": "shipping",
     "topics/orders/settings": "retention_ms",
     "topics/missing": "Unknown topic",
     "groups": "shipping",

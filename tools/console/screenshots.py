@@ -1,6 +1,9 @@
 """Takes the pictures in docs/console, of three nodes with real flights: `make screenshots`."""
 
 import json
+import math
+import time
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +18,7 @@ from support.chromium import chromium
 ROOT: Final = Path(__file__).parents[2]
 PICTURES: Final = ROOT / "docs" / "console"
 QUEUED_FLIGHTS: Final = 2700
+REPLAY_S: Final = 90
 HEADERS: Final = {"source": b"nycflights13"}
 
 
@@ -35,6 +39,18 @@ def fill(client: Client) -> None:
                 job.accept()
 
 
+def replay(client: Client) -> None:
+    """Copy the flights to another topic at a changing pace, so that the charts have a course."""
+    client.create_topic("arrivals", partitions=3)
+    reading = client.consumer("flights", max_bytes=65536, prefetch_bytes=65536)
+    with reading as consumer, client.producer("arrivals") as producer:
+        records = iter(consumer)
+        for second in range(REPLAY_S):
+            count = round(1500 + 1000 * math.sin(second / 8))
+            producer.send_many(RecordData(each.value, each.key) for each in islice(records, count))
+            time.sleep(1)
+
+
 def take(page: Page, name: str) -> None:
     page.mouse.move(0, 0)
     page.screenshot(path=PICTURES / f"{name}.png")
@@ -43,12 +59,15 @@ def take(page: Page, name: str) -> None:
 def main() -> None:
     with Cluster(http="auto") as cluster, chromium() as browser:
         fill(cluster.client())
+        replay(cluster.client())
         console = f"http://{cluster.nodes[0].http_address}/console/#"
         page = browser.new_page(viewport={"width": 1240, "height": 660}, locale="en-US")
 
         page.goto(f"{console}/cluster")
-        expect(page.get_by_role("table", name="Nodes")).to_be_visible()
+        expect(page.get_by_role("table", name="Usage")).to_be_visible()
+        page.set_viewport_size({"width": 1240, "height": 800})
         take(page, "cluster")
+        page.set_viewport_size({"width": 1240, "height": 660})
 
         page.goto(f"{console}/topics/flights/search?text=N14228&partition=0-5")
         expect(page.get_by_role("button", name="Continue")).to_be_visible(timeout=60_000)

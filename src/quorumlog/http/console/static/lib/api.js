@@ -19,11 +19,24 @@ export const cluster = (signal) => request(signal, ["cluster"]);
 /** @type {(signal: AbortSignal) => Promise<api.Member[]>} */
 export const members = (signal) => request(signal, ["cluster", "members"]);
 
-/** @type {(signal: AbortSignal) => Promise<api.TopicSummary[]>} */
-export const topics = (signal) => request(signal, ["topic-summaries"]);
+/** @type {(signal: AbortSignal, parameters?: Parameters) => Promise<api.TopicSummary[]>} */
+export const topics = (signal, parameters) => request(signal, ["topic-summaries"], parameters);
 
-/** @type {(signal: AbortSignal, name: string) => Promise<api.Topic>} */
-export const topic = (signal, name) => request(signal, ["topics", name]);
+/** @type {(signal: AbortSignal, name: string, parameters?: Parameters) => Promise<api.Topic>} */
+export const topic = (signal, name, parameters) => request(signal, ["topics", name], parameters);
+
+/**
+ * @type {(signal: AbortSignal, topic: string) =>
+ *   Promise<{consumers: api.Consumer[], has_all_consumers: boolean}>}
+ */
+export const consumers = (signal, topic) => request(signal, ["topics", topic, "consumers"]);
+
+/** @type {(signal: AbortSignal) => Promise<api.TopicSummary[]>} */
+export const deletedTopics = (signal) => request(signal, ["deleted-topics"]);
+
+/** @type {(signal: AbortSignal, name: string, body: object) => Promise<api.Topic>} */
+export const undeleteTopic = (signal, name, body) =>
+  request(signal, ["deleted-topics", name, "undelete"], {}, body);
 
 /** @type {(signal: AbortSignal, name: string, body: object) => Promise<api.Topic>} */
 export const createTopic = (signal, name, body) =>

@@ -5,6 +5,15 @@ export type Content = Node | string | false | null | undefined | readonly Conten
 
 export type Bytes = Uint8Array<ArrayBuffer>;
 
+/** Per second, the newest last. */
+export interface Rates {
+  interval_s: number;
+  records_in: number[];
+  bytes_in: number[];
+  records_out: number[];
+  bytes_out: number[];
+}
+
 export interface ClusterNode {
   id: string;
   name: string;
@@ -24,6 +33,10 @@ export interface ClusterNode {
   unreachable: string;
   tls_mode: string;
   exposed: boolean;
+  stored_bytes: number | null;
+  disk_bytes: number | null;
+  free_bytes: number | null;
+  rates: Rates | null;
 }
 
 export interface Cluster {
@@ -60,11 +73,15 @@ export interface Member {
 
 export interface TopicSummary {
   name: string;
+  id: string;
   kind: "topic" | "keyed" | "table" | "internal";
   partitions: number;
   replicas: number;
   partitions_without_leader: number;
   config: Record<string, string | number | boolean>;
+  size_bytes: number | null;
+  rates: Rates | null;
+  kept_until_ms: number | null;
 }
 
 export interface Partition {
@@ -85,6 +102,15 @@ export interface Topic {
   replicas: number;
   partitions: Partition[];
   config: TopicSummary["config"];
+  size_bytes: number | null;
+  rates: Rates | null;
+}
+
+export interface Consumer {
+  name: string;
+  kind: "consumer" | "queue" | "checkpoint";
+  members: number | null;
+  lag: number | null;
 }
 
 /** `value_bytes` is the size of a value that was cut. */

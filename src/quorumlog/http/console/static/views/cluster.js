@@ -1,10 +1,11 @@
-/** The nodes, the Raft group of the metadata, gossip, and what needs an operator. */
+/** The nodes and their usage, the Raft group of the metadata, gossip, and what needs an operator. */
 
 import * as api from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { duration, number, time } from "../lib/format.js";
+import { duration, number, size, time } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { printable, text } from "../lib/payload.js";
+import { rateColumns, rateFigures } from "../lib/rates.js";
 import { badge, figures, heading, notice, section, table } from "../lib/widgets.js";
 
 /** @import {Cluster, ClusterNode, Member, Problem} from "../lib/types.js" */
@@ -27,6 +28,23 @@ const MEMBER_COLUMNS = [
   },
 ];
 
+/** @type {Column<ClusterNode>[]} */
+const USAGE_COLUMNS = [
+  { title: "Node", kind: "wide", cell: (node) => text(node.name || node.id) },
+  {
+    title: "Stored",
+    kind: "number",
+    cell: ({ stored_bytes }) => (stored_bytes === null ? "?" : size(stored_bytes)),
+  },
+  {
+    title: "Disk free",
+    kind: "number",
+    cell: ({ free_bytes: free, disk_bytes: all }) =>
+      free === null || !all ? "?" : [size(free), h("span", { class: "count" }, `of ${size(all)}`)],
+  },
+  ...rateColumns({ hasCharts: true }),
+];
+
 /** @type {import("../lib/page.js").View} */
 export function clusterView({ signal }) {
   const load = () => Promise.all([api.cluster(signal), api.members(signal)]);
@@ -37,6 +55,11 @@ export function clusterView({ signal }) {
     section(
       "Nodes",
       table("Nodes", nodeColumns(cluster), sorted(cluster.nodes), (node) => node.id),
+    ),
+    section(
+      "Usage",
+      rateFigures(cluster.nodes.map((node) => node.rates)),
+      table("Usage", USAGE_COLUMNS, sorted(cluster.nodes), (node) => node.id),
     ),
     section("Raft group of the metadata", raft(cluster)),
     section(

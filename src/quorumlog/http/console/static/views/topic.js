@@ -10,6 +10,7 @@ import { recordsTab } from "./records.js";
 import { searchTab } from "./search.js";
 import { settingsTab } from "./settings.js";
 import { tailTab } from "./tail.js";
+import { usageTab } from "./usage.js";
 
 /** @import {Page} from "../lib/page.js" */
 /** @typedef {(page: Page, topic: import("../lib/types.js").Topic) => import("../lib/dom.js").Content} Tab */
@@ -19,6 +20,7 @@ const TABS = [
   { path: "tail", title: "Live tail", view: tailTab, reads: true },
   { path: "search", title: "Search", view: searchTab, reads: true },
   { path: "partitions", title: "Partitions", view: partitionsTab, reads: false },
+  { path: "usage", title: "Usage", view: usageTab, reads: false },
   { path: "settings", title: "Settings", view: settingsTab, reads: false },
 ];
 

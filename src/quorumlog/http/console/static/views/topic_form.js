@@ -33,14 +33,19 @@ const FURTHER = [
   "max_tombstone_retention_ms",
 ];
 
-/** @param {AbortSignal} signal */
-export function showCreate(signal) {
-  const name = input("name", { required: true, maxlength: 249 });
+export function nameInput(value = "") {
+  const name = input("name", { value, required: true, maxlength: 249 });
   name.oninput = () => {
     // A browser removes "." and ".." from the path of a request.
     const isValid = /^(?!\.\.?$)[\w.-]*$/.test(name.value);
     name.setCustomValidity(isValid ? "" : "Use a-z A-Z 0-9 . _ - and not only . or ..");
   };
+  return name;
+}
+
+/** @param {AbortSignal} signal */
+export function showCreate(signal) {
+  const name = nameInput();
   const { element, changes } = settingFields({});
   const create = async () => {
     await api.createTopic(signal, name.value, bodyOf(changes()));
@@ -174,6 +179,6 @@ function bodyOf({ partitions, replicas, key_index, protected: isProtected, ...co
 }
 
 /** @param {Content[]} content */
-function formOf(...content) {
+export function formOf(...content) {
   return h("form", { class: "stack", onsubmit: (event) => event.preventDefault() }, content);
 }

@@ -5,7 +5,9 @@ import { h } from "../lib/dom.js";
 import { duration, number, plural, size } from "../lib/format.js";
 import { byName } from "../lib/live.js";
 import { link } from "../lib/page.js";
+import { rateColumns } from "../lib/rates.js";
 import { badge, empty, heading, tabs } from "../lib/widgets.js";
+import { deletedTopics } from "./deleted_topics.js";
 import { showCreate } from "./topic_form.js";
 
 /** @import {TopicSummary} from "../lib/types.js" */
@@ -21,28 +23,39 @@ const COLUMNS = [
   { title: "Partitions", kind: "number", cell: (topic) => number(topic.partitions) },
   { title: "Replicas", kind: "number", optional: true, cell: (topic) => number(topic.replicas) },
   { title: "Kind", optional: true, cell: (topic) => topic.kind },
-  { title: "Cleanup", optional: true, cell: (topic) => String(topic.config.cleanup) },
   { title: "Retention", optional: true, cell: retentionOf },
+  {
+    title: "Size",
+    kind: "number",
+    cell: ({ size_bytes }) => (size_bytes === null ? "?" : size(size_bytes)),
+  },
+  ...rateColumns({ hasCharts: false }),
 ];
 
 /** @type {import("../lib/page.js").View} */
 export function topicsView(page) {
   const isInternal = page.query.kind === "internal";
+  const isDeleted = page.query.kind === "deleted";
   const none = isInternal
     ? empty("No internal topics", "Groups, locks and outboxes keep their state in such topics.")
     : empty("No topics", "Create one, and it appears here.", "quorumlog topic create orders");
   const load = async () =>
-    (await api.topics(page.signal)).filter((topic) => (topic.kind === "internal") === isInternal);
+    (await api.topics(page.signal, { usage: true })).filter(
+      (topic) => (topic.kind === "internal") === isInternal,
+    );
   const kinds = tabs("Kinds of topics", [
-    ["Your topics", link(["topics"]), !isInternal],
+    ["Your topics", link(["topics"]), !isInternal && !isDeleted],
     ["Internal", link(["topics"], { kind: "internal" }), isInternal],
+    ["Deleted", link(["topics"], { kind: "deleted" }), isDeleted],
   ]);
   // The permission depends on the name, so every user gets the button.
   const create = h("button", { type: "button", onclick: () => showCreate(page.signal) }, "Create…");
   return [
     heading("Topics", { extra: h("div", { class: "pager" }, create) }),
     kinds,
-    byName(page, { label: "Topics", columns: COLUMNS, none, load }),
+    isDeleted
+      ? deletedTopics(page)
+      : byName(page, { label: "Topics", columns: COLUMNS, none, load }),
   ];
 }
 
@@ -57,6 +70,7 @@ function retentionOf({ config }) {
     Number(config[`retention_${unit}`]),
   );
   const limits = [
+    config.cleanup !== "delete" && String(config.cleanup),
     ms >= 0 && duration(ms / 1000),
     bytes >= 0 && size(bytes),
     records >= 0 && plural(records, "record"),
