@@ -54,7 +54,7 @@ def _topics(client: Any, name: str) -> None:
     client.alter_topic(name, partitions=2, replicas=1, config={"min_compaction_lag_ms": 2})
     client.alter_topic(name, **limits, segment_bytes=1 << 21)
     assert client.describe_topic(name).config.segment_bytes == 1 << 21
-    client.alter_cluster(replace_failed_after_s=600, metadata_voters=3)
+    client.alter_cluster(replace_failed_after_s=600, metadata_voters=3, keep_deleted_s=0)
     (leader,) = client.describe_topic(name).partitions[0].replicas
     client.assign_replicas(name, 0, [leader])
     client.transfer_leadership(name, 0, target=leader)
@@ -415,9 +415,8 @@ AsyncTransaction Change Command ConsumedBatch Consumer Entry Gossip Job Listing 
 Progress SyncJob Transaction ClosedReplicaInfo ClusterInfo ClusterSettings CompactionReport
 CopiedLog Finding GroupInfo GroupMember GroupPartition Identity MaintenanceReport NodeBackup
 NodeInfo OffsetRange PartitionInfo Permissions RecordMetadata RecoveryReport ReplacementInfo
-RatesInfo
 ReplicaInfo RestoreInfo RestoredNode RunMetadata SendSummary StopInfo SubmittedRun Token TopicInfo
-MultiTopicConsumer SyncSubmittedRun Totals Aggregate"""
+MultiTopicConsumer SyncSubmittedRun Totals Aggregate BalanceInfo MoveInfo RatesInfo"""
 """Programs get instances of these classes, and do not create them."""
 _INTERNAL = "Group.propose Group.read KeyRing.random_bytes Resolver.addresses"
 """Methods that quorumlog calls, and those of protocols."""
