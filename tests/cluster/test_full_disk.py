@@ -143,3 +143,22 @@ def test_retention_and_trimming_free_full_disks_after_a_restart(tmp_path: Path) 
                 producer.send(b"after")
             with client.consumer("t", start=count, follow=False) as consumer:
                 assert [record.value for record in consumer] == [b"after"]
+
+
+@pytest.mark.slow
+def test_a_full_disk_costs_only_the_largest_deleted_topic(small_disk: Path) -> None:
+    node = NodeProcess("full", small_disk, listen=free_address(), gossip=free_address())
+    try:
+        node.start()
+        node.wait_serving()
+        with Client(node.listen) as client:
+            for name, records in (("older", 1), ("large", 48), ("newer", 1), ("live", 48)):
+                client.create_topic(name)
+                with client.producer(name, delivery_timeout_s=30.0) as producer:
+                    for _ in range(records):
+                        producer.send(_RECORD)
+                if name != "live":
+                    client.delete_topic(name)
+            assert [each.name for each in client.list_topics(deleted=True)] == ["newer", "older"]
+    finally:
+        node.kill()
