@@ -34,8 +34,8 @@ class UsageSurvey:
     async def of(
         self, nodes: Collection[NodeId], topic: GroupId | None = None
     ) -> dict[NodeId, Usage]:
-        """The reports of those ``nodes`` that give one within two seconds. With the first group of a
-        ``topic``, they have all of its rates instead of the newest of each topic."""
+        """The reports of those ``nodes`` that give one within two seconds. With the first group of
+        a ``topic``, they have all of its rates instead of the newest of each topic."""
         reports = await asyncio.gather(*(self._report_of(node, topic) for node in nodes))
         return {node: it for node, it in zip(nodes, reports, strict=True) if it is not None}
 
