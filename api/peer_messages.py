@@ -120,6 +120,7 @@ def usage_reply(usage: Usage) -> peer_pb2.UsageReply:
         rates=usage.rates,
         topics=usage.topic_rates.keys(),
         topic_rates=chain.from_iterable(usage.topic_rates.values()),
+        uploaded={int(group): size_bytes for group, size_bytes in usage.uploaded.items()},
     )
 
 
@@ -131,7 +132,8 @@ def usage_of(reply: peer_pb2.UsageReply) -> Usage:
         GroupId(topic): rates[number * length : (number + 1) * length]
         for number, topic in enumerate(reply.topics)
     }
-    return Usage(sizes, space, reply.rates[:], of_topics)
+    uploaded = {GroupId(group): size_bytes for group, size_bytes in reply.uploaded.items()}
+    return Usage(sizes, space, reply.rates[:], of_topics, uploaded)
 
 
 def node_report_of(node: NodeId, reply: peer_pb2.ReplicaStatesReply) -> NodeReport:

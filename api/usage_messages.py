@@ -27,6 +27,7 @@ class TopicUsage:
         """``intervals`` is the number of rates that a topic gets at most."""
         self._reports = reports.values()
         self._sizes = largest_replicas(self._reports)
+        self._uploaded = {k: v for each in self._reports for k, v in each.uploaded.items()}
         self._intervals = intervals
 
     def fill(self, message: quorumlog_pb2.Topic, topic: Topic) -> None:
@@ -34,6 +35,7 @@ class TopicUsage:
         groups = [each.group for each in topic.partitions]
         if all(group in self._sizes for group in groups):
             message.size_bytes = sum(self._sizes[group] for group in groups)
+            message.object_bytes = sum(self._uploaded.get(group, 0) for group in groups)
             _fill_rates(message.rates, rates_of_topic(self._reports, groups[0], self._intervals))
 
 

@@ -155,13 +155,14 @@ def test_retention_limits_can_be_shown_set_and_removed(cluster: HookedCluster) -
         "retention_records": 9,
         "segment_bytes": 65536,
         "size_bytes": None,
+        "object_bytes": None,
         "rates": None,
         "kept_until_ms": None,
     }
     described = json_of(cluster, "topic", "describe", "t")
     described["partitions"][0]["replica_states"] = []  # only this command asks for them
     assert described.pop("size_bytes") > 0
-    assert described | {"size_bytes": None} == changed | NO_CONSUMERS
+    assert described | {"size_bytes": None, "object_bytes": None} == changed | NO_CONSUMERS
 
 
 def test_every_setting_can_be_changed_and_is_shown_unless_it_is_the_default(

@@ -139,6 +139,9 @@ def test_a_restored_cluster_reads_the_old_objects_and_leaves_them(tmp_path):
         succeed([], "backup", str(old.nodes[0].data), str(tmp_path / "backup"))
         append(client, [b"lost"])
         of_old = objects()
+        stored = sum(each.stat().st_size for each in of_old)
+        wait_for("the size", lambda: client.list_topics(usage=True)[0].object_bytes == stored)
+        assert "in bucket" in succeed(old.servers, "topic", "list")
     assert succeed_json([], "restore", str(tmp_path / "backup"), str(tmp_path / "new/data"))
     node = NodeProcess(
         "new", tmp_path / "new", listen=free_address(), gossip=free_address(), environment=settings

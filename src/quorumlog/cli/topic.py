@@ -17,7 +17,7 @@ from quorumlog.cli.connect import (
     with_client,
 )
 from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
-from quorumlog.cli.usage import RATE_HEADERS, print_consumers, print_usage, rate_cells
+from quorumlog.cli.usage import RATE_HEADERS, print_consumers, print_usage, rate_cells, size_cell
 from quorumlog.client.exact_offsets import with_exact_offsets
 from quorumlog.errors import PermissionDenied
 from quorumlog.protocol.names import is_internal_table
@@ -242,7 +242,7 @@ def list_topics(context: CliContext, everything: bool, deleted: bool) -> None:
                 item.replicas,
                 item.fsync,
                 _retention(item),
-                None if item.size_bytes is None else byte_size(item.size_bytes),
+                None if item.size_bytes is None else size_cell(item.size_bytes, item.object_bytes),
                 *rate_cells(item.rates),
             ]
             for item in topics

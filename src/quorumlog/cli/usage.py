@@ -28,6 +28,11 @@ def rate_cells(rates: "RatesInfo | None") -> tuple[str | None, str | None]:
     )
 
 
+def size_cell(size_bytes: int, object_bytes: int | None) -> str:
+    in_bucket = f" + {byte_size(object_bytes)} in bucket" if object_bytes else ""
+    return byte_size(size_bytes) + in_bucket
+
+
 def _cell(records: float, size_bytes: float) -> str:
     return f"{_count(records)} ({_size(size_bytes)})" if records or size_bytes else "0"
 
@@ -39,6 +44,8 @@ def _count(records: float) -> str:
 def print_usage(topic: "TopicInfo") -> None:
     if topic.size_bytes is not None:
         print(f"\none replica of all partitions takes {byte_size(topic.size_bytes)}")
+    if topic.object_bytes:
+        print(f"object storage has {byte_size(topic.object_bytes)} more")
     if (rates := topic.rates) is None:
         return
     rows = [

@@ -174,8 +174,9 @@ class TopicInfo:
     """A topic. All settings are in ``config``. Those of release 0.1 are attributes as well.
 
     ``id`` distinguishes the topic from deleted topics of the same name. It is empty if a node of
-    release 0.1 responded. ``size_bytes`` is that of one replica of all partitions. It and
-    ``rates`` are None unless the call has asked for ``usage``, and the nodes have reported it.
+    release 0.1 responded. ``size_bytes`` is that of one replica of all partitions, and
+    ``object_bytes`` that in object storage. They and ``rates`` are None unless the call has asked
+    for ``usage``, and the nodes have reported it.
     ``kept_until_ms`` is the time until which a deleted topic can be brought back.
     """
 
@@ -190,6 +191,7 @@ class TopicInfo:
     id: str = ""
     config: TopicConfig = field(default_factory=TopicConfig)
     size_bytes: int | None = field(default=None, kw_only=True)
+    object_bytes: int | None = field(default=None, kw_only=True)
     rates: RatesInfo | None = field(default=None, kw_only=True)
     kept_until_ms: int | None = field(default=None, kw_only=True)
 
@@ -452,6 +454,7 @@ def topic_info(message: pb.Topic) -> TopicInfo:
         text_of(TopicId(message.id)),
         config,
         size_bytes=message.size_bytes if message.HasField("size_bytes") else None,
+        object_bytes=message.object_bytes if message.HasField("size_bytes") else None,
         rates=rates_info(message.rates),
         kept_until_ms=message.kept_until_ms or None,
     )

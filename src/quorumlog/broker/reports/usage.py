@@ -20,12 +20,14 @@ clients wrote, and those that they read."""
 class Usage:
     """The report of one node. ``sizes`` has the bytes of the segments of each open replica.
     ``space`` is that of its file system; None: it has no limit. ``topic_rates`` are by first
-    group, and leave out what had no traffic."""
+    group, and leave out what had no traffic. ``uploaded`` has the bytes of partitions in object
+    storage."""
 
     sizes: Mapping[GroupId, int] = field(default_factory=dict)
     space: Space | None = None
     rates: Series = ()
     topic_rates: Mapping[GroupId, Series] = field(default_factory=dict)
+    uploaded: Mapping[GroupId, int] = field(default_factory=dict)
 
 
 def largest_replicas(reports: Iterable[Usage]) -> dict[GroupId, int]:

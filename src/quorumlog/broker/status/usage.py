@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Final
 
+from quorumlog.broker.partition.uploaded import catalog_of
 from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.broker.reports.usage import Usage
 from quorumlog.errors import QuorumlogError, Unavailable
@@ -66,4 +67,6 @@ class UsageSurvey:
             for group, replica in replicas.items()
             if group != METADATA_GROUP
         }
-        return Usage(sizes, self._host.disk_space())
+        catalogs = ((group, catalog_of(replica)) for group, replica in replicas.items())
+        uploaded = {group: catalog.size_bytes for group, catalog in catalogs if catalog}
+        return Usage(sizes, self._host.disk_space(), uploaded=uploaded)

@@ -269,7 +269,14 @@ class UsageRequest(_message.Message):
     def __init__(self, topic: _Optional[int] = ...) -> None: ...
 
 class UsageReply(_message.Message):
-    __slots__ = ("groups", "sizes", "total_bytes", "free_bytes", "rates", "topics", "topic_rates")
+    __slots__ = ("groups", "sizes", "total_bytes", "free_bytes", "rates", "topics", "topic_rates", "uploaded")
+    class UploadedEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     SIZES_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -277,6 +284,7 @@ class UsageReply(_message.Message):
     RATES_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_RATES_FIELD_NUMBER: _ClassVar[int]
+    UPLOADED_FIELD_NUMBER: _ClassVar[int]
     groups: _containers.RepeatedScalarFieldContainer[int]
     sizes: _containers.RepeatedScalarFieldContainer[int]
     total_bytes: int
@@ -284,7 +292,8 @@ class UsageReply(_message.Message):
     rates: _containers.RepeatedScalarFieldContainer[float]
     topics: _containers.RepeatedScalarFieldContainer[int]
     topic_rates: _containers.RepeatedScalarFieldContainer[float]
-    def __init__(self, groups: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., rates: _Optional[_Iterable[float]] = ..., topics: _Optional[_Iterable[int]] = ..., topic_rates: _Optional[_Iterable[float]] = ...) -> None: ...
+    uploaded: _containers.ScalarMap[int, int]
+    def __init__(self, groups: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., rates: _Optional[_Iterable[float]] = ..., topics: _Optional[_Iterable[int]] = ..., topic_rates: _Optional[_Iterable[float]] = ..., uploaded: _Optional[_Mapping[int, int]] = ...) -> None: ...
 
 class BacklogsRequest(_message.Message):
     __slots__ = ("positions",)

@@ -80,6 +80,7 @@ export interface TopicSummary {
   partitions_without_leader: number;
   config: Record<string, string | number | boolean>;
   size_bytes: number | null;
+  object_bytes: number | null;
   rates: Rates | null;
   kept_until_ms: number | null;
 }

@@ -34,9 +34,12 @@ export function usageTab(page) {
   const usage = live(
     signal,
     () => api.topic(signal, name, { usage: true }),
-    ({ rates, size_bytes }) => [
+    ({ rates, size_bytes, object_bytes }) => [
       rateFigures([rates]),
-      facts([["Size of one replica", size_bytes === null ? "unknown" : size(size_bytes)]]),
+      facts([
+        ["Size of one replica", size_bytes === null ? "unknown" : size(size_bytes)],
+        ["In object storage", object_bytes === null ? "unknown" : size(object_bytes)],
+      ]),
     ],
   );
   const draw = filtered(page, {
