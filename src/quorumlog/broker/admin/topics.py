@@ -9,14 +9,14 @@ from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.admin.topic_guard import TopicGuard
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.metadata.deleted import DeletedTopic, check_deletable
+from quorumlog.broker.metadata.deleted import DeletedTopic, check_deletable, is_staged
 from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS
 from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.reconcilers.purge import purge_command
 from quorumlog.broker.status.safety import check_reassignments
-from quorumlog.errors import NotFound, Unavailable
+from quorumlog.errors import InvalidArgument, NotFound, Unavailable
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, text_of, topic_id_of
 
@@ -98,6 +98,8 @@ class TopicAdmin:
         """Without a ``topic_id``, bring back the topic with this name that was deleted last."""
         new_name = new_name or name
         deleted = (await self._deleted(name, topic_id))[-1]
+        if is_staged(deleted.topic):
+            raise InvalidArgument(f"{name!r} is an unfinished restore: purge it, and restore again")
         command = metadata_pb2.UndeleteTopic(
             first_group=deleted.first_group,
             name=new_name,

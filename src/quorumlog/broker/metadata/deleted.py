@@ -12,6 +12,9 @@ from quorumlog.types import GroupId, NodeId
 MAX_KEPT: Final = 1000
 """Topics. Beyond this number, or beyond ``MAX_PARTITIONS``, the oldest ones are purged."""
 
+STAGED: Final = "quorumlog-restoring."
+"""Begins the name of a kept topic whose replicas are being written from a backup."""
+
 
 @dataclass(frozen=True, slots=True)
 class DeletedTopic:
@@ -50,6 +53,10 @@ class DeletedTable:
 
     def purge(self, first_group: GroupId) -> list[Change]:
         return removals(self.take(first_group)) if first_group in self.topics else []
+
+
+def is_staged(topic: Topic) -> bool:
+    return topic.name.startswith(STAGED)
 
 
 def removals(topic: Topic) -> list[Change]:

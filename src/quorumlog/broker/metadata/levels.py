@@ -28,7 +28,8 @@ FIELDS: Final[dict[str, dict[Level, str]]] = {
         "assign_replicas replicas_moved drain_node remove_node forget_node set_voters set_cluster "
         "trim_log note_presence",
         LEVEL_0_2: "change_permissions",
-        LEVEL_0_3: "raise_level add_replicas balance_replicas undelete_topic purge_topics racks",
+        LEVEL_0_3: "raise_level add_replicas balance_replicas undelete_topic purge_topics racks "
+        "note_backup",
     },
     "AddReplicas": {LEVEL_0_3: "partitions"},
     "AlterTopic": {
@@ -43,7 +44,7 @@ FIELDS: Final[dict[str, dict[Level, str]]] = {
     },
     "CreateTopic": {
         LEVEL_0_1: "name partitions replicas config candidates",
-        LEVEL_0_3: "target_replicas",
+        LEVEL_0_3: "target_replicas staged_until_ms",
     },
     "DeleteTopic": {LEVEL_0_1: "name", LEVEL_0_2: "first_group", LEVEL_0_3: "kept_until_ms"},
     "Deletion": {LEVEL_0_3: "first_group kept_until_ms"},
@@ -54,6 +55,7 @@ FIELDS: Final[dict[str, dict[Level, str]]] = {
     "NamedVoters": {LEVEL_0_2: "nodes"},
     "NewToken": {LEVEL_0_2: "name principal digest ttl_ms"},
     "Node": {LEVEL_0_1: "id name address version"},
+    "NoteBackup": {LEVEL_0_3: "time_ms max_age_s"},
     "NotePresence": {LEVEL_0_1: "node presence absent_since_ms"},
     "PurgeTopics": {LEVEL_0_3: "deletions"},
     "Rack": {LEVEL_0_3: "node rack"},

@@ -109,6 +109,14 @@ class Topic:
     (:mod:`quorumlog.broker.metadata.growth`)."""
 
 
+@dataclass(frozen=True, slots=True)
+class LastBackup:
+    """The fields are those of the command ``NoteBackup``."""
+
+    time_ms: int
+    max_age_s: int
+
+
 def check_partition_count(partitions: int) -> None:
     if not 1 <= partitions <= MAX_PARTITIONS_PER_TOPIC:
         raise InvalidArgument(

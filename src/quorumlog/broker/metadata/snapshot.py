@@ -20,6 +20,7 @@ key                   value
 ``level``             the feature level, such as ``0.3``; only after it was raised
 ``restored``          ``[cluster_id, backup_ms, restore_ms]``; only in a restored cluster
 ``deleted``           ``[[topic, kept_until_ms], ...]``, the oldest deletion first; not if empty
+``last_backup``       ``[time_ms, max_age_s]``; only after a backup of the cluster
 ====================  ==========================================================================
 
 ``settings`` and ``config`` contain the settings that release 0.1 does not have only if they differ
@@ -45,6 +46,7 @@ from quorumlog.broker.metadata.deleted import DeletedTopic
 from quorumlog.broker.metadata.levels import FIELDS, LEVEL_0_1, parse_level
 from quorumlog.broker.metadata.model import (
     ClusterSettings,
+    LastBackup,
     Liveness,
     MembershipStatus,
     NodeInfo,
@@ -69,6 +71,7 @@ _KEYS: Final = {
     *("format", "applied_index", "next_group", "next_producer_id", "free_index"),
     *("nodes", "removed", "voters", "settings", "topics", "permissions", "level", "restored"),
     "deleted",
+    "last_backup",
 }
 _TOPIC_KEYS: Final = {"name", "replicas", "config", "partitions", "fsync", "target_replicas"}
 _SETTINGS_OF_0_1: Final = {
@@ -98,6 +101,7 @@ class Contents:
     """None: no command has raised the feature level."""
     restored: RestoreInfo | None = None
     deleted: tuple[DeletedTopic, ...] = ()
+    last_backup: LastBackup | None = None
 
 
 def encode(contents: Contents) -> bytes:
@@ -125,6 +129,8 @@ def encode(contents: Contents) -> bytes:
         tree |= {"format": _WITH_LEVEL, "level": level_text(contents.level)}
     if contents.restored is not None:
         tree["restored"] = astuple(contents.restored)
+    if contents.last_backup is not None:
+        tree["last_backup"] = astuple(contents.last_backup)
     if contents.deleted:
         tree["deleted"] = [[_encode_topic(it.topic), it.kept_until_ms] for it in contents.deleted]
     return json.dumps(tree, sort_keys=True, separators=(",", ":")).encode()
@@ -209,6 +215,9 @@ def decode(encoded: bytes) -> Contents:
             tuple(
                 DeletedTopic(_decode_topic(topic, tree["format"]), int(kept_until_ms))
                 for topic, kept_until_ms in tree.get("deleted", ())
+            ),
+            last_backup=(
+                LastBackup(*map(int, tree["last_backup"])) if "last_backup" in tree else None
             ),
         )
     except (ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:

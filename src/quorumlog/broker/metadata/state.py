@@ -34,6 +34,7 @@ from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, pa
 from quorumlog.broker.metadata.model import (
     MAX_PARTITIONS,
     ClusterSettings,
+    LastBackup,
     Liveness,
     MembershipStatus,
     NodeInfo,
@@ -92,6 +93,7 @@ class MetadataState:
         settings: the settings of the cluster.
         policy: its tokens and rules.
         restored: the restore that has created the cluster, or None.
+        last_backup: the newest backup of the whole cluster, or None.
     """
 
     def __init__(self) -> None:
@@ -103,6 +105,7 @@ class MetadataState:
         self.settings = ClusterSettings()
         self.policy = Policy()
         self.restored: RestoreInfo | None = None
+        self.last_backup: LastBackup | None = None
         self._raised_level: Level | None = None
         self._nodes = NodeTable()
         self._partitions = PartitionTable()
@@ -340,6 +343,10 @@ class MetadataState:
                 return []
             case "raise_level":
                 return self._raise_level(parse_level(command.raise_level.level))
+            case "note_backup":
+                note = command.note_backup
+                self.last_backup = LastBackup(note.time_ms, note.max_age_s)
+                return []
             case "trim_log":
                 # Only committed batches may be deleted: everything before this command is.
                 self.free_index = max(self.free_index, min(command.trim_log.free_index, index - 1))
@@ -502,7 +509,12 @@ class MetadataState:
         check_cleanup(TopicConfig(), config)
         check_table(config, message.partitions)
         topic = Topic(message.name, message.replicas, config, (), message.target_replicas)
-        return self._grow(topic, message.partitions, message.candidates, racks)
+        changes = self._grow(topic, message.partitions, message.candidates, racks)
+        if not message.staged_until_ms:
+            return changes
+        staged = DeletedTopic(self.topic(message.name), message.staged_until_ms)
+        self._partitions.drop(staged.topic)
+        return self._deleted.keep(staged)
 
     def _alter_topic(
         self, message: metadata_pb2.AlterTopic, index: int, racks: Racks
@@ -641,6 +653,7 @@ class MetadataState:
                 self._raised_level,
                 self.restored,
                 tuple(self.deleted_topics()),
+                last_backup=self.last_backup,
             )
         )
 
@@ -658,6 +671,7 @@ class MetadataState:
         self.settings, self.free_index = contents.settings, contents.free_index
         self.policy, self._raised_level = contents.policy, contents.level
         self.restored = contents.restored
+        self.last_backup = contents.last_backup
         self._nodes = NodeTable(
             contents.nodes, contents.removed, contents.voters, contents.voters_index
         )
