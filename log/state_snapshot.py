@@ -223,6 +223,13 @@ def read_snapshot(disk: Disk, path: str, index: int | None = None) -> StateSnaps
     return _decode(raw, path, index)
 
 
+def decode_snapshot(raw: bytes, name: str) -> StateSnapshot:
+    """The inverse of :func:`encode_snapshot`. Raises StorageError, with ``name``."""
+    if len(raw) < _PREFIX_BYTES:
+        raise _damaged(name, f"at least {_PREFIX_BYTES} bytes", f"{len(raw)}")
+    return _decode(raw, name, None)
+
+
 def _decode(raw: bytes, path: str, index: int | None) -> StateSnapshot:
     magic, crc = _START.unpack_from(raw)
     if magic not in (_MADE_HERE, _INSTALLED):

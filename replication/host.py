@@ -88,7 +88,7 @@ class GroupHost:
         self.counts = HostCounts()
         self.replicas: dict[GroupId, Replica] = {}
         self._files = GroupFiles(disk, directory, clock, node_id)
-        self._disk = disk
+        self._disk = self.disk = disk
         self._directory = directory
         self._has_spare_handles = True
         self.worker = worker

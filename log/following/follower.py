@@ -36,6 +36,7 @@ from quorumlog.log.interrupted_operations import is_obsolete_compaction
 from quorumlog.log.layout import Layout
 from quorumlog.log.mark import Mark
 from quorumlog.log.paths import compacted_range_of, first_indexes_of, segment_paths
+from quorumlog.log.readable import ReadableLog
 from quorumlog.log.segment import Segment, header_at_mark
 from quorumlog.log.segment_files import OpenSegment, SegmentChanged, SegmentFiles, unreadable
 from quorumlog.log.segment_header import HEADER_BYTES, decode_segment_header
@@ -100,6 +101,10 @@ class FollowedLog:
     def end_offset(self) -> Offset:
         """The offset after the last record that could be read at the last ``refresh``."""
         return self._state.layout.end_offset
+
+    def readable(self) -> ReadableLog:
+        """The reading interface of a log, for one that has no writer."""
+        return ReadableLog(self._state, self._view)
 
     def refresh(self) -> bool:
         """Read how far the log has grown. Return whether it grew or was truncated.

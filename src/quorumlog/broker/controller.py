@@ -124,7 +124,7 @@ class Controller:
         self.gossip = GossipView(membership, lambda: self.cluster_id)
         self.clock = clock
         self._calls = calls
-        self._log_config = log_config
+        self._log_config = self.log_config = log_config
         self._first_last_index = 0
         self._caught_up = False
         self._tasks: list[asyncio.Task[None]] = []
