@@ -1,0 +1,102 @@
+"""``quorumlog.backup.v1.Backups``: backups over the network, and the restore of a topic."""
+
+from typing import Final
+
+from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.admin.metadata_commands import apply_command
+from quorumlog.broker.admin.restored_topics import activate_topic, stage_topic
+from quorumlog.broker.broker import Broker
+from quorumlog.broker.metadata.commands import BARRIER
+from quorumlog.errors import InvalidArgument, ProtocolError, StorageError, WrongCluster
+from quorumlog.log.batch import ENCRYPTED, iterate_batches
+from quorumlog.log.state_snapshot import LogOrigin, decode_snapshot, encode_snapshot
+from quorumlog.protocol._pb import backup_pb2 as pb
+from quorumlog.types import GroupId, Index, Offset, Term
+
+BACKUPS: Final = pb.DESCRIPTOR.services_by_name["Backups"]
+
+
+def origin_message(origin: LogOrigin) -> pb.Origin:
+    return pb.Origin(
+        start_index=origin.start_index,
+        base_offset=origin.base_offset,
+        prev_term=origin.prev_term,
+        prev_timestamp_ms=origin.prev_timestamp_ms,
+    )
+
+
+def origin_of(message: pb.Origin) -> LogOrigin:
+    offset, term = Offset(message.base_offset), Term(message.prev_term)
+    return LogOrigin(Index(message.start_index), offset, term, message.prev_timestamp_ms, offset)
+
+
+class BackupService:
+    def __init__(self, broker: Broker) -> None:
+        self._broker = broker
+
+    async def DescribeCluster(
+        self, request: pb.DescribeClusterRequest, caller: Caller
+    ) -> pb.ClusterDescription:
+        broker, time_ms = self._broker, self._broker.cluster_time_ms()
+        await apply_command(broker, BARRIER)
+        return pb.ClusterDescription(
+            cluster_id=broker.metadata.cluster_id,
+            time_ms=time_ms,
+            metadata=broker.metadata.snapshot(),
+            encrypted=broker.log_reading.is_encrypted,
+        )
+
+    async def ReadLog(self, request: pb.ReadLogRequest, caller: Caller) -> pb.ReadLogResponse:
+        self._check_cluster(request.cluster_id)
+        reading = self._broker.log_reading
+        read = reading.read_deleted if request.deleted else reading.read
+        part = await read(GroupId(request.group), request.index, wants_state=request.state)
+        return pb.ReadLogResponse(
+            origin=origin_message(part.origin),
+            last_index=part.last_index,
+            last_term=part.last_term,
+            last_timestamp_ms=part.last_timestamp_ms,
+            prev_term=part.prev_term,
+            batches=part.batches,
+            state=encode_snapshot(part.state, f"group {request.group}") if part.state else b"",
+            size_bytes=part.size_bytes,
+            horizon_offset=part.compaction.horizon_offset,
+            tombstones_before=part.compaction.tombstones_before,
+            encrypted=reading.is_encrypted,
+        )
+
+    async def NoteBackup(self, request: pb.NoteBackupRequest, caller: Caller) -> pb.Done:
+        self._check_cluster(request.cluster_id)
+        note = metadata_pb2.NoteBackup(time_ms=request.time_ms, max_age_s=request.max_age_s)
+        await apply_command(self._broker, metadata_pb2.Command(note_backup=note))
+        return pb.Done()
+
+    async def StageTopic(self, request: pb.StageTopicRequest, caller: Caller) -> pb.StagedTopic:
+        settings = {field.name: value for field, value in request.config.ListFields()}
+        group = await stage_topic(
+            self._broker, request.name, request.partitions, request.replicas, settings
+        )
+        return pb.StagedTopic(first_group=group)
+
+    async def WriteLog(self, request: pb.WriteLogRequest, caller: Caller) -> pb.Done:
+        self._check_cluster(request.cluster_id)
+        try:
+            batches = list(iterate_batches(request.batches))
+            state = decode_snapshot(request.state, "the state") if request.state else None
+        except (ProtocolError, StorageError) as error:
+            raise InvalidArgument(f"the request is damaged: {error}") from error
+        if not request.origin.start_index or any(it.header.flags & ENCRYPTED for it in batches):
+            raise InvalidArgument("a log must have an origin, and batches that are not encrypted")
+        group, origin = GroupId(request.group), origin_of(request.origin)
+        await self._broker.staging.write(group, origin, batches, state, is_last=request.is_last)
+        return pb.Done()
+
+    async def ActivateTopic(self, request: pb.ActivateTopicRequest, caller: Caller) -> pb.Done:
+        await activate_topic(self._broker, request.name, GroupId(request.first_group))
+        return pb.Done()
+
+    def _check_cluster(self, cluster_id: str) -> None:
+        """Another cluster has other groups with the same numbers."""
+        if cluster_id != (own := self._broker.metadata.cluster_id):
+            raise WrongCluster(f"this node belongs to cluster {own}, not to {cluster_id[:64]!r}")

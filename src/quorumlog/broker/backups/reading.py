@@ -1,0 +1,136 @@
+"""Reads the batches and the state of a group for a backup."""
+
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
+
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
+from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.errors import Closed, Corrupt, IndexOutOfRange, LogFenced, NotFound, NotLeader
+from quorumlog.log.batch import join_batches
+from quorumlog.log.config import LogConfig
+from quorumlog.log.following.follower import FollowedLog
+from quorumlog.log.readable import ReadableLog
+from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, load_newest
+from quorumlog.protocol.topic_config import TopicConfig
+from quorumlog.replication.host import GroupHost
+from quorumlog.replication.replica import Replica
+from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+
+READ_BYTES: Final = 2 * 1024 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class LogPart:
+    """The fields are those of ``ReadLogResponse`` in ``backup.proto``."""
+
+    origin: LogOrigin
+    last_index: int
+    last_term: int
+    last_timestamp_ms: int
+    prev_term: int | None
+    batches: bytes
+    state: StateSnapshot | None = None
+    size_bytes: int = 0
+    compaction: CompactionState = NOT_COMPACTED
+
+
+class LogReading:
+    def __init__(
+        self,
+        host: GroupHost,
+        metadata: Callable[[], MetadataState],
+        log_config: Callable[[TopicConfig], LogConfig],
+        address_of: Callable[[NodeId | None], str | None],
+    ) -> None:
+        self._host = host
+        self._metadata = metadata
+        self._log_config = log_config
+        self._address_of = address_of
+
+    @property
+    def is_encrypted(self) -> bool:
+        keys = self._log_config(TopicConfig()).keys
+        return keys is not None and bool(keys.active)
+
+    async def read(self, group: GroupId, index: int, *, wants_state: bool) -> LogPart:
+        """The committed batches from ``index`` on, or the state. The end is at least as new as what
+        was committed before the call.
+
+        Raises:
+            NotLeader, Unavailable.
+            NotFound: the metadata of this node does not have the group.
+            Corrupt: the log is damaged, and no other node has a copy.
+        """
+        if group != METADATA_GROUP and self._metadata().group(group) is None:
+            raise NotFound(f"there is no partition with group {group}")
+        replica = self._host.replicas.get(group)
+        if replica is None:
+            raise NotLeader("this node has no replica of the partition")
+        try:
+            await replica.read_barrier()
+            return await self._read_led(replica, index, wants_state)
+        except (NotLeader, Closed, LogFenced) as error:
+            raise NotLeader(leader=self._address_of(replica.core.leader_id)) from error
+        except Corrupt as error:
+            if not self._host.report_damage(group, error):
+                raise
+            raise NotLeader("this node's replica of the partition is damaged") from error
+
+    async def _read_led(self, replica: Replica, index: int, wants_state: bool) -> LogPart:
+        size_bytes = 0
+        if wants_state and _compaction_of(replica) != NOT_COMPACTED:
+            segments, _ = await replica.trimmer.segments_before_damage()
+            size_bytes = sum(each.size_bytes for each in segments)
+        read = partial(_read, replica.log, index, replica.applied_index, not wants_state)
+        part = await self._host.worker.run(read)
+        # After the read, so that they cover the compaction that the batches have been through.
+        return replace(
+            part,
+            last_index=replica.applied_index,
+            last_timestamp_ms=replica.log.last_timestamp_ms,
+            state=replica.current_state() if wants_state else None,
+            size_bytes=size_bytes,
+            compaction=_compaction_of(replica),
+        )
+
+    async def read_deleted(self, group: GroupId, index: int, *, wants_state: bool) -> LogPart:
+        """As :meth:`read`, from the files of a deleted topic. They may be behind those of other
+        nodes, and may end with batches that were never committed."""
+        if not self._metadata().is_kept(group):
+            raise NotFound(f"no deleted topic with group {group} is kept")
+        if group in self._host.replicas:
+            raise NotLeader("this node has not closed the partition yet")
+        host, keys = self._host, self._log_config(TopicConfig()).keys
+        directory = host.path_of(group)
+
+        def read() -> LogPart:
+            with closing(FollowedLog(host.disk, directory, host.clock, keys)) as followed:
+                log = followed.readable()
+                part = _read(log, index, log.last_index, not wants_state)
+            if not wants_state:
+                return part
+            return replace(part, state=load_newest(host.disk, directory, part.last_index).snapshot)
+
+        return await host.worker.run(read)
+
+
+def _compaction_of(replica: Replica) -> CompactionState:
+    machine = replica.state_machine
+    return machine.compaction if isinstance(machine, PartitionMachine) else NOT_COMPACTED
+
+
+def _read(log: ReadableLog, index: int, last_index: int, wants_batches: bool) -> LogPart:
+    prev_term, batches = None, b""
+    if log.start_index <= index <= last_index + 1:
+        try:
+            if wants_batches and index <= last_index:
+                found = log.slice(index, READ_BYTES)
+                batches = join_batches([each for each in found if each.header.index <= last_index])
+            prev_term = log.term_at(index - 1)
+        except IndexOutOfRange:  # retention has just removed the segment
+            batches = b""
+    return LogPart(log.origin, last_index, log.last_term, log.last_timestamp_ms, prev_term, batches)

@@ -1,0 +1,112 @@
+"""Writes the replicas of a topic that is being restored.
+
+The metadata has such a topic as a deleted one that is kept. So no node opens its replicas, one
+command brings it into service, and the files of an abandoned restore are purged.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
+
+from quorumlog.broker.metadata.deleted import is_staged
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.errors import DiskFull, InvalidArgument, InvariantViolation, NotFound, Unavailable
+from quorumlog.log.backup.log_building import extend_log
+from quorumlog.log.batch import Batch
+from quorumlog.log.config import LogConfig
+from quorumlog.log.disk_errors import is_full
+from quorumlog.log.hard_state import HardState, HardStateFile
+from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
+from quorumlog.protocol.topic_config import TopicConfig
+from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
+from quorumlog.replication.host import GroupHost
+from quorumlog.runtime.tasks import shielded
+from quorumlog.types import GroupId
+
+
+class Staging:
+    def __init__(
+        self,
+        host: GroupHost,
+        metadata: Callable[[], MetadataState],
+        log_config: Callable[[TopicConfig], LogConfig],
+    ) -> None:
+        self._host = host
+        self._metadata = metadata
+        self._log_config = log_config
+        self._lock = asyncio.Lock()
+        """A repeated request may arrive while the first one is still being written."""
+
+    async def write(
+        self,
+        group: GroupId,
+        origin: LogOrigin,
+        batches: Sequence[Batch],
+        state: StateSnapshot | None,
+        *,
+        is_last: bool,
+    ) -> None:
+        """Append ``batches`` durably. After the last call, the replica is complete, and further
+        calls change nothing.
+
+        Raises:
+            NotFound: this node has no replica of a staged topic with this group.
+            InvalidArgument: the batches do not continue the log.
+            Unavailable, StorageError
+        """
+        write = partial(self._write_files, group, origin, batches, state, is_last)
+        # The lock must be held as long as the worker writes, also if the caller gives up.
+        task = asyncio.ensure_future(self._write(group, write))
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())
+        await shielded(task)
+
+    async def _write(self, group: GroupId, write: Callable[[LogConfig], None]) -> None:
+        async with self._lock:
+            config, metadata = self._config_of(group), self._metadata()
+            if self._host.space.is_low:
+                raise DiskFull("the disk of this node is nearly full: free space, then try again")
+            try:
+                await self._host.worker.run(partial(write, config))
+            except InvariantViolation as error:
+                raise InvalidArgument(f"the batches do not continue the log: {error}") from error
+            except OSError as error:
+                kind = DiskFull if is_full(error) else Unavailable
+                raise kind(f"this node cannot write group {group}: {error}") from error
+            finally:
+                if not metadata.is_kept(group) and metadata.group(group) is None:
+                    await self._host.delete_group(group)  # it was purged during the write
+
+    def _config_of(self, group: GroupId) -> LogConfig:
+        metadata = self._metadata()
+        if group >= metadata.next_group:
+            raise Unavailable(f"this node does not know group {group} yet: try again in a moment")
+        for topic in (each.topic for each in metadata.deleted_topics() if is_staged(each.topic)):
+            for partition in topic.partitions:
+                if partition.group == group and self._host.node_id in partition.replicas:
+                    return self._log_config(topic.config)
+        raise NotFound(
+            f"this node has no replica of group {group} that is being restored: it may have been "
+            "purged"
+        )
+
+    def _write_files(
+        self,
+        group: GroupId,
+        origin: LogOrigin,
+        batches: Sequence[Batch],
+        state: StateSnapshot | None,
+        is_last: bool,
+        config: LogConfig,
+    ) -> None:
+        disk, directory = self._host.disk, self._host.path_of(group)
+        hard_state = f"{directory}/{HARD_STATE_NAME}"
+        if disk.exists(hard_state):
+            disk.sync_directory(directory)  # an earlier process may have ended before this
+            return
+        term, _ = extend_log(disk, directory, config, self._host.clock, origin, batches)
+        if is_last:
+            if state is not None:
+                save_snapshot(disk, directory, state)
+            with closing(HardStateFile(disk, hard_state)) as file:
+                file.save(HardState(term))
