@@ -6,6 +6,7 @@ Importing this module loads neither gRPC, TLS nor gossip.
 from typing import Any, Protocol
 
 from quorumlog.api.admin_service import AdminService, AskProblems
+from quorumlog.api.backup_service import BACKUPS, BackupService
 from quorumlog.api.log_service import LogService
 from quorumlog.api.methods import MethodTable
 from quorumlog.api.permissions_service import PermissionsService
@@ -60,6 +61,7 @@ class Services(MethodTable):
         )
         topics = TopicAdmin(broker, TopicGuard(broker, relay, self.tables.prepare_deletion))
         self.add(TABLES, self.tables)
+        self.add(BACKUPS, BackupService(broker))
         self.add(
             quorumlog_pb2.DESCRIPTOR.services_by_name["Log"],
             LogService(broker, limits, requests, gate),

@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.backups.reading import LogReading
+from quorumlog.broker.backups.staging import Staging
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
@@ -110,6 +112,9 @@ class Broker:
             ),
             propose=self.propose_metadata,
         )
+        log_config = controller.log_config
+        self.log_reading = LogReading(host, lambda: self.metadata, log_config, self.address_of)
+        self.staging = Staging(host, lambda: self.metadata, log_config)
 
     @property
     def metadata(self) -> MetadataState:

@@ -206,6 +206,9 @@ _NODES: Final = CallRule(callers=Callers.NODES)
 _PRODUCER_ID: Final = CallRule(always=((WRITE, SOME_TOPIC, ""),))
 _MANAGE_CLUSTER: Final = _cluster(MANAGE, is_audited=True)
 _GRANT: Final = _cluster(GRANT, is_audited=True, is_about_permissions=True)
+_COPY_CLUSTER: Final = (MANAGE, CLUSTER, ""), (GRANT, CLUSTER, "")
+"""A backup has all data and the rules. A caller with `grant` could give itself the rest."""
+_BACKUP: Final = CallRule(always=_COPY_CLUSTER, is_audited=True)
 
 _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
     "quorumlog.v1.Log": {
@@ -282,6 +285,14 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "SetSubjectRules": _GRANT,
         "SetEnabled": _GRANT,
         "AwaitChange": _NODES,
+    },
+    "quorumlog.backup.v1.Backups": {
+        "DescribeCluster": _BACKUP,
+        "ReadLog": CallRule(always=_COPY_CLUSTER),
+        "NoteBackup": _BACKUP,
+        "StageTopic": _BACKUP,
+        "WriteLog": CallRule(always=_COPY_CLUSTER),
+        "ActivateTopic": _BACKUP,
     },
     "log.v1.Log": {
         "Produce": _default_topic(WRITE),
