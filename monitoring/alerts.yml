@@ -180,6 +180,14 @@ groups:
           summary: "Some tokens expire soon, or have just expired."
           description: "See `quorumlog token list`. Give the programs new tokens, and revoke the old ones."
 
+      - alert: QuorumlogBackupTooOld
+        expr: min by (job) (quorumlog_backup_age_seconds - quorumlog_backup_max_age_seconds) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The newest backup of the cluster is too old."
+          description: "See the output of `quorumlog cluster backup`, and check that it still runs."
+
       - alert: QuorumlogGroupLags
         expr: max by (job, group, topic) (quorumlog_group_lag_seconds) > 600
         for: 10m

@@ -8,7 +8,7 @@ import shlex
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import islice
 from statistics import linear_regression
 from typing import Final, NamedTuple
@@ -253,6 +253,18 @@ def _expires(end_s: float, now_s: float) -> str:
     return f"{'expires' if end_s > now_s else 'has expired'} at {at}"
 
 
+# -- backups -----------------------------------------------------------------------------------
+
+
+def _backup_too_old(node: NodeFacts) -> Iterator[Finding]:
+    if 0 < (max_age_s := node.metrics.value(f.BACKUP_MAX_AGE)) < node.metrics.value(f.BACKUP_AGE):
+        yield Finding(
+            f"the newest backup of the cluster is older than {timedelta(seconds=max_age_s)}",
+            "See the output of `quorumlog cluster backup`, and check that it still runs.",
+            of_node=False,
+        )
+
+
 # -- readers -----------------------------------------------------------------------------------
 
 
@@ -324,6 +336,7 @@ CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding
     "CertificateExpires": ("warning", _certificate_expires),
     "CertificatesNotReloaded": ("warning", _certificates_not_reloaded),
     "TokensExpire": ("warning", _tokens_expire),
+    "BackupTooOld": ("warning", _backup_too_old),
     "GroupLags": ("warning", _group_lags),
     "CheckpointLags": ("warning", _checkpoint_lags),
     "DeadLetters": ("warning", _dead_letters),

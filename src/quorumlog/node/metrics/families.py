@@ -77,6 +77,13 @@ METADATA_COMMIT_INDEX = _gauge(
 CLUSTER_NODES = _gauge("quorumlog_cluster_nodes", "Nodes of the cluster, without removed ones.")
 CLUSTER_TOPICS = _gauge("quorumlog_cluster_topics", "Topics and tables of the cluster.")
 CLUSTER_PARTITIONS = _gauge("quorumlog_cluster_partitions", "Partitions of the cluster.")
+BACKUP_AGE = _gauge(
+    "quorumlog_backup_age_seconds",
+    "Age of the newest backup of `quorumlog cluster backup`. Missing before the first one.",
+)
+BACKUP_MAX_AGE = _gauge(
+    "quorumlog_backup_max_age_seconds", "The `--max-age` of that backup. Missing if it is off."
+)
 REPLICAS = _gauge(
     "quorumlog_replicas",
     "Replicas of partitions on this node. The state is leader, follower, leaderless (it knows no "

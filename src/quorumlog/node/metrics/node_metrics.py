@@ -143,6 +143,10 @@ class NodeMetrics:
         samples.set(f.CLUSTER_NODES, len(self._controller.metadata.nodes()))
         samples.set(f.CLUSTER_TOPICS, len(topics))
         samples.set(f.CLUSTER_PARTITIONS, sum(len(topic.partitions) for topic in topics))
+        if (backup := self._controller.metadata.last_backup) is not None:
+            samples.set(f.BACKUP_AGE, max(self._clock.wall_ms() - backup.time_ms, 0) / 1000)
+            if backup.max_age_s:
+                samples.set(f.BACKUP_MAX_AGE, backup.max_age_s)
         counts = self._host.counts
         samples.set(f.LEADER_CHANGES, counts.metadata_leaders, "metadata")
         samples.set(f.LEADER_CHANGES, counts.partition_leaders, "partition")
