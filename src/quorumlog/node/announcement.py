@@ -118,7 +118,7 @@ def _others(address: str, voters: Sequence[Seat], membership: Membership) -> set
         for member in membership.members()
         if member.state is MemberState.ALIVE and "rpc" in member.tags
     }
-    return (seen | {seat.address for seat in voters}) - {address}
+    return (seen | {seat.address for seat in voters}) - {address, ""}
 
 
 async def _announce_to(

@@ -1,12 +1,13 @@
-"""Writes the data directory of the first node of a new cluster, which has topics already.
+"""Writes the data directory of one of the first nodes of a new cluster, which has topics already.
 
-The ids are new. The metadata group begins with a snapshot in which the node has all partitions. The
-node then starts like any other: it registers its name and address, and more nodes can join.
+The ids are new. The metadata group begins with a snapshot in which these nodes have all partitions.
+The node then starts like any other: it registers its name and address, and more nodes can join.
 The feature level is that of this release.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from hashlib import sha256
 from typing import Final
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
@@ -24,7 +25,7 @@ from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.replication.core.members import Members
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import descriptor_limit
-from quorumlog.types import METADATA_GROUP, GroupId, Index, NodeId, Term
+from quorumlog.types import METADATA_GROUP, Buffer, GroupId, Index, NodeId, Term
 
 GROUPS: Final = "groups"
 
@@ -35,10 +36,22 @@ class NewCluster:
     """Create the log of each partition in :meth:`path_of` its group, and call :meth:`save_term`.
     Then call :meth:`finish`. All calls block."""
 
-    def __init__(self, disk: Disk, clock: Clock, config: LogConfig, data_dir: str) -> None:
-        """``data_dir`` is empty."""
-        self.node_id = NodeId(random_id())
+    def __init__(
+        self,
+        disk: Disk,
+        clock: Clock,
+        config: LogConfig,
+        data_dir: str,
+        nodes: Sequence[NodeId] = (),
+        node_id: NodeId | None = None,
+    ) -> None:
+        """``data_dir`` is empty. ``nodes`` are all first nodes, and ``node_id`` is one of them.
+        Without them, there is one node."""
+        self.node_id = node_id or NodeId(random_id())
         self.cluster_id = random_id()
+        """With several nodes, :meth:`finish` replaces it."""
+        self._nodes = tuple(nodes) or (self.node_id,)
+        self._agreed = sha256()
         self._disk = disk
         self._clock = clock
         self._config = config
@@ -46,6 +59,17 @@ class NewCluster:
 
     def path_of(self, group: GroupId) -> str:
         return f"{self._data_dir}/{GROUPS}/{group}"
+
+    def replicas_of(self, topic: Topic, group: GroupId) -> tuple[NodeId, ...]:
+        """The nodes of a partition. ``topic`` has a target of replicas."""
+        nodes = self._nodes
+        count = min(topic.target_replicas, len(nodes))
+        return tuple(nodes[(group + at) % len(nodes)] for at in range(count))
+
+    def agree_on(self, data: Buffer) -> None:
+        """The id of a cluster of several nodes depends on ``data``. So nodes that have written
+        different batches refuse each other, instead of serving different records."""
+        self._agreed.update(data)
 
     def save_term(self, group: GroupId, term: Term) -> None:
         """Save the term of the last batch, so that the node votes only in later ones."""
@@ -61,7 +85,7 @@ class NewCluster:
         """Write the metadata and the identity of the node. The files are durable on return.
 
         Args:
-            metadata: has the topics. Its nodes are dropped, and this node gets all replicas.
+            metadata: has the topics. Its nodes are dropped, and the new ones get all replicas.
                 The topics grow to their previous number of replicas as other nodes join.
             end: the log of the metadata begins here.
             removed: nodes of the earlier cluster that must never return.
@@ -70,6 +94,10 @@ class NewCluster:
         disk.make_directory(directory)
         create_first_segment(disk, directory, self._clock, self._config, end)
         index = Index(end.start_index - 1)
+
+        def owned(topic: Topic) -> Topic:
+            return self._owned(with_target(topic, len(metadata.nodes)))
+
         contents = replace(
             metadata,
             applied_index=index,
@@ -78,13 +106,15 @@ class NewCluster:
             voters=(),
             voters_index=0,
             level=NEWEST,
-            deleted=(),
-            topics=tuple(
-                self._owned(with_target(topic, len(metadata.nodes))) for topic in metadata.topics
-            ),
+            last_backup=None,
+            deleted=tuple(replace(each, topic=owned(each.topic)) for each in metadata.deleted),
+            topics=tuple(map(owned, metadata.topics)),
         )
-        configuration = Members((self.node_id,)).encode()
+        configuration = Members(self._nodes).encode()
         state = metadata_snapshot.encode(contents)
+        if len(self._nodes) > 1:
+            self.agree_on(configuration + state)
+            self.cluster_id = self._agreed.hexdigest()[:32]
         save_snapshot(
             disk,
             directory,
@@ -94,18 +124,18 @@ class NewCluster:
         )
         self.save_term(METADATA_GROUP, end.prev_term)
         disk.sync_directory(f"{self._data_dir}/{GROUPS}")
-        # The node completes its seat when it starts.
-        identity = Identity(
-            self.node_id, self.cluster_id, (Seat(self.node_id, "", ""),), level=NEWEST
-        )
+        # The node completes its seat when it starts, and finds the others by gossip.
+        seats = tuple(Seat(node, "", "") for node in self._nodes)
+        identity = Identity(self.node_id, self.cluster_id, seats, level=NEWEST)
         IdentityFile(disk, self._data_dir).save(identity)
         _warn_of_open_files(contents.topics)
 
     def _owned(self, topic: Topic) -> Topic:
         partitions = tuple(
-            PartitionInfo(each.partition, each.group, (self.node_id,)) for each in topic.partitions
+            PartitionInfo(each.partition, each.group, self.replicas_of(topic, each.group))
+            for each in topic.partitions
         )
-        return replace(topic, replicas=1, partitions=partitions)
+        return replace(topic, replicas=len(partitions[0].replicas), partitions=partitions)
 
 
 def _warn_of_open_files(topics: Iterable[Topic]) -> None:
