@@ -27,7 +27,7 @@ def backup(context: CliContext, source: str, target: str) -> None:
     DIR is the directory of a log, or the data directory of a node. BACKUP contains every record
     that was acknowledged before the command started. It appears when it is complete, checked and
     durable. An earlier backup of the same log or node is replaced, and unchanged files are not
-    copied again.
+    copied again. `quorumlog cluster backup` copies all nodes over the network.
     """
     from quorumlog.node.backup import is_node
     from quorumlog.runtime.system import SystemDisk, absolute_path
@@ -102,7 +102,8 @@ def restore(
     BACKUP is a directory that `quorumlog backup` created. From the backup of a log, DIR becomes the
     same log. From backups of several nodes of a cluster, DIR becomes the data directory of the
     first node of a new cluster, in the newest state that the cluster could have had. Start it with
-    `quorumlog serve --data-dir DIR`.
+    `quorumlog serve --data-dir DIR`. For the backups of `quorumlog cluster backup`, use `quorumlog
+    cluster restore`.
     """
     from quorumlog.log.backup.destination import read_manifest
     from quorumlog.runtime.system import SystemDisk, absolute_path
@@ -142,6 +143,10 @@ def _print_restored_node(target: str, restored: "RestoredNode") -> None:
         f"{plural(restored.partitions, 'partition')} to {target}, the first node of the new "
         f"cluster {restored.cluster_id}"
     )
+    print_findings(restored)
+
+
+def print_findings(restored: "RestoredNode") -> None:
     if restored.missing:
         print(f"empty, because no backup contains them: {', '.join(restored.missing)}")
     for note in restored.notes:

@@ -15,6 +15,12 @@ from quorumlog.cli.backup import backup, restore
 from quorumlog.cli.certs import certs
 from quorumlog.cli.checkpoint import checkpoint
 from quorumlog.cli.cluster import cluster
+from quorumlog.cli.cluster_backup import (
+    cluster_backup,
+    cluster_backups,
+    cluster_restore,
+    topic_restore,
+)
 from quorumlog.cli.completion import COMPLETE_VARIABLE, complete, completion
 from quorumlog.cli.connect import CliContext, Interrupted
 from quorumlog.cli.consume import consume
@@ -86,6 +92,9 @@ for command in (
     debug,
 ):
     cli.add_command(command)
+for command in (cluster_backup, cluster_backups, cluster_restore):
+    cluster.add_command(command)
+topic.add_command(topic_restore)
 
 
 def main() -> None:

@@ -38,8 +38,8 @@ from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 _MAX_ATTEMPTS: Final = 20
 
-_MAX_PASSES: Final = 5
-_SHORT_PASS_S: Final = 5.0
+MAX_PASSES: Final = 5
+SHORT_PASS_S: Final = 5.0
 """Well below the age at which compaction begins to remove records, by default."""
 
 
@@ -89,10 +89,10 @@ def copy_node(disk: Disk, source: str, target: str, clock: Clock) -> NodeBackup:
         started_ms = clock.wall_ms()
         copies = _Copies(disk, source, destination.path, target, before.get("logs", {}))
         copies.catch_up()
-        for _ in range(_MAX_PASSES - 1):
+        for _ in range(MAX_PASSES - 1):
             point_ms, begin_s, earlier = clock.wall_ms(), clock.monotonic_s(), dict(copies.logs)
             copies.catch_up()
-            if clock.monotonic_s() - begin_s < _SHORT_PASS_S:
+            if clock.monotonic_s() - begin_s < SHORT_PASS_S:
                 break
         logs, skipped = copies.logs, sorted(copies.skipped)
         if METADATA_GROUP not in logs:

@@ -3,7 +3,7 @@
 A restore creates the data directory of one node of a *new* cluster, with new ids
 (:mod:`quorumlog.node.new_cluster`). If a copy returned with its old id, it could vote twice in the
 same term, and other nodes would be ahead of it. In the log of each partition, a configuration with
-only the new node follows the copied batches, in a new term.
+only new nodes follows the copied batches, in a new term.
 """
 
 import os
@@ -15,7 +15,10 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
+from quorumlog.broker.metadata.deleted import DeletedTopic
+from quorumlog.broker.metadata.growth import with_target
 from quorumlog.broker.metadata.model import Topic
+from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import (
@@ -29,6 +32,7 @@ from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
+from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.node.backup.contents import (
     SCRATCH,
     copy_states,
@@ -195,6 +199,23 @@ def restore_survivor(
     )
 
 
+def restore_copies(
+    disk: Disk,
+    copies: Backups,
+    cluster: NewCluster,
+    clock: Clock,
+    keys: KeyFiles | None,
+    metadata: tuple[MetadataState, LogOrigin],
+    deleted: Sequence[DeletedTopic],
+) -> RestoredNode:
+    """Write the directory of ``cluster`` from ``copies``, which may change, and must be discarded.
+
+    ``metadata`` has the end of its log. The ``deleted`` topics can be brought back in the result.
+    """
+    restore = _Restore(disk, clock, copies, keys, allow_missing=False, links=True)
+    return restore.write(cluster, *metadata, deleted=deleted)[0]
+
+
 class _Restore:
     _lost: LostTime
     """Set when the metadata has been read."""
@@ -226,44 +247,60 @@ class _Restore:
             path = destination.path
             cluster = NewCluster(disk, self._clock, self._config, path)
             source = self._newest[METADATA_GROUP]
-            metadata, end = read_metadata(
-                disk, source, f"{path}/{SCRATCH}", self._config, self._clock
-            )
-            topics = metadata.topics()
-            missing = self._find_missing(topics)
-            is_table = {
-                each.group: topic.config.table for topic in topics for each in topic.partitions
-            }
-            self._lost = LostTime(self._backups.created_ms(is_table), self._clock.wall_ms())
-            for group in is_table:
-                if group in self._newest:
-                    self._copy_partition(group, cluster)
-            open_log = partial(self._open, cluster)
-            repair = Repair(
-                disk, self._backups, metadata, cluster.path_of, open_log, keep_all=keep_all
-            )
-            repair.cut()
-            for group in is_table:
-                if group in self._newest or is_table[group]:
-                    self._take_over(group, cluster, repair, is_table=is_table[group])
-            contents = self._continued(metadata_snapshot.decode(metadata.snapshot()))
-            cluster.finish(contents, end, removed)
+            found = read_metadata(disk, source, f"{path}/{SCRATCH}", self._config, self._clock)
+            restored, went_back = self.write(cluster, *found, keep_all=keep_all, removed=removed)
             destination.finish()
-        notes = sorted(repair.notes)
-        if repair.went_back:
-            advice = "to keep all records and checkpoints, restore again with --keep-all"
-            notes.append(f"{gap}: {advice}" if (gap := self._backups.gap) else advice)
-            # A program that was written for release 0.2 does not read the notes.
-            _log.warning("restore_went_back", hint=notes[-1])
-        return RestoredNode(
+        if not went_back:
+            return restored
+        advice = "to keep all records and checkpoints, restore again with --keep-all"
+        note = f"{gap}: {advice}" if (gap := self._backups.gap) else advice
+        # A program that was written for release 0.2 does not read the notes.
+        _log.warning("restore_went_back", hint=note)
+        return replace(restored, notes=(*restored.notes, note))
+
+    def write(
+        self,
+        cluster: NewCluster,
+        metadata: MetadataState,
+        end: LogOrigin,
+        *,
+        keep_all: bool = False,
+        removed: Sequence[NodeId] = (),
+        deleted: Sequence[DeletedTopic] = (),
+    ) -> tuple[RestoredNode, bool]:
+        """Write the directory of ``cluster``. Also return :attr:`Repair.went_back`."""
+        disk, topics = self._disk, metadata.topics()
+        missing = self._find_missing(topics)
+        topic_of = {
+            each.group: with_target(topic, len(metadata.nodes()))
+            for topic in (*topics, *(each.topic for each in deleted))
+            for each in topic.partitions
+        }
+        self._lost = LostTime(self._backups.created_ms(topic_of), self._clock.wall_ms())
+        for group in topic_of:
+            if group in self._newest:
+                self._copy_partition(group, cluster)
+        open_log = partial(self._open, cluster)
+        repair = Repair(disk, self._backups, metadata, cluster.path_of, open_log, keep_all=keep_all)
+        repair.cut()
+        for group, topic in topic_of.items():
+            if group in self._newest or topic.config.table:
+                self._take_over(group, topic, cluster, repair)
+        # The time for which a deleted topic is kept continues, as times to live do.
+        lost_ms = max(self._lost.restore_ms - self._lost.backup_ms, 0)
+        kept = tuple(replace(it, kept_until_ms=it.kept_until_ms + lost_ms) for it in deleted)
+        contents = self._continued(metadata_snapshot.decode(metadata.snapshot()))
+        cluster.finish(replace(contents, deleted=kept), end, removed)
+        restored = RestoredNode(
             cluster.node_id,
             cluster.cluster_id,
             len(topics),
-            len(is_table),
+            sum(len(topic.partitions) for topic in topics),
             missing,
             is_consistent=repair.is_consistent,
-            notes=tuple(notes),
+            notes=tuple(sorted(repair.notes)),
         )
+        return restored, repair.went_back
 
     def _find_missing(self, topics: Sequence[Topic]) -> tuple[str, ...]:
         """Name the partitions that had a replica and have no copy. Raises UnusableDirectory."""
@@ -305,18 +342,22 @@ class _Restore:
         directory = cluster.path_of(group)
         return Log.open(self._disk, directory, self._config, self._clock, is_complete=True)
 
-    def _take_over(
-        self, group: GroupId, cluster: NewCluster, repair: Repair, *, is_table: bool
-    ) -> None:
-        """Make the new node the only member of a group. A table that has no log gets one."""
+    def _take_over(self, group: GroupId, topic: Topic, cluster: NewCluster, repair: Repair) -> None:
+        """Make the new nodes the only members of a group. A table that has no log gets one."""
+        replicas = cluster.replicas_of(topic, group)
         self._disk.make_directory(cluster.path_of(group))
         with closing(self._open(cluster, group)) as log:
-            term = Term(log.last_term + 1)
+            term, first_index = Term(log.last_term + 1), log.next_index
             now_ms = max(self._clock.wall_ms(), log.last_timestamp_ms)
-            members = Draft.of(Members((cluster.node_id,)).encode(), kind=Kind.CONFIG)
+            members = Draft.of(Members(replicas).encode(), kind=Kind.CONFIG)
             for draft in chain([members], repair.drafts(group, log)):
                 log.append([draft.stamp(log.next_index, term, log.end_offset, now_ms)])
-            if is_table:
+            if topic.config.table:
                 skip_lost_revisions(log, term, self._lost)
             log.advance_commit_floor(log.last_index)
-        cluster.save_term(group, term)
+            for header in log.headers(first_index):
+                cluster.agree_on(header.encode())
+        if cluster.node_id in replicas:
+            cluster.save_term(group, term)
+        else:
+            self._disk.remove_directory(cluster.path_of(group))

@@ -1,0 +1,1 @@
+"""Backs up a whole cluster over the network to a bucket, and restores it (decision 0056)."""

@@ -1,0 +1,172 @@
+"""The backups of one cluster in a bucket.
+
+=========================  =====================================================================
+``logs/ID/GROUP-NUMBER``   an object that the backup ID has written. It never changes
+``backups/ID.json.gz``     the manifest of a complete backup, which is written last
+``unfinished/ID.json.gz``  how far a backup has come, so that the next one can continue there
+=========================  =====================================================================
+
+A backup uses only objects of the one before it, and newer ones. So the oldest backup that is kept
+tells which older objects are needed. Objects with other names are never changed.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from typing import Final, TypeVar
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from quorumlog.client.routing.retry import gave_up
+from quorumlog.errors import Conflict, Corrupt, NotFound, Unavailable
+from quorumlog.node.backup.cluster.concurrency import for_each
+from quorumlog.node.backup.cluster.manifest import (
+    ANOTHER_BACKUP,
+    ID,
+    Manifest,
+    Position,
+    Stored,
+    backup_of,
+    time_of,
+)
+from quorumlog.ports import Bucket
+from quorumlog.runtime.backoff import Backoff
+
+T = TypeVar("T")
+
+COMPLETE: Final = "backups"
+UNFINISHED: Final = "unfinished"
+_SUFFIX: Final = ".json.gz"
+
+
+class Archive:
+    """A request that fails is repeated for ``timeout_s``, and then raises Unavailable."""
+
+    def __init__(self, bucket: Bucket, location: str, timeout_s: float) -> None:
+        self.location = location
+        self._bucket = bucket
+        self._timeout_s = timeout_s
+
+    # -- manifests -----------------------------------------------------------------------------
+
+    async def ids(self, folder: str = COMPLETE) -> list[str]:
+        """The oldest first."""
+        found = await self._retry(partial(self._bucket.list, folder))
+        names = (each.name.removeprefix(f"{folder}/") for each in found)
+        ids = (name.removesuffix(_SUFFIX) for name in names if name.endswith(_SUFFIX))
+        return sorted(filter(ID.fullmatch, ids))
+
+    async def load(self, backup: str, folder: str = COMPLETE) -> Manifest:
+        """Raises NotFound, and as :meth:`Manifest.decode`."""
+        name = _name_of(folder, backup)
+        try:
+            data = await self._retry(partial(self._bucket.get, name))
+        except FileNotFoundError:
+            raise NotFound(f"{self.location} has no backup {backup}") from None
+        return Manifest.decode(data, f"{self.location}/{name}")
+
+    async def save_progress(self, manifest: Manifest) -> None:
+        """One attempt."""
+        await self._bucket.put(_name_of(UNFINISHED, manifest.id), manifest.encode())
+
+    async def publish(self, manifest: Manifest, known: Sequence[str]) -> None:
+        """Make the backup complete.
+
+        Raises:
+            Conflict: the complete backups are not only those that were ``known`` at its start. The
+                other backup may delete objects that this one needs.
+        """
+        name, expected = _name_of(COMPLETE, manifest.id), {*known, manifest.id}
+        if expected.issuperset(await self.ids()):
+            await self._retry(partial(self._bucket.put, name, manifest.encode()))
+            # Of two backups that end at the same time, at least one sees the other now.
+            if expected.issuperset(await self.ids()):
+                return
+            await self._delete([name])
+        raise Conflict(
+            f"another backup to {self.location} has ended during this one, which is discarded: "
+            "run one at a time"
+        )
+
+    async def forget_progress(self, backups: Iterable[str]) -> None:
+        await self._delete(_name_of(UNFINISHED, each) for each in backups)
+
+    # -- objects -------------------------------------------------------------------------------
+
+    async def sizes(self) -> dict[str, int]:
+        """Of all objects with batches or states."""
+        found = await self._retry(partial(self._bucket.list, "logs"))
+        return {name: size_bytes for name, size_bytes in found if backup_of(name)}
+
+    async def put(self, name: str, data: bytes, end: Position) -> Stored:
+        await self._retry(partial(self._bucket.put, name, data))
+        return Stored(name, len(data), crc32c(data), end)
+
+    async def get(self, stored: Stored) -> bytes:
+        """Raises Corrupt if the object is missing or has changed."""
+        expected = f"{stored.size_bytes} bytes with checksum {stored.crc:#010x}"
+        try:
+            data = await self._retry(partial(self._bucket.get, stored.name))
+        except FileNotFoundError:
+            got = "no such object"
+        else:
+            if (len(data), crc := crc32c(data)) == (stored.size_bytes, stored.crc):
+                return data
+            got = f"{len(data)} bytes with checksum {crc:#010x}"
+        raise Corrupt(f"{self.location}/{stored.name}", 0, expected, got, ANOTHER_BACKUP)
+
+    async def damage_of(self, manifest: Manifest, checked: dict[str, str]) -> list[str]:
+        """Read the objects of a backup, and describe those that are damaged. ``checked`` keeps the
+        results for further backups."""
+
+        async def check(stored: Stored) -> None:
+            try:
+                await self.get(stored)
+            except Corrupt as error:
+                checked[stored.name] = error.damage
+            else:
+                checked[stored.name] = ""
+
+        await for_each([each for each in manifest.objects() if each.name not in checked], check)
+        return [damage for each in manifest.objects() if (damage := checked[each.name])]
+
+    async def drop_before(
+        self, time_ms: int, backups: Sequence[str], objects: Iterable[str]
+    ) -> list[str]:
+        """Delete those of ``backups`` that no restore to ``time_ms`` or later needs, and return
+        their ids. Delete the ``objects`` that only they or abandoned backups have used.
+
+        The last two backups always stay, so a wrong clock cannot leave only a new one.
+
+        Raises:
+            Corrupt: the manifest of the oldest backup to keep is damaged. Nothing was deleted.
+        """
+        # A restore to a time begins with a backup that had ended by then. An id has its start.
+        old = [each for each in backups[:-1] if time_of(each) <= time_ms] or backups[:1]
+        oldest = await self.load(old[-1])
+        if oldest.created_ms > time_ms and len(old) > 1:
+            oldest = await self.load(old[-2])
+        dropped = [each for each in backups if each < oldest.id]
+        needed = {each.name for each in oldest.objects()}
+        # The manifests first, so that every backup that can be listed is complete.
+        await self._delete(_name_of(COMPLETE, each) for each in dropped)
+        await self._delete(it for it in objects if backup_of(it) < oldest.id and it not in needed)
+        return dropped
+
+    async def _delete(self, names: Iterable[str]) -> None:
+        await for_each(names, lambda name: self._retry(partial(self._bucket.delete, name)))
+
+    async def _retry(self, request: Callable[[], Awaitable[T]]) -> T:
+        loop, backoff = asyncio.get_running_loop(), Backoff(0.1, 5.0)
+        deadline_s = loop.time() + self._timeout_s
+        while True:
+            try:
+                return await request()
+            except Unavailable as error:
+                if loop.time() + backoff.delay_s >= deadline_s:
+                    raise gave_up(error, self._timeout_s) from error
+            await asyncio.sleep(backoff.next_s())
+
+
+def _name_of(folder: str, backup: str) -> str:
+    return f"{folder}/{backup}{_SUFFIX}"

@@ -1,0 +1,58 @@
+"""What the nodes of one restore must agree on, as a text that the operator passes to each."""
+
+from dataclasses import astuple, dataclass, replace
+from hashlib import sha256
+from random import Random
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from quorumlog.errors import ConfigError
+from quorumlog.types import NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """
+    Attributes:
+        backup: the id of the newest backup to use.
+        time_ms: the time to restore. 0: the end of that backup.
+        restore_ms: the time of the restore, from which tables take their revisions.
+        nonce: makes the ids differ from those of any other restore.
+        number: that of this node among the ``nodes``, from 1.
+    """
+
+    backup: str
+    time_ms: int
+    restore_ms: int
+    nonce: int
+    nodes: int
+    number: int
+
+    @staticmethod
+    def new(backup: str, time_ms: int, restore_ms: int, nodes: int, rng: Random) -> "Plan":
+        """For the first node."""
+        return Plan(backup, time_ms, restore_ms, rng.getrandbits(64), nodes, 1)
+
+    @staticmethod
+    def parse(text: str) -> "Plan":
+        """Raises ConfigError."""
+        backup, *numbers = text.split(".")
+        try:
+            plan = Plan(backup, *(int(each, 16) for each in numbers[:-1]))
+        except (ValueError, TypeError):
+            plan = None
+        if plan is None or str(plan) != text or not 1 <= plan.number <= plan.nodes:
+            raise ConfigError("the plan is not valid: copy it from the output of the first node")
+        return plan
+
+    def __str__(self) -> str:
+        text = ".".join([self.backup, *(f"{each:x}" for each in astuple(self)[1:])])
+        return f"{text}.{crc32c(text.encode(errors='replace')):x}"
+
+    @property
+    def of_all_nodes(self) -> list["Plan"]:
+        return [replace(self, number=number) for number in range(1, self.nodes + 1)]
+
+    @property
+    def node_id(self) -> NodeId:
+        return NodeId(sha256(str(self).encode()).hexdigest()[:32])

@@ -1,0 +1,196 @@
+"""Reads the logs as they were at the end of a backup, or at a time between two backups.
+
+For a time, a log is the beginning of its copy in the next backup. If that copy was compacted or
+has lost records since, it is the copy in the backup before, continued as far as the later copy has
+the original batches. Either way it is a log that the partition has had.
+"""
+
+from bisect import bisect_right
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from itertools import takewhile
+
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.errors import KeyMissing, NotFound, ProtocolError
+from quorumlog.log.batch import Batch, Kind
+from quorumlog.log.key_ring import KeyRing
+from quorumlog.log.state_snapshot import StateSnapshot, decode_snapshot
+from quorumlog.node.backup.cluster.archive import Archive
+from quorumlog.node.backup.cluster.manifest import LogEntry, Manifest, Position, Stored, time_of
+from quorumlog.node.backup.cluster.objects import (
+    can_decrypt,
+    continuing,
+    decode_object,
+    is_compacted,
+    key_of,
+)
+from quorumlog.types import METADATA_GROUP, GroupId
+
+
+@dataclass(frozen=True, slots=True)
+class Point:
+    """
+    Attributes:
+        earlier: the last backup that had ended at ``time_ms``, or None.
+        later: the next ones, until one has everything from before ``time_ms``. Empty: the point is
+            that of ``earlier``.
+    """
+
+    archive: Archive
+    keys: KeyRing | None
+    time_ms: int
+    earlier: Manifest | None
+    later: Sequence[Manifest]
+
+    @staticmethod
+    async def find(
+        archive: Archive, keys: KeyRing | None, backup: str = "", time_ms: int | None = None
+    ) -> "Point":
+        """Use no backup after the one with the id ``backup``. Without ``time_ms``, use the last.
+
+        Raises:
+            NotFound, KeyMissing, Corrupt, Unavailable
+        """
+        ids = await archive.ids()
+        if not ids or (backup and backup not in ids):
+            which = f"backup {backup}" if backup else "complete backup of a cluster"
+            raise NotFound(f"{archive.location} has no {which}")
+        ids = ids[: ids.index(backup) + 1] if backup else ids
+        # The id has about the start of its backup, so only few manifests are read.
+        at = len(ids) if time_ms is None else bisect_right(ids, time_ms, key=time_of)
+        at = max(at - 1, 0)
+        found = [await archive.load(ids[at])]
+        if time_ms is not None:
+            for each in reversed(ids[:at]):
+                if found[0].created_ms <= time_ms:
+                    break
+                found.insert(0, await archive.load(each))
+            for each in ids[at + 1 :]:
+                if found[-1].point_ms > time_ms:
+                    break
+                found.append(await archive.load(each))
+        ended = list(takewhile(lambda each: time_ms is None or each.created_ms <= time_ms, found))
+        earlier, later = ended[-1] if ended else None, found[len(ended) :]
+        for manifest in (*ended[-1:], *later):
+            if not can_decrypt(manifest.key_check, keys):
+                raise KeyMissing(
+                    f"backup {manifest.id} is encrypted with key {key_of(manifest.key_check)!r}: "
+                    "add the key file that it was written with, as --keys FILE"
+                )
+        if time_ms is None or not later:
+            time_ms = found[-1].point_ms
+        return Point(archive, keys, time_ms, earlier, later)
+
+    @property
+    def last(self) -> Manifest:
+        """The newest backup that is used."""
+        return next(each for each in (*reversed(self.later), self.earlier) if each is not None)
+
+    def has(self, group: GroupId) -> bool:
+        return any(each is not None and group in each.logs for each in (self.earlier, *self.later))
+
+    async def metadata(self) -> "tuple[MetadataState, LogAtPoint]":
+        """The metadata at this point, and its log, which has been read."""
+        log, metadata = LogAtPoint(self, METADATA_GROUP, "the metadata"), MetadataState()
+        batches = [batch async for part in log.parts() for batch in part]
+        state = await log.state()
+        if state is not None:
+            metadata.restore(state.state)
+        for batch in batches:
+            if batch.header.kind is Kind.COMMAND and (
+                not state or batch.header.index > state.index
+            ):
+                metadata.apply(bytes(batch.body), batch.header.index)
+        return metadata, log
+
+    async def read(self, stored: Stored) -> list[Batch]:
+        name = f"{self.archive.location}/{stored.name}"
+        return decode_object(await self.archive.get(stored), name, self.keys)
+
+
+class LogAtPoint:
+    """Read all :meth:`parts`, and then the rest.
+
+    Attributes:
+        reached_ms: the log has everything from before this time.
+        notes: say so if that is before the point.
+    """
+
+    def __init__(self, point: Point, group: GroupId, name: str) -> None:
+        self._point = point
+        self._name = name
+        self._base = point.earlier.logs.get(group) if point.earlier else None
+        self._is_base_later = False
+        self._rest: list[LogEntry | None] = []
+        for entry in (each.logs.get(group) for each in point.later):
+            if entry is not None and entry.exact_ms <= point.time_ms:
+                self._base, self._is_base_later, self._rest = entry, True, []
+            else:
+                self._rest.append(entry)
+        self.start = self.end = self._base.start if self._base else Position()
+        self.reached_ms = point.time_ms
+        self.notes: list[str] = []
+
+    async def parts(self) -> AsyncIterator[list[Batch]]:
+        """Raises NotFound if no backup from before the point could replace what is gone."""
+        for chunk in self._base.chunks if self._base else ():
+            batches = list(continuing(self.end, await self._point.read(chunk)))
+            taken = list(takewhile(self._is_in_time, batches)) if self._is_base_later else batches
+            yield self._passed(taken)
+            if len(taken) < len(batches):
+                return
+        chunks = (chunk for entry in self._rest if entry is not None for chunk in entry.chunks)
+        for chunk in chunks:
+            if chunk.end.next_index <= self.end.next_index:
+                continue
+            try:
+                batches = list(continuing(self.end, await self._point.read(chunk)))
+            except ProtocolError:  # the batches in between were deleted
+                self._fall_short()
+                return
+            taken = list(
+                takewhile(lambda it: self._is_in_time(it) and not is_compacted(it), batches)
+            )
+            yield self._passed(taken)
+            if len(taken) < len(batches):
+                first = batches[len(taken)]
+                # A gap has the time of the last batch that it replaces.
+                if self._is_in_time(first) or first.header.kind is Kind.GAP:
+                    self._fall_short()
+                return
+        if self._rest and (self._rest[-1] is None or self._rest[-1].end > self.end):
+            self._fall_short()
+
+    async def state(self) -> StateSnapshot | None:
+        """None: the log can only be replayed."""
+        stored = self._base.state if self._base else None
+        if stored is None or stored.end.next_index > self.end.next_index:
+            return None
+        encoded = b"".join(batch.body for batch in await self._point.read(stored))
+        return decode_snapshot(encoded, stored.name)
+
+    def _is_in_time(self, batch: Batch) -> bool:
+        return batch.header.timestamp_ms <= self._point.time_ms
+
+    def _passed(self, batches: list[Batch]) -> list[Batch]:
+        if batches:
+            self.end = Position.after(batches[-1].header)
+        return batches
+
+    def _fall_short(self) -> None:
+        point, cause = self._point, "was compacted, trimmed or deleted before the next backup"
+        if point.earlier is None:
+            raise NotFound(
+                f"{self._name} {cause}, and {point.archive.location} has none from before "
+                f"{time_text(point.time_ms)}: choose {time_text(point.later[0].created_ms + 999)} "
+                "or later"
+            )
+        self.reached_ms = min(max(point.earlier.point_ms, self.end.timestamp_ms), point.time_ms)
+        self.notes.append(
+            f"{self._name}: goes back to {time_text(self.reached_ms)}, because it {cause}"
+        )
+
+
+def time_text(time_ms: int) -> str:
+    return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
