@@ -132,7 +132,7 @@ class Simulation:
     def __init__(
         self, swarm: Swarm, echo: Callable[[str], None] | None = None, first: Identity | None = None
     ) -> None:
-        """``first`` is the only initial node of a restored cluster."""
+        """``first`` is one of the initial nodes of a restored cluster."""
         self.swarm = swarm
         self.loop = SimLoop()
         self.trace = Trace(self.loop.time, echo)
@@ -144,7 +144,7 @@ class Simulation:
         # A restore reads ids of topics, which depend on the id of the cluster.
         cluster_id = f"{CLUSTER_ID}-{swarm.seed}" if swarm.era else CLUSTER_ID
         if first is not None:
-            names, cluster_id = [first.node_id], first.cluster_id
+            names, cluster_id = [seat.node_id for seat in first.voters], first.cluster_id
         members = [member(name, address_of(name), cluster_id) for name in names]
         self.tiering = Tiering(swarm, self.loop)
         self._world = World(

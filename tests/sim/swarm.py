@@ -146,6 +146,8 @@ class Swarm:
     era: str = ""
     """Tells the cluster that is backed up from the restored one (:mod:`sim.restore.simulation`), so
     that their values and request ids differ. Empty: the seed has no restore."""
+    backs_up_cluster: bool = False
+    """The backups are taken over the network, and not from the directories of the nodes."""
 
     @staticmethod
     def drawn(seed: int) -> "Swarm":

@@ -81,6 +81,20 @@ def read_restored(
     return batches
 
 
+def check_time(
+    batches: list[Batch], old: GroupHistory, time_ms: int, at_most: int, at_least: int
+) -> None:
+    """Check a restore to ``time_ms``. After the first ``at_most`` batches, it has none from after
+    that time. Of the first ``at_least``, it has all from before."""
+    copied = list(takewhile(old.has, batches))
+    if late := [each for each in copied[at_most:] if each.header.timestamp_ms > time_ms]:
+        raise Violation(f"group {old.group}: {late[0].header} is restored, after {time_ms}")
+    for batch in old.committed[len(copied) : at_least][:1]:
+        # Without a note, a cut may remove batches that have no records.
+        if batch.header.timestamp_ms <= time_ms and batch.header.record_count:
+            raise Violation(f"group {old.group}: {batch.header} is not restored at {time_ms}")
+
+
 def _keys_in(batches: Iterable[Batch]) -> dict[bytes, Row]:
     newest = {each.key: each.row for batch in batches for each in decode_rows(batch, 0)}
     return {key: row for key, row in newest.items() if row.value is not None}

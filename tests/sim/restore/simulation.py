@@ -1,10 +1,11 @@
 """Backs up a cluster under load and faults, restores it, and continues the load.
 
-1. The *old* cluster runs like that of any other seed, while an operator backs up its nodes.
+1. The *old* cluster runs like that of any other seed, while an operator backs up its nodes,
+   or the whole cluster over the network.
 2. It works on for a while, and is lost.
-3. The restore creates the first node of the *new* cluster. :mod:`sim.restore.checks` checks it.
-4. The same kinds of clients continue, two nodes join, and the faults begin again. From here on,
-   this is a run like any other, whose histories begin with the restored batches.
+3. The restore creates the first nodes of the *new* cluster. :mod:`sim.restore.checks` checks them.
+4. The same kinds of clients continue, the cluster grows to three nodes, and the faults begin
+   again. From here on, this is a run like any other, whose histories begin with the restored batches.
 """
 
 import asyncio
@@ -35,8 +36,10 @@ from sim.node import DATA_DIRECTORY
 from sim.process import Process
 from sim.restore import checks
 from sim.restore.backups import BACKUPS, DATA, Backups
+from sim.restore.over_the_network import ClusterBackups, small_limits
 from sim.simulation import LIVENESS_S, START_S, Result, Simulation, SimulationFailed
 from sim.swarm import Swarm, rng_for
+from sim.workload import TOPIC
 from support.faults.group_programs import CONSUMER_GROUPS, COPIERS, INPUTS, QUEUES
 
 TELLERS: Final = ("teller", "teller")
@@ -59,7 +62,8 @@ def with_restore(drawn: Swarm) -> Swarm:
     kinds = rng.choice((TELLERS, TELLERS, LOCKERS, TELLERS + LOCKERS))
     if groups and rng.random() < 0.7:
         kinds = ()
-    return with_load(drawn, tuple(dict.fromkeys(groups)), kinds)
+    swarm = with_load(drawn, tuple(dict.fromkeys(groups)), kinds)
+    return replace(swarm, backs_up_cluster=rng.random() < 0.5)
 
 
 def with_load(drawn: Swarm, groups: tuple[str, ...], kinds: tuple[str, ...]) -> Swarm:
@@ -71,18 +75,24 @@ def with_load(drawn: Swarm, groups: tuple[str, ...], kinds: tuple[str, ...]) -> 
 def run(swarm: Swarm, echo: Callable[[str], None] | None = None) -> Result:
     """Run both clusters of a seed. Raises SimulationFailed."""
     epoch_ms = rng_for(swarm.seed, "date").choice(_EPOCHS_MS)
-    with garbage_collector_disabled(), patch.object(clocks, "EPOCH_MS", epoch_ms):
+    with (
+        garbage_collector_disabled(),
+        patch.object(clocks, "EPOCH_MS", epoch_ms),
+        small_limits(rng_for(swarm.seed, "limits of backups")),
+    ):
         old = _OldCluster(swarm, echo)
         before = old.run()
-        counts = Counter(before.coordination) + old.backups.counts
+        counts = Counter(before.coordination)
         try:
             with captured_logs(None):
                 new = _NewCluster(old, echo)
         except Exception as error:
             if isinstance(error, UnusableDirectory) and old.has_moved:
+                counts += old.backups.counts
                 return replace(before, coordination={**counts, "refused restores": 1})
             raise SimulationFailed(swarm, error, old.trace, "during the restore") from error
         after = new.run()
+        counts += old.backups.counts
         counts["restores"] = 1
         counts["inconsistent restores"] = int(not new.restored.is_consistent)
     return replace(
@@ -122,14 +132,21 @@ class _OldCluster(_Cluster):
             lack a partition, and the restore may refuse them.
         has_removed: a log was compacted or has deleted records during the last round. So no
             consistent state may be left in the backups, and the restore may report that.
+        before_last: with a restore to a time, what the last backup has. ``promised`` is then what
+            the backup before has.
         late_token: of a lock that was acquired after the backups. 0: none was.
     """
 
     def __init__(self, swarm: Swarm, echo: Callable[[str], None] | None) -> None:
         super().__init__(swarm, echo)
         self._rng = rng_for(swarm.seed, "backups")
-        self.backups = Backups(self.machines, self._rng, self.trace)
+        self.backups: Backups | ClusterBackups = (
+            ClusterBackups(self, self._rng)
+            if swarm.backs_up_cluster
+            else Backups(self.machines, self._rng, self.trace)
+        )
         self.promised: checks.Promised
+        self.before_last: checks.Promised | None = None
         self.has_moved = self.has_removed = False
         self.late_token = 0
         # The load lasts as long as the backups.
@@ -154,7 +171,9 @@ class _OldCluster(_Cluster):
     async def _back_up(self) -> None:
         rng, duration_s = self._rng, self.swarm.fault_duration_s
         await asyncio.sleep(rng.uniform(0.5, duration_s / 2))
-        if rng.random() < 0.4:
+        at_first = checks.Promised.of(self), self._removed()
+        has_earlier = rng.random() < (0.8 if self.swarm.backs_up_cluster else 0.4)
+        if has_earlier:
             await self.backups.take(between_nodes_s=0.0, between_logs_s=0.01)
             await asyncio.sleep(rng.uniform(0, duration_s / 4))
         self.trace.add("the last round of backups begins")
@@ -165,12 +184,20 @@ class _OldCluster(_Cluster):
             between_nodes_s=scale * rng.choice((0.0, 0.3, 2.0)),
             between_logs_s=scale * rng.choice((0.02, 0.1, 0.3)),
         )
-        self.promised.allow_for_clocks(self.groups, self.backups.earliest_ms)
-        self.has_moved = replicas != self._replicas()
+        if isinstance(self.backups, Backups):
+            self.promised.allow_for_clocks(self.groups, self.backups.earliest_ms)
+            self.has_moved = replicas != self._replicas()
+        elif has_earlier and rng.random() < 0.5:
+            self.backups.choose_time()
+            if self.backups.time_ms is not None:
+                self.before_last, (self.promised, removed) = self.promised, at_first
         self.has_removed = removed != self._removed()
 
     def _removed(self) -> list[object]:
-        histories = map(self.checker.history, self.promised.batches)
+        partitions = (
+            each for topic in self.machines.metadata.topics() for each in topic.partitions
+        )
+        histories = (self.checker.history(each.group) for each in partitions)
         return [(each.starts[-1], each.compaction) for each in histories]
 
     def _replicas(self) -> list[object]:
@@ -184,12 +211,15 @@ class _NewCluster(_Cluster):
         self._rng = rng_for(old.swarm.seed, "new cluster")
         self.downtime_s = self._rng.choice(_DOWNTIMES_S)
         clock = SimClock(old.loop, skew_ms=int(self.downtime_s * 1000))
-        disk, self.restored = _restore(old.backups, clock, self._rng)
+        disks, self.restored = _restore(old.backups, clock, self._rng)
         old.trace.add(f"the restore ends: {self.restored}")
         if not (self.restored.is_consistent or old.has_removed):
             raise Violation(f"the backups have all batches, but {self.restored.notes}")
-        data = DataDirectory.open(disk, DATA)
-        data.release()
+        identities = []
+        for disk in disks:
+            data = DataDirectory.open(disk, DATA)
+            data.release()
+            identities.append(data.identity)
         # Partitions have one replica at first, so no fault may destroy it.
         faults = tuple(each for each in old.swarm.faults if each not in ("corruption", "outage"))
         swarm = replace(
@@ -202,18 +232,20 @@ class _NewCluster(_Cluster):
             fault_duration_s=_NEW_FAULTS_S,
             fault_interval_s=0.3,
         )
-        super().__init__(swarm, echo, data.identity)
+        super().__init__(swarm, echo, identities[0])
         self.loop.end_s = old.loop.time() + self.downtime_s + START_S
         self.loop.jump(old.loop.time() + self.downtime_s)
-        self._first = self.nodes[data.identity.node_id]
-        self._first.disk = disk
+        self._first = self.nodes[identities[0].node_id]
+        for identity, disk in zip(identities, disks, strict=True):
+            self.nodes[identity.node_id].disk = disk
         self._restored_rows: dict[str, int] = {}
 
     async def _phases(self) -> None:
         self._read_disk(self._first.disk.copy())
         self._resume_ledgers()
         checks.check_positions(self.groups, self._old.promised)
-        self._first.start()
+        for node in self.nodes.values():
+            node.start()
         await checks.resume_groups(
             self.groups,
             self._old.groups,
@@ -233,12 +265,20 @@ class _NewCluster(_Cluster):
             # Configurations in the restored logs name the old nodes.
             self.machines.join(prefix="r")
             await asyncio.sleep(self._rng.uniform(0.01, 0.3))
+        restoring = self.loop.spawn(Process("restore"), self._restore_topic(), "restore")
         await self._inject_faults()
+        await restoring
         while not self._has_grown():
             await asyncio.sleep(0.05)
         token = await self._lock_late_table()
         await self._finish()
         self._check_tokens(token)
+
+    async def _restore_topic(self) -> None:
+        if isinstance(backups := self._old.backups, ClusterBackups):
+            await asyncio.sleep(self._rng.uniform(0, _NEW_FAULTS_S))
+            await backups.restore_topic(self, TOPIC, self._rng)
+            backups.counts["restored topics"] += 1
 
     def _read_disk(self, disk: SimDisk) -> None:
         """Let the histories begin with the restored logs."""
@@ -256,6 +296,14 @@ class _NewCluster(_Cluster):
                     is_table=topic.config.table,
                 )
                 self.checker.history(group).restore(batches)
+                if isinstance(old.backups, ClusterBackups) and old.before_last is not None:
+                    checks.check_time(
+                        batches,
+                        old.checker.history(group),
+                        old.backups.time_ms or 0,
+                        old.backups.taken[-2].manifest.logs[group].end.next_index - 1,
+                        0 if self.restored.notes else old.before_last.batches[group],
+                    )
 
     def _resume_ledgers(self) -> None:
         self.coordination.open_ledgers()
@@ -292,11 +340,15 @@ def _ledgers_of(cluster: Simulation) -> dict[str, Ledger]:
     return {**cluster.coordination.evidence.ledgers, **cluster.groups.ledgers}
 
 
-def _restore(backups: Backups, clock: SimClock, rng: random.Random) -> tuple[SimDisk, RestoredNode]:
+def _restore(
+    backups: Backups | ClusterBackups, clock: SimClock, rng: random.Random
+) -> tuple[list[SimDisk], RestoredNode]:
     """Run the restore, and cut the power: its result must be durable."""
-    disk = backups.storage.copy()
     with patch.object(uuid, "uuid4", lambda: uuid.UUID(int=rng.getrandbits(128))):
+        if isinstance(backups, ClusterBackups):
+            return backups.restore(clock.wall_ms(), rng)
+        disk = backups.storage.copy()
         restored = restore(disk, list(backups.paths.values()), DATA, clock)
     disk.crash()
     disk.remove_directory(BACKUPS)
-    return disk, restored
+    return [disk], restored

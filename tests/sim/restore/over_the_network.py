@@ -1,0 +1,229 @@
+"""An operator that backs up the whole cluster to a bucket with the real code, and restores it."""
+
+import asyncio
+import math
+import random
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Any, Final
+from unittest.mock import patch
+
+from quorumlog.client.client import AsyncClient
+from quorumlog.errors import Corrupt, QuorumlogError, TopicExists, Unavailable
+from quorumlog.log.backup.destination import Destination
+from quorumlog.log.batch import Batch, Draft, Kind
+from quorumlog.node.backup.cluster import log_copy, taking
+from quorumlog.node.backup.cluster.archive import Archive
+from quorumlog.node.backup.cluster.calls import ClusterCalls, is_transient
+from quorumlog.node.backup.cluster.plan import Plan
+from quorumlog.node.backup.cluster.point import LogAtPoint, Point
+from quorumlog.node.backup.cluster.restoring import restore_cluster
+from quorumlog.node.backup.cluster.topic import _without_producer, restore_topic
+from quorumlog.node.backup.restore import RestoredNode
+from quorumlog.ports import StoredObject
+from quorumlog.replication.core.members import Members
+from quorumlog.types import GroupId
+from sim.disk import SimDisk
+from sim.history import GroupHistory, Violation
+from sim.process import Process
+from sim.restore.backups import DATA
+from sim.simulation import Simulation
+from support.virtual_time import run
+
+COPY: Final = "copy"
+"""The name under which a topic is restored."""
+
+_TIMEOUT_S: Final = 3.0
+_RETRY_S: Final = 0.3
+_ATTEMPTS_WITH_KILLS: Final = 2
+
+
+class SimBucket:
+    """A ``Bucket`` whose requests take time, and fail before or after their effect."""
+
+    def __init__(self, rng: random.Random, failure_chance: float = 0.0) -> None:
+        self.objects: dict[str, bytes] = {}
+        self.failure_chance = failure_chance
+        self.longest_s = 0.001
+        self.before: Callable[[str, str], object] = lambda verb, name: None
+        self._rng = rng
+
+    async def put(self, name: str, data: bytes) -> None:
+        await self._request("put", name, lambda: self.objects.update({name: data}))
+
+    async def get(self, name: str, position: int = 0, size_bytes: int | None = None) -> bytes:
+        data: bytes | None = await self._request("get", name, lambda: self.objects.get(name))
+        if data is None:
+            raise FileNotFoundError(name)
+        return data[position:][:size_bytes]
+
+    async def list(self, folder: str) -> Sequence[StoredObject]:
+        objects = await self._request("list", folder, self.objects.copy)
+        names = sorted(name for name in objects if not folder or name.startswith(f"{folder}/"))
+        return [StoredObject(name, len(objects[name])) for name in names]
+
+    async def delete(self, name: str) -> None:
+        await self._request("delete", name, lambda: self.objects.pop(name, None))
+
+    async def _request(self, verb: str, name: str, effect: Callable[[], Any]) -> Any:
+        self.before(verb, name)
+        await self._travel(verb)
+        result = effect()
+        await self._travel(verb)
+        return result
+
+    async def _travel(self, verb: str) -> None:
+        await asyncio.sleep(self._rng.uniform(0, self.longest_s))
+        if self._rng.random() < self.failure_chance:
+            raise Unavailable(f"cannot {verb}: the bucket has failed")
+
+
+@contextmanager
+def small_limits(rng: random.Random) -> Iterator[None]:
+    """So that short runs have several chunks, merge them, and save their progress."""
+    with (
+        patch.object(log_copy, "CHUNK_BYTES", rng.choice((1, 1 << 24))),
+        patch.object(log_copy, "MAX_SMALL_CHUNKS", rng.choice((3, 16))),
+        patch.object(taking, "PROGRESS_S", 0.1),
+    ):
+        yield
+
+
+class ClusterBackups:
+    """
+    Attributes:
+        time_ms: the time to restore, or None for the newest backup.
+        earliest_ms: as in :class:`sim.restore.backups.Backups`. No group goes back by a clock.
+    """
+
+    def __init__(self, cluster: Simulation, rng: random.Random) -> None:
+        self.bucket = SimBucket(rng, rng.choice((0.0, 0.02)))
+        self.archive = Archive(self.bucket, "bucket", _TIMEOUT_S)
+        self.time_ms: int | None = None
+        self.earliest_ms = math.inf
+        self.counts = Counter[str]()
+        self.taken: list[taking.Taken] = []
+        self._cluster = cluster
+        self._rng = rng
+
+    async def take(self, *, between_nodes_s: float, between_logs_s: float) -> None:
+        """Repeat the backup until it is complete. The first attempts may be killed."""
+        rng, trace = self._rng, self._cluster.trace
+        self.bucket.longest_s = between_logs_s / 4
+        options = taking.Options(keep_s=rng.choice((None, 0)))
+
+        async def attempt(client: AsyncClient) -> None:
+            calls = ClusterCalls(client, _TIMEOUT_S)
+            self.taken.append(await taking.back_up_cluster(calls, self.archive, options, rng))
+
+        for _ in range(rng.randint(0, _ATTEMPTS_WITH_KILLS)):
+            process = Process("operator")
+            self._cluster.loop.spawn(process, _try(self._cluster, process, attempt, rng), "backup")
+            await asyncio.sleep(rng.uniform(0, 2 * between_logs_s))
+            process.kill()
+            self.counts["killed backups"] += 1
+        while not await _as_operator(self._cluster, attempt, rng):
+            self.counts["failed backups"] += 1
+            await asyncio.sleep(_RETRY_S)
+        manifest = self.taken[-1].manifest
+        trace.add(f"backup {manifest.id} is complete at {manifest.point_ms}")
+        self.counts["backups"] += 1
+        self.counts["incremental backups"] += manifest.copied_bytes < manifest.size_bytes
+
+    def choose_time(self) -> None:
+        """Between the last two backups."""
+        first, second = (each.manifest for each in self.taken[-2:])
+        if first.created_ms < second.point_ms and second.previous == first.id:
+            self.time_ms = self._rng.randrange(first.created_ms, second.point_ms)
+            self.counts["restores to a time"] += 1
+
+    def restore(self, now_ms: int, rng: random.Random) -> tuple[list[SimDisk], RestoredNode]:
+        """Restore one or three nodes, each by itself, and cut their power."""
+        self.bucket.failure_chance = 0.0
+
+        async def restore(plan: Plan) -> tuple[SimDisk, RestoredNode]:
+            disk = SimDisk(random.Random(rng.random()))
+            point = await Point.find(self.archive, None, plan.backup, plan.time_ms or None)
+            with Destination(disk, DATA, replaces=False) as destination:
+                restored = await restore_cluster(point, plan, disk, destination, None)
+            disk.crash()
+            return disk, restored
+
+        async def restore_all() -> list[tuple[SimDisk, RestoredNode]]:
+            ids = await self.archive.ids()
+            for backup in ids:
+                if damage := await self.archive.damage_of(await self.archive.load(backup), {}):
+                    raise Violation(f"backup {backup} is listed, but {damage[0]}")
+            first = Plan.new(ids[-1], self.time_ms or 0, now_ms, rng.choice((1, 3, 3)), rng)
+            return [await restore(Plan.parse(str(plan))) for plan in first.of_all_nodes]
+
+        disks, results = zip(*run(restore_all()), strict=True)
+        if len({replace(each, node_id="") for each in results}) > 1:
+            raise Violation(f"the nodes of one plan have different results: {results}")
+        self.counts["restores onto three nodes"] += len(disks) == 3
+        return list(disks), results[0]
+
+    async def restore_topic(self, new: Simulation, name: str, rng: random.Random) -> None:
+        """Restore a topic of the old cluster into ``new``, whose checkers then compare every
+        replica with the old batches."""
+        old = self._cluster.machines.metadata.topic(name)
+        point = await Point.find(self.archive, None, time_ms=self.time_ms)
+        expected = []
+        for partition in old.partitions:
+            log = LogAtPoint(point, partition.group, name)
+            async for _ in log.parts():
+                pass
+            committed = self._cluster.checker.history(partition.group).committed
+            expected.append([*map(_without_producer, committed[: log.end.next_index - 1])])
+
+        class Calls(ClusterCalls):
+            async def call(self, method: str, request: Any, kind: Any) -> Any:
+                if method == "ActivateTopic":
+                    staged = self.metadata._deleted.topics[GroupId(request.first_group)].topic
+                    for each, batches in zip(staged.partitions, expected, strict=True):
+                        _begin(new.checker.history(each.group), batches, each.replicas)
+                return await super().call(method, request, kind)
+
+        async def attempt(client: AsyncClient) -> None:
+            await restore_topic(client, Calls(client, _TIMEOUT_S), point, name, COPY)
+
+        while not new.machines.metadata.has_topic(COPY):
+            await _as_operator(new, attempt, rng)
+            await asyncio.sleep(_RETRY_S)
+
+
+def _begin(history: GroupHistory, batches: list[Batch], replicas: Any) -> None:
+    members = Draft.of(Members(replicas).encode(), kind=Kind.CONFIG)
+    if not batches:
+        history.restore([members.stamp(1, 1, 0, 0)])
+        return
+    last = batches[-1].header
+    config = members.stamp(last.next_index, last.term + 1, last.next_offset, last.timestamp_ms)
+    history.restore([*batches, config])
+
+
+_Attempt = Callable[[AsyncClient], Awaitable[None]]
+
+
+async def _as_operator(cluster: Simulation, attempt: _Attempt, rng: random.Random) -> bool:
+    """The network fails for this process as for other clients."""
+    process = Process("operator")
+    work = _try(cluster, process, attempt, rng)
+    return await cluster.loop.create_task(work, context=process.context())
+
+
+async def _try(
+    cluster: Simulation, process: Process, attempt: _Attempt, rng: random.Random
+) -> bool:
+    fabric, servers = cluster._world.fabric, cluster.machines.servers
+    try:
+        async with fabric.new_client(servers, process, rng, _TIMEOUT_S) as client:
+            await attempt(client)
+    except QuorumlogError as error:
+        if isinstance(error, Corrupt) or not (is_transient(error) or type(error) is TopicExists):
+            raise
+        cluster.trace.add(f"the operator fails: {error}")
+        return False
+    return True
