@@ -10,12 +10,12 @@ from quorumlog import AsyncClient, NodeTooOld, __version__
 from quorumlog.api.unknown_fields import FIRST_HINT, MAX_FIELDS, decode_known
 from quorumlog.net.channels import open_channel
 from quorumlog.net.rpc_status import error_from_rpc
-from quorumlog.protocol._pb import peer_pb2, permissions_pb2, plain_pb2, table_pb2
+from quorumlog.protocol._pb import backup_pb2, peer_pb2, permissions_pb2, plain_pb2, table_pb2
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 
 METHODS = [
     method
-    for file in (pb, plain_pb2, table_pb2, permissions_pb2, peer_pb2)
+    for file in (pb, plain_pb2, table_pb2, permissions_pb2, backup_pb2, peer_pb2)
     for service in file.DESCRIPTOR.services_by_name.values()
     for method in service.methods
 ]

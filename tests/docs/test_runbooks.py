@@ -1,23 +1,20 @@
 """Each runbook works: a test causes its failure in real processes, and runs the commands shown."""
 
-import json
 import os
 import pty
 import re
 import shlex
-import shutil
 import subprocess
 from contextlib import ExitStack, suppress
+from datetime import UTC, datetime
 
 import pytest
 
 from docs.examples import ROOT, examples, is_shown
-from examples.local_cluster import free_address
-from examples.local_cluster.health import serves
 from quorumlog import Client
 from quorumlog.errors import QuorumlogError
 from support.command_line import COMMAND, environment_for, run, succeed
-from support.forked_command import popen
+from support.machines import Machine
 from support.small_disks import mounted
 from support.waiting import wait_for
 
@@ -35,45 +32,6 @@ def commands_by_test():
         name = "_".join(["test", *re.findall(r"\w+", heading.lower())])
         found.setdefault(name, []).extend(example.commands)
     return found
-
-
-class Machine:
-    def __init__(self, directory, name):
-        self.name, self.listen, self.gossip = name, free_address(), free_address()
-        self.home = directory / name
-        self.data, self.config = self.home / "data", directory / f"{name}.toml"
-        self.output = directory / f"{name}.log"
-        self.process = None
-
-    def configure(self, seeds, expect):
-        settings = {"name": self.name, "listen": self.listen, "gossip": self.gossip, "http": "off"}
-        settings |= {"data_dir": str(self.data)}
-        settings |= {"join": [each.gossip for each in seeds], "bootstrap_expect": expect}
-        self.config.write_text("".join(f"{k} = {json.dumps(v)}\n" for k, v in settings.items()))
-
-    def start(self, arguments=()):
-        with self.output.open("ab") as output:
-            self.process = popen(
-                [*COMMAND, *(arguments or ["serve", "--config", str(self.config)])],
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=subprocess.STDOUT,
-                env=environment_for([]),
-                start_new_session=True,
-            )
-
-    def wait_serving(self):
-        wait_for(self.name, lambda: self.process.poll() is not None or serves(self.listen))
-        assert self.process.poll() is None, self.output.read_text()
-
-    def kill(self):
-        if self.process is not None:
-            self.process.kill()
-            self.process.wait()
-
-    def lose(self):
-        self.kill()
-        shutil.rmtree(self.data)
 
 
 class Operator:
@@ -241,7 +199,11 @@ def test_a_node_is_lost_for_good(operator):
 def grow_and_lose_the_first(operator, first):
     operator.starts(operator.spare(4, first), operator.spare(5, first))
     operator.runs(first)
-    first.lose()
+    lose_and_read(operator, first)
+
+
+def lose_and_read(operator, machine):
+    machine.lose()
     assert operator.orders() == ORDERS
     with operator.client() as client:
         assert client.table("settings").get("colour").value == b"red"
@@ -267,22 +229,36 @@ def test_the_majority_is_lost(operator):
 
 
 def test_all_nodes_are_lost(operator):
-    machines = first, *_ = operator.cluster()
-    for each in machines:
-        succeed([], "backup", str(each.data), f"{operator.directory}/backup-{each.name}")
+    machines = first, *others = operator.cluster()
+    succeed(operator.servers, "cluster", "backup", f"{operator.directory}/backup-cluster")
     for each in machines:
         each.lose()
     operator.runs(first)
-    operator.starts(first)
-    grow_and_lose_the_first(operator, first)
+    plans = re.findall(r"--plan (\S+)", operator.runs(first))
+    line, shown = operator.commands.pop(0)
+    for each, plan in zip(others, plans, strict=True):
+        operator.commands.insert(0, (line.replace("PLAN", plan), shown))
+        operator.runs(each)
+    operator.starts(*machines)
+    operator.repeats(first)
+    lose_and_read(operator, first)
 
 
 def test_a_topic_was_deleted_by_mistake(operator):
     (node,) = operator.cluster(1)
+    succeed(operator.servers, "cluster", "backup", f"{operator.directory}/backup-cluster")
     succeed(operator.servers, "topic", "delete", "orders")
     for _ in range(3):
         operator.runs(node)
     assert "is protected" in run(operator.servers, "topic", "delete", "orders", "--force").stderr
+    assert operator.orders() == ORDERS
+
+    succeed(operator.servers, "topic", "alter", "orders", "--protected", "off")
+    succeed(operator.servers, "topic", "delete", "orders")
+    succeed(operator.servers, "topic", "purge", "orders")
+    line, shown = operator.commands[0]
+    operator.commands[0] = line.replace("2026-01-31T12:00Z", datetime.now(UTC).isoformat()), shown
+    operator.runs(node)
     assert operator.orders() == ORDERS
 
 

@@ -543,6 +543,30 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_backup_age_seconds{job="quorumlog",instance="a"}', values: 0+60x60}
+      - {series: 'quorumlog_backup_max_age_seconds{job="quorumlog",instance="a"}', values: 2700x60}
+    alert_rule_test:
+      - eval_time: 44m
+        alertname: QuorumlogBackupTooOld
+        exp_alerts: []
+      - eval_time: 55m
+        alertname: QuorumlogBackupTooOld
+        exp_alerts:
+          - exp_labels: {job: quorumlog, severity: warning}
+            exp_annotations:
+              summary: "The newest backup of the cluster is too old."
+              description: "See the output of `quorumlog cluster backup`, and check that it still runs."
+  # The last backup has turned the limit off.
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_backup_age_seconds{job="quorumlog",instance="a"}', values: 900000+60x60}
+    alert_rule_test:
+      - eval_time: 55m
+        alertname: QuorumlogBackupTooOld
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_tokens_expiring{job="quorumlog",instance="a"}', values: 2x60}
       - {series: 'quorumlog_tokens_expiring{job="quorumlog",instance="b"}', values: 2x60}
     alert_rule_test:

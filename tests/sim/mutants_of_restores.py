@@ -4,7 +4,11 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
+from quorumlog.broker.backups.staging import Staging
 from quorumlog.node.backup import repair, restore
+from quorumlog.node.backup.cluster.archive import Archive
+from quorumlog.node.backup.cluster.log_copy import LogCopy
+from quorumlog.node.backup.cluster.point import LogAtPoint
 from quorumlog.node.backup.history import History
 from quorumlog.node.backup.repair import Repair
 from sim.mutant import Mutant
@@ -36,6 +40,34 @@ def _with(*groups: str, kinds: tuple[str, ...] = ()) -> Callable[[Swarm], Swarm]
         )
 
     return shape
+
+
+def _over_the_network(drawn: Swarm) -> Swarm:
+    return replace(_with(kinds=TELLERS)(drawn), backs_up_cluster=True, fault_duration_s=2.0)
+
+
+def _only_once(update: Any) -> Any:
+    async def mutant(self: LogCopy, *arguments: Any, **options: Any) -> None:
+        if self.entry is None:
+            await update(self, *arguments, **options)
+
+    return mutant
+
+
+def _drops_shared_objects(drop_before: Any) -> Any:
+    async def mutant(self: Archive, time_ms: int, backups: Any, objects: Any) -> Any:
+        await self._delete(objects)
+        return await drop_before(self, time_ms, backups, objects)
+
+    return mutant
+
+
+def _last_write_lost(write: Any) -> Any:
+    async def mutant(self: Staging, *arguments: Any, is_last: bool) -> None:
+        if not is_last:
+            await write(self, *arguments, is_last=is_last)
+
+    return mutant
 
 
 def _nothing(right: Any) -> Any:
@@ -97,5 +129,14 @@ RESTORE_MUTANTS: Final = (
         _no_groups_skipped,
         _WITHIN,
         _with(),
+    ),
+    *(
+        Mutant(*bug, _WITHIN, _over_the_network)
+        for bug in (
+            ("backup keeps the previous copy of a log", LogCopy, "update", _only_once),
+            ("backup drops objects that it shares", Archive, "drop_before", _drops_shared_objects),
+            ("restore ignores its time", LogAtPoint, "_is_in_time", lambda _: lambda *_: True),
+            ("restored topic is activated too early", Staging, "write", _last_write_lost),
+        )
     ),
 )

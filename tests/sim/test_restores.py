@@ -34,6 +34,14 @@ def test_clients_keep_their_guarantees_across_a_restore(swarm: Swarm, counted: s
     assert "inconsistent restores" not in counts
 
 
+@pytest.mark.slow
+def test_a_cluster_and_a_topic_are_restored_from_backups_over_the_network() -> None:
+    counts = restore.run(replace(small(10, (), ("teller",)), backs_up_cluster=True)).coordination
+    for name in ("backups", "restores", "restored topics", "transfers"):
+        assert counts[name] > 0
+    assert "inconsistent restores" not in counts
+
+
 def test_some_seeds_have_a_restore_but_none_that_has_other_clients_or_that_tests_name() -> None:
     seeds = list(filter(has_restore, range(1000)))
     assert 20 < len(seeds) < 60

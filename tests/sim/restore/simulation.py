@@ -5,7 +5,8 @@
 2. It works on for a while, and is lost.
 3. The restore creates the first nodes of the *new* cluster. :mod:`sim.restore.checks` checks them.
 4. The same kinds of clients continue, the cluster grows to three nodes, and the faults begin
-   again. From here on, this is a run like any other, whose histories begin with the restored batches.
+   again. From here on, this is a run like any other, whose histories begin with the restored
+   batches. After backups over the network, the operator also restores one topic.
 """
 
 import asyncio

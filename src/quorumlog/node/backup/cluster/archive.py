@@ -22,11 +22,11 @@ from quorumlog.errors import Conflict, Corrupt, NotFound, Unavailable
 from quorumlog.node.backup.cluster.concurrency import for_each
 from quorumlog.node.backup.cluster.manifest import (
     ANOTHER_BACKUP,
-    ID,
     Manifest,
     Position,
     Stored,
     backup_of,
+    is_id,
     time_of,
 )
 from quorumlog.ports import Bucket
@@ -54,7 +54,7 @@ class Archive:
         found = await self._retry(partial(self._bucket.list, folder))
         names = (each.name.removeprefix(f"{folder}/") for each in found)
         ids = (name.removesuffix(_SUFFIX) for name in names if name.endswith(_SUFFIX))
-        return sorted(filter(ID.fullmatch, ids))
+        return sorted(filter(is_id, ids))
 
     async def load(self, backup: str, folder: str = COMPLETE) -> Manifest:
         """Raises NotFound, and as :meth:`Manifest.decode`."""

@@ -20,9 +20,9 @@ from quorumlog.types import GroupId, Index, Offset, Term
 
 FORMAT: Final = 1
 
-ID: Final = re.compile(r"\d{8}T\d{6}Z-[0-9a-f]{6}", re.ASCII)
+_ID: Final = re.compile(r"\d{8}T\d{6}Z-[0-9a-f]{6}", re.ASCII)
 _ID_TIME: Final = "%Y%m%dT%H%M%SZ"
-_OBJECT: Final = re.compile(rf"logs/({ID.pattern})/\d+-\d+", re.ASCII)
+_OBJECT: Final = re.compile(rf"logs/({_ID.pattern})/\d+-\d+", re.ASCII)
 
 ANOTHER_BACKUP: Final = "Use another backup. `quorumlog cluster backup --full` makes a complete one"
 
@@ -155,6 +155,13 @@ def new_id(now_ms: int, previous: str, rng: Random) -> str:
     """An id that sorts after ``previous``, whatever the clock says."""
     time_ms = max(now_ms, time_of(previous) + 1000) if previous else now_ms
     return f"{datetime.fromtimestamp(time_ms // 1000, UTC):{_ID_TIME}}-{rng.getrandbits(24):06x}"
+
+
+def is_id(text: str) -> bool:
+    try:
+        return bool(_ID.fullmatch(text) and time_of(text))
+    except ValueError:
+        return False
 
 
 def time_of(backup: str) -> int:
