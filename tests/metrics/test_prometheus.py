@@ -18,6 +18,7 @@ from quorumlog.node.metrics.families import CATALOG
 from quorumlog.protocol import wire_errors
 from quorumlog.testing.ports import reserve_port, text_of
 from support.certificates import Issuer, settings_of
+from support.command_line import succeed
 from support.scrapes import get, node_in, scrape, three_nodes
 from support.waiting import until
 
@@ -153,6 +154,8 @@ async def test_every_query_has_data_from_a_real_cluster(tmp_path):
             return {rule["name"] for rule in await rules() if rule["alerts"]}
 
         await client.permissions.create_token("shop")
+        backup = "cluster", "backup", str(tmp_path / "backups")
+        await asyncio.to_thread(succeed, [nodes[0].address], *backup)
         # A healthy cluster has none of the errors that the rule selects.
         selectors = re.findall(SELECTOR, RULES.read_text())
         missing = [*QUERIES, *(name + rest * ("reason" not in rest) for name, rest in selectors)]
