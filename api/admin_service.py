@@ -21,6 +21,7 @@ from quorumlog.api.convert import (
 )
 from quorumlog.api.usage_messages import TopicUsage, fill_node_usage
 from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.admin.cluster import ClusterAdmin
 from quorumlog.broker.admin.topics import TopicAdmin
 from quorumlog.broker.broker import Broker
@@ -60,7 +61,9 @@ class AdminService:
         limits: Limits,
         topics: TopicAdmin,
         problems: AskProblems | None = None,
+        gate: Gate | None = None,
     ) -> None:
+        self._gate = gate or Gate()
         self._topics = topics
         self._cluster = ClusterAdmin(broker)
         self._ask_problems = problems
@@ -72,8 +75,9 @@ class AdminService:
     async def CreateTopic(
         self, request: quorumlog_pb2.CreateTopicRequest, caller: Caller
     ) -> quorumlog_pb2.Topic:
+        owner = self._gate.principal_of(caller)
         topic = await self._topics.create(
-            request.name, request.partitions, request.replicas, settings_of(request.config)
+            request.name, request.partitions, request.replicas, settings_of(request.config), owner
         )
         return topic_message(self._broker, topic)
 

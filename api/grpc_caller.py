@@ -2,11 +2,20 @@
 
 import json
 from contextvars import ContextVar
+from functools import lru_cache
 from typing import Any, Final
+from urllib.parse import unquote
 
 import grpc
 
-from quorumlog.broker.access.callers import ON_BEHALF, Caller, Certificate, Credentials, NodeTokens
+from quorumlog.broker.access.callers import (
+    FORWARDED,
+    ON_BEHALF,
+    Caller,
+    Certificate,
+    Credentials,
+    NodeTokens,
+)
 from quorumlog.errors import Unauthenticated
 from quorumlog.net.tls.settings import NODE_NAME
 from quorumlog.permissions.tokens import METADATA_KEY, NODE_PREFIX, token_in
@@ -45,12 +54,8 @@ class GrpcCaller(Caller):
         return Credentials(token, certificate.subject or None if certificate else None)
 
     def authorization(self) -> str:
-        details, authorization = self._details, ""
-        if details is not None and details.method == self._method:
-            metadata = details.invocation_metadata
-        else:
-            metadata = self.context.invocation_metadata()
-        for key, value in metadata or ():
+        authorization = ""
+        for key, value in self._metadata():
             if key == METADATA_KEY:
                 authorization = value
             elif key == ON_BEHALF:
@@ -62,6 +67,27 @@ class GrpcCaller(Caller):
 
     def address(self) -> str:
         return str(self.context.peer())
+
+    def connection(self, principal: str, node_tokens: NodeTokens) -> str:
+        for key, _ in self._metadata():
+            # A client must not escape its limit with these keys. Only a node can name an origin.
+            if key in (FORWARDED, ON_BEHALF) and (
+                not principal or self.credentials(node_tokens).origin
+            ):
+                return ""
+        return _host_and_port(self.context.peer())
+
+    def _metadata(self) -> Any:
+        details = self._details
+        if details is not None and details.method == self._method:
+            return details.invocation_metadata or ()
+        return self.context.invocation_metadata() or ()
+
+
+@lru_cache(maxsize=4096)
+def _host_and_port(peer: str) -> str:
+    """gRPC writes ``ipv4:10.0.0.1:5000``, or ``ipv6:%5B::1%5D:5000``."""
+    return unquote(peer.partition(":")[2])
 
 
 def certificate_of(context: Any) -> Certificate | None:

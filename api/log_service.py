@@ -7,6 +7,7 @@ from collections.abc import (
     AsyncIterator,
 )
 from contextlib import aclosing
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -31,6 +32,7 @@ from quorumlog.broker.access.checked_call import CheckedCall
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
+from quorumlog.broker.quotas.rates import Rates
 from quorumlog.broker.values import At
 from quorumlog.broker.values import Fetch as Fetched
 from quorumlog.errors import (
@@ -78,7 +80,9 @@ class LogService:
         limits: Limits | None = None,
         metrics: RequestMetrics | None = None,
         gate: Gate | None = None,
+        rates: Rates | None = None,
     ) -> None:
+        self._rates = rates or Rates(broker.known_metadata)
         self._gate = gate or Gate()
         self._broker = broker
         self._metrics = metrics or RequestMetrics()
@@ -119,7 +123,7 @@ class LogService:
         self, requests: AsyncIterable[quorumlog_pb2.ProduceRequest], caller: Caller
     ) -> AsyncIterator[quorumlog_pb2.ProduceResponse]:
         call = CheckedCall(self._gate, PRODUCE_STREAM, rule_of(PRODUCE_STREAM), caller)
-        stream = ProduceStream(self._broker, self._limits, self._metrics, call.check)
+        stream = ProduceStream(self._broker, self._limits, self._metrics, call, self._rates)
         async with aclosing(stream.responses(requests)) as responses:
             async for response in responses:
                 yield response
@@ -148,7 +152,7 @@ class LogService:
         topic_id = ANY_TOPIC
         try:
             topic_id = self._topic_id(request)
-            async with aclosing(self._consume(request, topic_id)) as messages:
+            async with aclosing(self._consume(request, topic_id, caller)) as messages:
                 async for message in messages:
                     yield message
         except QuorumlogError as error:
@@ -159,7 +163,7 @@ class LogService:
     async def Tail(
         self, requests: AsyncIterable[quorumlog_pb2.TailRequest], caller: Caller
     ) -> AsyncIterator[quorumlog_pb2.TailResponse]:
-        stream = TailStream(lambda request: self._consume(request, self._topic_id(request)))
+        stream = TailStream(lambda request: self._consume(request, self._topic_id(request), caller))
         async with aclosing(stream.responses(requests)) as responses:
             async for response in responses:
                 yield response
@@ -173,17 +177,27 @@ class LogService:
                 yield response
 
     async def _consume(
-        self, request: quorumlog_pb2.ConsumeRequest, topic_id: TopicId
+        self, request: quorumlog_pb2.ConsumeRequest, topic_id: TopicId, caller: Caller
     ) -> AsyncGenerator[FetchMessage]:
         topic, partition, follow = request.topic, request.partition, request.follow
         max_bytes = self._fetch_bytes(request.max_bytes)
         wait_s = self._limits.heartbeat_s if follow else 0.0
         wanted = ReadFilter.in_request(request)
         offset = await self._offset(topic, partition, request.start, topic_id)
+        rates, principal = self._rates, self._gate.principal_of(caller)
         while True:
-            fetch = await self._broker.fetch(
-                topic, partition, offset, max_bytes, wait_s, topic_id=topic_id, wanted=wanted
+            size_bytes = (
+                rates.read_size(principal, topic, max_bytes) if rates.are_set else max_bytes
             )
+            fetch = await self._broker.fetch(
+                topic, partition, offset, size_bytes, wait_s, topic_id=topic_id, wanted=wanted
+            )
+            if rates.are_set:
+                turn = rates.book_read(principal, [(topic, len(fetch.data))])
+                while await turn.is_later_than(self._limits.heartbeat_s):
+                    yield self._message_of(
+                        replace(fetch, data=b"", next_offset=offset), topic, offset
+                    )
             yield self._message_of(fetch, topic, offset)
             offset = fetch.next_offset
             if not follow and offset >= fetch.high_watermark:

@@ -1,7 +1,7 @@
 """Serves the methods of services on bytes, for every kind of connection.
 
-Here each call is admitted, decoded, checked against the rule of its method, audited and counted. A
-request is decoded only after its caller was admitted.
+Here each call is admitted, decoded, checked against the rule of its method, slowed down to its
+quotas, audited and counted. A request is decoded only after its caller was admitted.
 """
 
 import asyncio
@@ -19,6 +19,9 @@ from quorumlog.broker.access.call_rules import Callers, rule_of
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.access.checked_call import CANCELLED, CheckedCall, reason_of
 from quorumlog.broker.access.gate import Gate
+from quorumlog.broker.quotas.connections import Peer
+from quorumlog.broker.quotas.costs import COSTS
+from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import RequestMetrics
@@ -60,6 +63,7 @@ class Method:
         gate: Gate,
         requests: RequestMetrics,
         *,
+        tenants: Tenants | None = None,
         is_stream: bool,
         is_duplex: bool,
     ) -> None:
@@ -71,12 +75,20 @@ class Method:
         self._gate = gate
         self._rule = rule_of(path)
         self._requests = requests
+        self._tenants = tenants or Tenants(gate)
+        self._rates = self._tenants.rates
+        self._costs = COSTS.get(path)
+        self._is_for_clients = self._rule.callers in (Callers.IDENTIFIED, Callers.KNOWN)
 
     async def unary(self, encoded: bytes, caller: Caller) -> bytes:
         arrived_s, rule = perf_counter(), self._rule
+        peer = read = None
         try:
             call = CheckedCall(self._gate, self.path, rule, caller)
+            peer = self._connect(call, caller)
             request = call.check(self._decode(encoded))
+            if self._rates.are_set:
+                read = await self._take_turn(call, request, len(encoded))
             if rule.waits:
                 response = await call.run(self.handler(request, caller))
             elif rule.is_audited:
@@ -90,7 +102,11 @@ class Method:
             raise
         finally:
             self._requests.durations[self.path].observe(perf_counter() - arrived_s)
+            if peer is not None:
+                self._tenants.connections.leave(peer)
         answer: bytes = response.SerializeToString()
+        if read is not None:
+            self._rates.book_read(call.principal, [(read, len(answer))])
         return answer
 
     async def stream(self, receive: Receive, send: Send, caller: Caller) -> None:
@@ -107,8 +123,10 @@ class Method:
         """Like :meth:`stream`. ``connect`` is called only if the caller is admitted."""
         count = self._requests.open_streams[self.path]
         count.value += 1
+        peer = None
         try:
             call = CheckedCall(self._gate, self.path, self._rule, caller)
+            peer = self._connect(call, caller)
             await call.run(self._respond(call, connect, caller))
         except Exception as error:
             # Callers end streams by cancelling them. The services count the single requests.
@@ -117,6 +135,31 @@ class Method:
             raise
         finally:
             count.value -= 1
+            if peer is not None:
+                self._tenants.connections.leave(peer)
+
+    def _connect(self, call: CheckedCall, caller: Caller) -> Peer | None:
+        """Count the connection of a client. Methods without a cost are those of operators, who
+        must be able to correct a limit."""
+        if not self._is_for_clients:
+            return None
+        principal = call.principal
+        if not (address := caller.connection(principal, self._gate.node_tokens)):
+            return None
+        peer = Peer("grpc", address, principal)
+        self._tenants.connect(peer, self.path, is_limited=self._costs is not None)
+        return peer
+
+    async def _take_turn(self, call: CheckedCall, request: Any, size_bytes: int) -> str | None:
+        """Wait for the rates. Returns the topic or table if the responses count as read from it."""
+        if self._costs is None or self._costs.cost is None:
+            return None
+        cost = self._costs.cost(request, size_bytes)
+        turn = self._rates.book(call.principal, cost)
+        if turn.wait_s:
+            await turn.wait_or_refuse(self._costs.hold_s)
+            call.check(request)  # the caller may have lost its permission meanwhile
+        return cost.parts[0][0] if cost.reads else None
 
     async def _respond(
         self,
@@ -125,21 +168,34 @@ class Method:
         caller: Caller,
     ) -> None:
         receive, send = await connect()
-        decode, checks_itself = self._decode, self._rule.checks_itself
+        decode, checks_itself, rates = self._decode, self._rule.checks_itself, self._rates
+        read: str | None = None
 
         async def requests() -> AsyncIterator[Any]:
+            nonlocal read
             while (encoded := await receive()) is not None:
-                yield decode(encoded) if checks_itself else call.check(decode(encoded))
+                request = decode(encoded) if checks_itself else call.check(decode(encoded))
+                # A stream that waits for records may get a quota before its next request.
+                if rates.are_set or self._rule.waits:
+                    read = await self._take_turn(call, request, len(encoded))
+                yield request
 
         if self.is_duplex:
             argument = requests()
         elif (only := await receive()) is not None:
             argument = call.check(decode(only))
+            # Also without quotas, because one may be set while the stream is open.
+            read = await self._take_turn(call, argument, len(only))
         else:
             raise InvalidArgument(f"a call of {self.path} must have a request")
         async with aclosing(self.handler(argument, caller)) as responses:
             async for response in responses:
-                await send(response.SerializeToString())
+                encoded = response.SerializeToString()
+                if read is not None and rates.are_set:
+                    turn = rates.book_read(call.principal, [(read, len(encoded))])
+                    if self._rule.waits:  # otherwise its next request waits
+                        await turn.wait()
+                await send(encoded)
 
 
 class MethodTable:
@@ -154,10 +210,12 @@ class MethodTable:
         gate: Gate | None = None,
         requests: RequestMetrics | None = None,
         node: str = "this node",
+        tenants: Tenants | None = None,
     ) -> None:
         """``node`` names this node and its release in errors."""
         self.methods: dict[str, Method] = {}
         self.gate = gate or Gate()
+        self.tenants = tenants or Tenants(self.gate)
         self.requests = requests or RequestMetrics()
         self.undecodable = 0
         self._node = node
@@ -180,6 +238,7 @@ class MethodTable:
                 self._checked_decoder(path, decode),
                 self.gate,
                 self.requests,
+                tenants=self.tenants,
                 is_stream=method.server_streaming,
                 is_duplex=method.client_streaming,
             )

@@ -17,7 +17,9 @@ from quorumlog.api.peer_messages import (
     replacements_of,
     usage_of,
 )
+from quorumlog.api.quotas_service import QUOTAS
 from quorumlog.api.table_service import TABLES
+from quorumlog.broker.access.callers import FORWARDED
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reports.led_groups import LedGroup
 from quorumlog.broker.reports.replacements import Replacement
@@ -214,9 +216,18 @@ class GrpcPeerCalls:
     async def call_tables(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
         """Call ``method`` of the Tables service at ``address``. Raises errors of
         ``quorumlog.errors``."""
-        response = GetMessageClass(TABLES.methods_by_name[method].output_type)
+        return await self._call_service(TABLES, address, method, request, timeout_s)
+
+    async def call_quotas(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
+        """As :meth:`call_tables`, for the Quotas service."""
+        return await self._call_service(QUOTAS, address, method, request, timeout_s)
+
+    async def _call_service(
+        self, service: Any, address: str, method: str, request: Any, timeout_s: float
+    ) -> Any:
+        response = GetMessageClass(service.methods_by_name[method].output_type)
         call = self._channel(address).unary_unary(
-            f"/{TABLES.full_name}/{method}", type(request).SerializeToString, response.FromString
+            f"/{service.full_name}/{method}", type(request).SerializeToString, response.FromString
         )
         return await self._call(call, address, request, timeout_s)
 
@@ -228,7 +239,8 @@ class GrpcPeerCalls:
     async def _call(self, call: Any, address: str, request: Any, timeout_s: float) -> Any:
         diagnosis = self._channels[address].diagnosis
         try:
-            reply = await call(request, timeout=timeout_s, metadata=self._metadata())
+            metadata = (*self._metadata(), (FORWARDED, "1"))
+            reply = await call(request, timeout=timeout_s, metadata=metadata)
         except grpc.aio.AioRpcError as error:
             await self._check_tls(diagnosis, error)
             raise error_from_rpc(error) from error

@@ -80,6 +80,7 @@ class ProducePipeline(Generic[Message]):
         self._ready: list[Submission] = []
         self._unanswered_requests = 0
         self._unanswered_bytes = 0
+        self._is_interrupted = False
         self._wakeup = Wakeup()
         self._space_freed = Wakeup()
 
@@ -101,6 +102,10 @@ class ProducePipeline(Generic[Message]):
                         Answer(each.partition, each.request_id, _outcome(each)) for each in ready
                     ]
                     self._release(ready)
+                if self._is_interrupted:
+                    self._is_interrupted = False
+                    yield []
+                    continue
                 if reader.done():
                     reader.result()
                     if not self._unanswered_requests:
@@ -109,6 +114,11 @@ class ProducePipeline(Generic[Message]):
         finally:
             reader.cancel()
             await asyncio.wait([reader])
+
+    def interrupt(self) -> None:
+        """Let :meth:`answers` return an empty list, so that its caller can send something else."""
+        self._is_interrupted = True
+        self._wakeup.notify()
 
     async def _read(self, messages: AsyncIterable[Message]) -> None:
         async for message in messages:

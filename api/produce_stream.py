@@ -5,7 +5,14 @@ not, and get one per message.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterable, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Callable,
+    Iterable,
+    Sequence,
+)
 from contextlib import aclosing
 from itertools import chain
 from time import perf_counter
@@ -14,8 +21,11 @@ from typing import Final
 from quorumlog.api.convert import draft_of, fill_response
 from quorumlog.api.pipeline import Answer, ProducePipeline, Submission
 from quorumlog.api.produce_request import bad_pack
+from quorumlog.broker.access.checked_call import CheckedCall
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
+from quorumlog.broker.quotas.costs import produce_cost
+from quorumlog.broker.quotas.rates import Rates
 from quorumlog.broker.values import ProduceAck
 from quorumlog.errors import QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -24,6 +34,9 @@ from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.types import MAX_PACKED_REQUESTS
 
 METHOD: Final = "/quorumlog.v1.Log/ProduceStream"
+
+_REPORTED_S: Final = 0.05
+"""The client learns of delays by quotas when they add up to this time."""
 
 
 class ProduceStream:
@@ -39,14 +52,16 @@ class ProduceStream:
         broker: Broker,
         limits: Limits,
         metrics: RequestMetrics,
-        check: Callable[[pb.ProduceRequest], object],
+        call: CheckedCall,
+        rates: Rates,
     ) -> None:
-        """``check`` raises an error if the caller may not send a request."""
-        self._check = check
+        self._call = call
+        self._rates = rates
         self._metrics = metrics
         self._broker = broker
         self._limits = limits
-        self._takes_packed = False
+        self._takes_packed = self._takes_throttle = False
+        self._throttled_s = 0.0
         self._arrived_s = 0.0
 
     async def responses(
@@ -58,11 +73,32 @@ class ProduceStream:
             InvalidArgument: a message has too many requests. None of them was submitted.
         """
         pipeline = ProducePipeline(self._accept, self._limits, self._metrics.durations[METHOD])
-        async with aclosing(pipeline.answers(requests)) as ready:
+
+        def throttled(delay_s: float) -> None:
+            self._throttled_s += delay_s * self._takes_throttle
+            if self._throttled_s >= _REPORTED_S:
+                pipeline.interrupt()
+
+        async with aclosing(pipeline.answers(self._paced(requests, throttled))) as ready:
             async for answers in ready:
+                if self._throttled_s >= _REPORTED_S:
+                    throttled_s, self._throttled_s = self._throttled_s, 0.0
+                    yield pb.ProduceResponse(throttled_ms=round(1000 * throttled_s))
                 most = MAX_PACKED_REQUESTS if self._takes_packed else 1
                 for first in range(0, len(answers), most):
                     yield self._packed(answers[first : first + most])
+
+    async def _paced(
+        self, requests: AsyncIterable[pb.ProduceRequest], on_delay: Callable[[float], None]
+    ) -> AsyncIterator[pb.ProduceRequest]:
+        """Stop reading until a message has its turn. So none is refused, or passes another."""
+        async for message in requests:
+            if message.takes_throttle:
+                self._takes_throttle = True
+            if self._rates.are_set:
+                cost = produce_cost(message, self._call.allows)
+                await self._rates.book(self._call.principal, cost).wait(on_delay)
+            yield message
 
     def _accept(self, message: pb.ProduceRequest) -> Iterable[Submission]:
         self._arrived_s = perf_counter()
@@ -79,7 +115,7 @@ class ProduceStream:
         outcome: asyncio.Future[ProduceAck] | QuorumlogError
         batch, topic, number = request.batch, request.topic, request.partition
         try:
-            self._check(request)
+            self._call.check(request)
             draft = draft_of(batch, self._limits)
             outcome = self._broker.produce(
                 topic, number, draft, batch.fencing_token, TopicId(request.topic_id)

@@ -12,6 +12,7 @@ from quorumlog.api.methods import MethodTable
 from quorumlog.api.permissions_service import PermissionsService
 from quorumlog.api.produce_request import parse_request
 from quorumlog.api.proglog_service import ProglogService
+from quorumlog.api.quotas_service import QUOTAS, QuotasService
 from quorumlog.api.records_service import RecordsService, parse_append
 from quorumlog.api.table_service import TABLES, TableService
 from quorumlog.broker.access.gate import Gate
@@ -20,8 +21,10 @@ from quorumlog.broker.admin.topics import TopicAdmin
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay, LogCalls
 from quorumlog.broker.limits import Limits
+from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.protocol._pb import permissions_pb2, plain_pb2, proglog_pb2, quorumlog_pb2
 from quorumlog.runtime.metrics import RequestMetrics
+from quorumlog.runtime.tasks import Tasks
 
 
 class NodeCalls(LogCalls, Protocol):
@@ -31,6 +34,10 @@ class NodeCalls(LogCalls, Protocol):
         """Call ``method`` of the Tables service at ``address``."""
         ...
 
+    async def call_quotas(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
+        """Call ``method`` of the Quotas service at ``address``."""
+        ...
+
     async def await_change(self, address: str, request: Any, timeout_s: float) -> None:
         """Wait until the node at ``address`` has applied a change of the permissions."""
         ...
@@ -38,7 +45,7 @@ class NodeCalls(LogCalls, Protocol):
 
 class Services(MethodTable):
     """A connection looks up ``methods[path]``, and calls its ``unary`` or ``stream`` with a
-    ``Caller``, such as ``LOCAL_CALLER``. The node runs ``tables.run()`` in a task."""
+    ``Caller``, such as ``LOCAL_CALLER``. The node runs :meth:`run` in a task."""
 
     def __init__(
         self,
@@ -53,7 +60,9 @@ class Services(MethodTable):
         requests: RequestMetrics | None = None,
     ) -> None:
         """``name`` and ``release`` are those of this node."""
-        super().__init__(gate, requests, f"node {name} (release {release})")
+        tenants = Tenants(gate, broker.known_metadata)
+        super().__init__(gate, requests, f"node {name} (release {release})", tenants)
+        self._broker = broker
         self.limits = limits
         relay, requests = LeaderRelay(broker, calls), self.requests
         self.tables = TableService(
@@ -64,12 +73,12 @@ class Services(MethodTable):
         self.add(BACKUPS, BackupService(broker))
         self.add(
             quorumlog_pb2.DESCRIPTOR.services_by_name["Log"],
-            LogService(broker, limits, requests, gate),
+            LogService(broker, limits, requests, gate, tenants.rates),
             {"ProduceRequest": parse_request},
         )
         self.add(
             quorumlog_pb2.DESCRIPTOR.services_by_name["Admin"],
-            AdminService(broker, limits, topics, problems),
+            AdminService(broker, limits, topics, problems, gate),
         )
         self.add(
             plain_pb2.DESCRIPTOR.services_by_name["Records"],
@@ -84,3 +93,13 @@ class Services(MethodTable):
             proglog_pb2.DESCRIPTOR.services_by_name["Log"],
             ProglogService(broker, relay, limits, requests),
         )
+        self.add(QUOTAS, QuotasService(broker, tenants, calls.call_quotas, name))
+
+    async def run(self) -> None:
+        """Run the tables, and measure stored bytes for quotas, until this is cancelled."""
+        tasks = Tasks()
+        tasks.start(self._broker.storage.run(self._broker.usage), "stored-bytes")
+        try:
+            await self.tables.run()
+        finally:
+            await tasks.close()

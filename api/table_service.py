@@ -141,6 +141,7 @@ class TableService:
     async def _write(self, server: TableServer, request: pb.WriteRequest) -> pb.WriteResponse:
         async def write(admission: Admission | None) -> pb.WriteResponse:
             commands = request.commands[:]
+            self._broker.storage.admit_commands(request.table, commands)
             if len(commands) <= _SHARED_COMMANDS and all(map(_can_share, commands)):
                 target, size_bytes = (server, admission), request.ByteSize()
                 with Doubt() as doubt:

@@ -25,6 +25,7 @@ from bench.objects import measure_objects
 from bench.partitions import measure_partitions
 from bench.peers import measure_peers
 from bench.permissions import measure_permissions
+from bench.quotas import measure_quotas
 from bench.replay import measure_replay
 from bench.replicated import measure_replicated
 from bench.report import Report, publish, render
@@ -54,6 +55,7 @@ PARTS: Final[dict[str, Callable[[Path, Scale], Report]]] = {
     "client": _table_of(measure_client),
     "tls": measure_tls,
     "permissions": _table_of(measure_permissions),
+    "quotas": _table_of(measure_quotas),
     "coordination": _table_of(measure_coordination),
     "groups": _table_of(measure_groups),
     "partitions": _table_of(measure_partitions),

@@ -79,6 +79,7 @@ _VARIANTS: Final[Mapping[str, Mapping[str, Mapping[str, Any]]]] = {
     "WriteStream": _WRITES,
     "Receive": _QUEUE,
     "Settle": _QUEUE,
+    "ListClients": {"": {"limit": 1}, "that only counts": {}},
     "Decide": {"": {}, "for another principal": {"principal": "other"}},
 }
 """The fields of the examples, by the name of the method and a label."""

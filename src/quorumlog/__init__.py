@@ -70,6 +70,7 @@ from quorumlog.errors import (
     ProjectionReplaced,
     ProtocolError,
     QuorumlogError,
+    QuotaExceeded,
     RecordIdReused,
     RecordTooLarge,
     Refused,
@@ -165,6 +166,7 @@ if TYPE_CHECKING:
     from quorumlog.client.producing.deduplication import AppendedOnce
     from quorumlog.client.producing.producer import Producer, SubmittedRun
     from quorumlog.client.producing.producer import Producer as AsyncProducer
+    from quorumlog.client.quotas import ClientsInfo, ConnectedClient, QuotaInfo
     from quorumlog.client.topic_store import AsyncTopicEventStore
     from quorumlog.codec import JSON, Codec
     from quorumlog.coordination.embedded import open_tables, open_tables_async
@@ -237,6 +239,7 @@ __all__ = [
     "CheckpointMove",
     "Client",
     "ClientMetrics",
+    "ClientsInfo",
     "Closed",
     "ClosedReplicaInfo",
     "ClusterInfo",
@@ -251,6 +254,7 @@ __all__ = [
     "ConditionFailed",
     "ConfigError",
     "Conflict",
+    "ConnectedClient",
     "ConsumedBatch",
     "ConsumedRecord",
     "Consumer",
@@ -329,6 +333,8 @@ __all__ = [
     "ProtocolError",
     "Queue",
     "QuorumlogError",
+    "QuotaExceeded",
+    "QuotaInfo",
     "RatesInfo",
     "Record",
     "RecordData",
@@ -445,6 +451,8 @@ _LAZY = {
     "Consumer": "quorumlog.client.consuming.consumer",
     "CopiedLog": "quorumlog.log.backup.log_copy",
     "DeadLetter": "quorumlog.client.groups.models",
+    "ClientsInfo": "quorumlog.client.quotas",
+    "ConnectedClient": "quorumlog.client.quotas",
     "Decision": "quorumlog.permissions.answers",
     "EmbeddedLog": "quorumlog.embedded",
     "LogRead": "quorumlog.embedded.log_read",
@@ -491,6 +499,7 @@ _LAZY = {
     "RestoreInfo": "quorumlog.protocol.restore_info",
     "RestoredNode": "quorumlog.node.backup.restore",
     "Retention": "quorumlog.protocol.retention",
+    "QuotaInfo": "quorumlog.client.quotas",
     "Rule": "quorumlog.permissions.rules",
     "RunMetadata": "quorumlog.client.models",
     "SendSummary": "quorumlog.client.models",

@@ -36,6 +36,7 @@
     │   └── ComparisonFailed       the same for the keys of a table
     ├── RevisionCompacted          a watch would miss changes: has the oldest complete revision
     ├── TableFull                  a table has reached its size limit
+    ├── QuotaExceeded              a principal or a prefix has reached a limit: has both names
     ├── LeaseEnded                 the lease has expired or was revoked
     │   └── LockLost               the lock or the leadership is no longer held
     ├── TimedOut                   retryable: a wait took too long (also a TimeoutError)
@@ -652,6 +653,25 @@ class TableFull(QuorumlogError):
 
     def details(self) -> dict[str, str]:
         return {"table": self.table, "limit_bytes": str(self.limit_bytes)}
+
+
+class QuotaExceeded(QuorumlogError):
+    """The request would exceed a quota, and has changed nothing.
+
+    Attributes:
+        subject: that of the quota, such as ``principal:billing`` or ``prefix:acme.``.
+        limit: ``stored_bytes``, ``partitions``, ``groups`` or ``connections``.
+    """
+
+    reason = "QUOTA_EXCEEDED"
+
+    def __init__(self, message: str, subject: str = "", limit: str = "") -> None:
+        super().__init__(message)
+        self.subject = subject
+        self.limit = limit
+
+    def details(self) -> dict[str, str]:
+        return {"subject": self.subject, "limit": self.limit}
 
 
 class LeaseEnded(QuorumlogError):

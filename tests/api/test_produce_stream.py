@@ -7,14 +7,12 @@ import pytest
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.api.log_service import LogService
-from quorumlog.api.produce_stream import ProduceStream
 from quorumlog.broker.access.callers import LOCAL_CALLER, Caller
 from quorumlog.broker.limits import Limits
 from quorumlog.errors import InvalidArgument
 from quorumlog.log.batch import CODEC_ZSTD
 from quorumlog.log.compression import compress
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.types import MAX_MESSAGE_BYTES, MAX_PACKED_REQUESTS
 from support.brokers import Brokers
 from support.handler_calls import failure, settle
@@ -225,9 +223,7 @@ async def test_the_limit_of_unanswered_bytes_includes_topic_names(cluster: Broke
             yield produce(b"a", topic="x" * 1000)
 
     limits = Limits(max_unanswered_bytes=MAX_MESSAGE_BYTES + 2500)
-    answers = ProduceStream(
-        cluster.broker, limits, RequestMetrics(), lambda request: None
-    ).responses(requests())
+    answers = LogService(cluster.broker, limits).ProduceStream(requests(), LOCAL_CALLER)
     await anext(answers)
     # The client does not read the next response.
     await settle()

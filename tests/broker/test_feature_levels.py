@@ -107,9 +107,9 @@ def test_an_unknown_level_stops_the_node():
     "change",
     [
         lambda tree: tree.update(level="7.1"),
-        lambda tree: tree.update(quotas={}),
+        lambda tree: tree.update(later={}),
         lambda tree: tree["settings"].update(quotas=1),
-        lambda tree: tree["topics"][0].update(owner="a"),
+        lambda tree: tree["topics"][0].update(later="a"),
         lambda tree: tree["topics"][0]["config"].update(tiered=True),
         lambda tree: tree["topics"][0]["partitions"][0].extend(range(9)),
         lambda tree: tree["nodes"][0].extend(range(9)),

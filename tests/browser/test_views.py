@@ -36,6 +36,7 @@ VIEWS = {
     "tables/settings?open=colour": "red",
     "tables/settings/locks": "No lock is held",
     "locks": "host-a:41",
+    "clients": "grpc",
     "nowhere": "No such view",
 }
 

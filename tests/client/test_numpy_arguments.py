@@ -55,6 +55,9 @@ def _topics(client: Any, name: str) -> None:
     client.alter_topic(name, **limits, segment_bytes=1 << 21)
     assert client.describe_topic(name).config.segment_bytes == 1 << 21
     client.alter_cluster(replace_failed_after_s=600, metadata_voters=3, keep_deleted_s=0)
+    sizes = dict.fromkeys(("stored_bytes", "write_bytes_s", "read_bytes_s"), 4096)
+    client.set_quota("principal:a", **sizes, partitions=1, groups=2, requests_s=3, connections=4)
+    assert len(client.list_clients(limit=1).clients) <= 1
     (leader,) = client.describe_topic(name).partitions[0].replicas
     client.assign_replicas(name, 0, [leader])
     client.transfer_leadership(name, 0, target=leader)
@@ -416,7 +419,8 @@ Progress SyncJob Transaction ClosedReplicaInfo ClusterInfo ClusterSettings Compa
 CopiedLog Finding GroupInfo GroupMember GroupPartition Identity MaintenanceReport NodeBackup
 NodeInfo OffsetRange PartitionInfo Permissions RecordMetadata RecoveryReport ReplacementInfo
 ReplicaInfo RestoreInfo RestoredNode RunMetadata SendSummary StopInfo SubmittedRun Token TopicInfo
-MultiTopicConsumer SyncSubmittedRun Totals Aggregate BalanceInfo MoveInfo RatesInfo"""
+MultiTopicConsumer SyncSubmittedRun Totals Aggregate BalanceInfo MoveInfo ClientsInfo
+ConnectedClient QuotaInfo RatesInfo"""
 """Programs get instances of these classes, and do not create them."""
 _INTERNAL = "Group.propose Group.read KeyRing.random_bytes Resolver.addresses"
 """Methods that quorumlog calls, and those of protocols."""

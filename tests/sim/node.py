@@ -13,6 +13,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from quorumlog.api.peer_messages import introduction_of, led_groups_of, node_report_of, usage_of
 from quorumlog.api.peer_service import PEER, PeerService
+from quorumlog.api.quotas_service import QUOTAS
 from quorumlog.api.services import Services
 from quorumlog.api.table_service import TABLES
 from quorumlog.broker.access.gate import Gate
@@ -176,6 +177,9 @@ class SimPeerCalls:
 
     async def call_tables(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
         return await self._call_service(TABLES, address, method, request, timeout_s)
+
+    async def call_quotas(self, address: str, method: str, request: Any, timeout_s: float) -> Any:
+        return await self._call_service(QUOTAS, address, method, request, timeout_s)
 
     async def _call_service(
         self, service: Any, address: str, method: str, request: Any, timeout_s: float
@@ -414,7 +418,7 @@ class SimNode:
         self.services = services = Services(
             broker, Gate(), limits, calls, self.node_id, release="0"
         )
-        self.world.loop.spawn(process, services.tables.run(), "tables")
+        self.world.loop.spawn(process, services.run(), "tables")
         introduction = Introduction(self.node_id, self.world.cluster_id, self.address)
         port: Any = _PeerPort(controller, introduction)
         services.add(PEER, PeerService(port))

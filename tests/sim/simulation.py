@@ -41,6 +41,7 @@ from sim.membership import CLUSTER_ID, Roster, member
 from sim.network import SimNetwork
 from sim.node import NodeSettings, SimNode, World
 from sim.operations import Operations, has_operations, rack_of, with_operations
+from sim.quotas import Tenant, with_quotas
 from sim.reassignment import Operator
 from sim.rpc import RpcFabric
 from sim.slow_disks import SlowDisks
@@ -112,6 +113,10 @@ def run(seed: int, echo: Callable[[str], None] | None = None) -> Result:
 
 def swarm_of(seed: int) -> Swarm:
     """Return the settings with which :func:`run` runs a seed."""
+    return with_quotas(_workloads_of(seed))
+
+
+def _workloads_of(seed: int) -> Swarm:
     swarm = with_real_transport(Swarm.drawn(seed))
     if has_kafka(seed):
         return with_kafka(swarm)
@@ -251,6 +256,13 @@ class Simulation:
         self.operations = Operations(
             swarm, self.loop, self._world.fabric, self.machines, self.trace
         )
+        self.tenant = Tenant(
+            swarm,
+            self.loop,
+            self._world.fabric,
+            self.machines,
+            lambda topic: len(self.checker.history(self._group_of(0, topic)).leaders),
+        )
         # If replicas can be lost permanently, each partition needs three of them.
         may_lose = "corruption" in swarm.faults or swarm.churns
         self.operator = Operator(
@@ -297,6 +309,7 @@ class Simulation:
                 "churn",
                 *self.recreation.names,
                 *self.operations.names,
+                *self.tenant.names,
             ],
             rng_for(swarm.seed, "faults"),
             self.trace,
@@ -364,7 +377,7 @@ class Simulation:
         plain = (TOPIC, *self.survey.topics, *self.holders.topics, *self.recreation.topics)
         topics = {topic: {} for topic in plain} | self.keyed.topics | self.compacted.topics
         topics |= self.coordination.topics | self.groups.topics | self.kafka.topics
-        return list((topics | self.operations.topics).items())
+        return list((topics | self.operations.topics | self.tenant.topics).items())
 
     def _start_clients(self) -> None:
         self.loop.end_s = self.loop.time() + 100 * self.swarm.fault_duration_s
@@ -379,6 +392,7 @@ class Simulation:
         self.kafka.start()
         self.recreation.start()
         self.operations.start()
+        self.tenant.start()
         if self.swarm.moves:
             self.operator.start()
         if self.swarm.churns:
@@ -399,6 +413,7 @@ class Simulation:
     async def _finish(self) -> None:
         await self.operator.stop_draining()
         await self.operations.stop()
+        await self.tenant.finish()
         await self.churn.finish()
         await self.operator.finish()
         await self.workload.finished()

@@ -137,6 +137,8 @@ class Swarm:
     """The cluster balances itself, and a topic is brought back (:mod:`sim.operations`)."""
     tiers: bool = False
     """Old records move to a bucket (:mod:`sim.tiering`)."""
+    quotas: bool = False
+    """All topics have rates, and a tenant reaches its limits (:mod:`sim.quotas`)."""
     disk_bytes: int = 0
     """The size of each disk (:mod:`sim.machine_faults`). 0: no limit."""
     wrong_clocks: bool = False

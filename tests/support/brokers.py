@@ -329,6 +329,10 @@ class _Node:
             raise lost.args[0] from None
         return getattr(quorumlog_pb2, f"{method}Response").FromString(encoded)
 
+    async def call_quotas(self, address, method, request, timeout_s):
+        served = self._peer(address).services.methods[f"/quorumlog.quotas.v1.Quotas/{method}"]
+        return await served.handler(request, LOCAL_CALLER)
+
     call_tables = await_change = None
     """Tables and permissions are tested on whole nodes."""
 

@@ -149,6 +149,7 @@ async def session_of(brokers, name="a"):
     node = KafkaNode(
         own.broker, services.gate, services.limits, cluster, None, services.requests, 0
     )
+    node.tenants = services.tenants
     requests, responses = asyncio.StreamReader(), asyncio.StreamReader()
 
     async def send(frame):

@@ -27,6 +27,7 @@ SPECIAL: dict[type[QuorumlogError], QuorumlogError] = {
     errors.ForeignReadModel: errors.ForeignReadModel("orders", 7),
     errors.ComparisonFailed: errors.ComparisonFailed([errors.FailedComparison("a", 3, 5)]),
     errors.RevisionCompacted: errors.RevisionCompacted(3, 9),
+    errors.QuotaExceeded: errors.QuotaExceeded("no more", "prefix:a.", "groups"),
     errors.TableFull: errors.TableFull("config", 1024),
     errors.LeaseEnded: errors.LeaseEnded(7),
     errors.LockLost: errors.LockLost(7),

@@ -21,6 +21,7 @@ from quorumlog.broker.partition.producers import Duplicate, InFlight, unwrapped
 from quorumlog.broker.partition.scans import Scans
 from quorumlog.broker.partition.selections import SelectingReader, Selections
 from quorumlog.broker.partition.uploaded import UploadedRecords, start_of
+from quorumlog.broker.quotas.storage import Storage
 from quorumlog.broker.reconcilers.balance import Plan
 from quorumlog.broker.reconcilers.retention import log_deletion
 from quorumlog.broker.reports.led_groups import LedGroups
@@ -89,6 +90,7 @@ class Broker:
         self._in_flight: dict[tuple[GroupId, int], asyncio.Future[ProduceAck]] = {}
         self._fetches: TurnCache[tuple[Replica, int, int, int, int], Fetch] = TurnCache()
         self._scans = Scans(host.worker)
+        self.storage = Storage(self._metadata)
         self._client_state = ClientStateHandler(self._led)
         self._key_indexes = controller.key_indexes
         self._keyed_records = KeyedRecordHandler(
@@ -108,7 +110,7 @@ class Broker:
             hosted=self._replicated,
             lead=self._led,
             append_moving=lambda led, draft, move: self._append_records(
-                led, self._with_versions(led, draft), 0, move
+                led, self._with_versions(led, draft), 0, move, is_committed=True
             ),
             propose=self.propose_metadata,
         )
@@ -257,10 +259,14 @@ class Broker:
         draft: Draft,
         fencing_token: int,
         checkpoint: CheckpointMove | None = None,
+        *,
+        is_committed: bool = False,
     ) -> "asyncio.Future[ProduceAck]":
         """Append a new batch of records. Every append of every service passes this method, so this
-        is the place to refuse records."""
+        is the place to refuse records. ``is_committed``: a transaction has accepted them."""
         self._check_not_a_table(led, "appended to")
+        if self._metadata.quotas.by_subject and not is_committed:
+            self.storage.admit(self._metadata.topic_of(led.group), len(draft.body))
         if fencing_token:
             self._client_state.admit(led, fencing_token)
         outcome: asyncio.Future[ProduceAck] = (

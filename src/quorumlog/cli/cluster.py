@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from quorumlog.cli.balance import balance
+from quorumlog.cli.clients import clients, count_clients
 from quorumlog.cli.cluster_changes import add, drain, move, raise_level, remove
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
@@ -41,7 +42,7 @@ def cluster() -> None:
     """Show the cluster, and manage its nodes, leaderships and replicas."""
 
 
-for each in (add, remove, drain, move, balance, raise_level, recover):
+for each in (add, remove, drain, move, balance, raise_level, recover, clients):
     cluster.add_command(each)
 
 
@@ -55,17 +56,22 @@ def status(context: CliContext) -> None:
     is then down or unreachable, and the information may be outdated. Other problems do not change
     the exit code: scripts find them in `problems` of --json.
     """
-    info = with_client(context, lambda client: client.cluster_status())
+
+    async def work(client: "AsyncClient") -> "tuple[ClusterInfo, int | None]":
+        info = await client.cluster_status()
+        return info, await count_clients(client) if info.has_majority and not context.json else None
+
+    info, connections = with_client(context, work)
     if context.json:
         print_json(dataclasses.asdict(info))
     else:
-        _print_status(info)
+        _print_status(info, connections)
     if not info.has_majority:
         sys.stdout.flush()
         raise _no_majority(info)
 
 
-def _print_status(info: "ClusterInfo") -> None:
+def _print_status(info: "ClusterInfo", connections: int | None) -> None:
     leader = next((node.name for node in info.nodes if node.id == info.leader), info.leader)
     level = f", feature level {info.feature_level}" if info.feature_level else ""
     print(
@@ -108,6 +114,8 @@ def _print_status(info: "ClusterInfo") -> None:
             f"every node runs release {info.available_feature_level} or later: `quorumlog cluster "
             "raise-level` turns on its features, and ends the way back"
         )
+    if connections is not None:
+        print(plural(connections, "client connection"))
     if info.permissions:
         print("permissions are on")
     _print_problems(info)

@@ -36,6 +36,7 @@ from quorumlog.cli.outbox import outbox
 from quorumlog.cli.output import print_error, take_any_text
 from quorumlog.cli.permissions import can_i, permissions
 from quorumlog.cli.produce import produce
+from quorumlog.cli.quota import quota
 from quorumlog.cli.serve import serve
 from quorumlog.cli.stopping import exit_within
 from quorumlog.cli.tokens import token, whoami
@@ -81,6 +82,7 @@ for command in (
     certs,
     token,
     permissions,
+    quota,
     whoami,
     can_i,
     log,

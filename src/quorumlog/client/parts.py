@@ -8,11 +8,11 @@ from collections.abc import Callable
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from quorumlog.client.admin import AdminClient
 from quorumlog.client.client_state import ClientStateCalls
 from quorumlog.client.consuming.fetch_calls import FetchCalls
 from quorumlog.client.keyed import KeyedCalls
 from quorumlog.client.metrics import Recorder
+from quorumlog.client.quotas import QuotaClient
 from quorumlog.client.renewer import Renewer
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import Nodes
@@ -51,7 +51,7 @@ class _Part(cached_property[T]):
         return vars(instance).setdefault(self.func.__name__, self.func(instance))
 
 
-class ClientParts(KeepsFormerNames, AdminClient):
+class ClientParts(KeepsFormerNames, QuotaClient):
     """What the calls, producers, consumers and event stores of one ``AsyncClient`` share."""
 
     _former_names = ("fetch_calls", "keyed_calls", "reader_services", "feeds")

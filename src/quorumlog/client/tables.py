@@ -17,6 +17,7 @@ from quorumlog.errors import (
     InvalidArgument,
     OutcomeUnknown,
     QuorumlogError,
+    QuotaExceeded,
     Unavailable,
     UnknownTopic,
 )
@@ -141,10 +142,15 @@ class TableCalls:
         return [(topic_id, found.get(key)) for key in keys]
 
     async def _write_all(
-        self, target: _Target, commands: Sequence[pb.Command], doubt: Doubt
+        self, target: tuple[str, TopicId, bool], commands: Sequence[pb.Command], doubt: Doubt
     ) -> Sequence[tuple[TopicId, pb.Result]]:
         request = pb.WriteRequest(commands=commands)
-        response = await self.call(target, "Write", request, pb.WriteResponse, doubt)
+        try:
+            response = await self.call(target[:2], "Write", request, pb.WriteResponse, doubt)
+        except QuotaExceeded:
+            if len(commands) == 1:
+                raise
+            return ()  # alone, those that store nothing are accepted
         topic_id = TopicId(response.topic_id)
         return [(topic_id, result) for result in response.results[:]]
 
@@ -229,7 +235,8 @@ class ClusterTable:
             check_command(command)
         # A command that waits for other partitions would hold up its group.
         is_alone = command.await_parts or command.transaction.parts
-        target = self.name, self._topic_id
+        # A quota holds up other writes, but not a call that only keeps or ends leases.
+        target = self.name, self._topic_id, bool(command.renew or command.revoke)
         with doubt:  # in doubt, a deleted table is not created again
             return await self._calls.writes.send(
                 target, command, doubt, None if is_alone else size_bytes

@@ -31,6 +31,7 @@ STATUSES: Final[Mapping[type[errors.QuorumlogError], HTTPStatus]] = {
     errors.OffsetOutOfRange: HTTPStatus.GONE,
     errors.RevisionCompacted: HTTPStatus.GONE,
     errors.RecordTooLarge: HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
+    errors.QuotaExceeded: HTTPStatus.TOO_MANY_REQUESTS,
     errors.QuorumlogError: HTTPStatus.INTERNAL_SERVER_ERROR,
     errors.CodecUnavailable: HTTPStatus.NOT_IMPLEMENTED,
     errors.ProtocolError: HTTPStatus.BAD_GATEWAY,

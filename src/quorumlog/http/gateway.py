@@ -6,7 +6,9 @@ from contextlib import ExitStack
 from http import HTTPStatus
 from typing import Any
 
-from quorumlog.broker.access.callers import Credentials
+from quorumlog.broker.access.callers import Caller, Credentials
+from quorumlog.broker.quotas.connections import peer_at
+from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import InvalidArgument, NotFound, OutcomeUnknown, QuorumlogError, Unavailable
 from quorumlog.http import limits
@@ -30,6 +32,7 @@ class Gateway:
         new_client: Callable[[Credentials, float], AsyncClient],
         connections: int,
         max_record_bytes: int,
+        tenants: Tenants,
     ) -> None:
         """
         Args:
@@ -40,6 +43,7 @@ class Gateway:
         """
         self.quotas = limits.Quotas(connections)
         self._admit = admit
+        self._tenants = tenants
         self._max_record_bytes = max_record_bytes
         self._slices = SharedTimeSlices()
         self._closing = Tasks()
@@ -71,7 +75,12 @@ class Gateway:
 
     async def _serve(self, request: Request, events: Events, stack: ExitStack) -> Response:
         route, in_path = _find(request)
-        caller = self._admit(request, f"{route.method} {route.path}", route.is_for_anyone)
+        name, tenants = f"{route.method} {route.path}", self._tenants
+        caller = self._admit(request, name, route.is_for_anyone)
+        principal = tenants.gate.principal_of(Caller(caller))
+        peer = peer_at("http", request.remote_host, request.remote_port, principal)
+        tenants.connect(peer, name)
+        stack.callback(tenants.connections.leave, peer)
         preconditions = _preconditions(route, request)
         arguments = _parse_head(route, request, in_path)
         body = await _read_body(route, request)

@@ -12,6 +12,7 @@ from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.model import Topic
+from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import QuorumlogError, UnknownTopic
 from quorumlog.kafka.cluster import Cluster
@@ -57,6 +58,7 @@ class KafkaNode:
     requests: RequestMetrics
     auto_partitions: int = 1
     segment_bytes: int = 64 * 1024 * 1024
+    tenants: Tenants = field(default_factory=lambda: Tenants(Gate()))
     large_requests: asyncio.Semaphore = field(
         default_factory=lambda: asyncio.Semaphore(_LARGE_REQUESTS)
     )

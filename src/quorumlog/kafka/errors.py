@@ -24,6 +24,7 @@ _CODES: Final[dict[type, Code]] = {
     errors.TopicExists: Code.TOPIC_ALREADY_EXISTS,
     errors.PermissionDenied: Code.TOPIC_AUTHORIZATION_FAILED,
     errors.UnsafeChange: Code.POLICY_VIOLATION,
+    errors.QuotaExceeded: Code.POLICY_VIOLATION,
     errors.OffsetOutOfRange: Code.OFFSET_OUT_OF_RANGE,
     # Clients take these two for proof that nothing was appended.
     errors.Unavailable: Code.NOT_LEADER_OR_FOLLOWER,

@@ -66,11 +66,11 @@ class Listener:
                 self._free.release()
                 await asyncio.sleep(_RETRY_S)
             else:
-                self._serving.start(self._serve(accepted, remote[0]), "kafka-connection")
+                self._serving.start(self._serve(accepted, *remote[:2]), "kafka-connection")
 
-    async def _serve(self, accepted: socket.socket, origin: str) -> None:
+    async def _serve(self, accepted: socket.socket, origin: str, port: int) -> None:
         try:
-            await self._run_session(accepted, origin)
+            await self._run_session(accepted, origin, port)
         except* (QuorumlogError, ssl.SSLError) as errors:
             self._warn(origin, error_text(errors.exceptions[0]))
         except* (OSError, EOFError):
@@ -80,7 +80,7 @@ class Listener:
         finally:
             self._free.release()
 
-    async def _run_session(self, accepted: socket.socket, origin: str) -> None:
+    async def _run_session(self, accepted: socket.socket, origin: str, port: int) -> None:
         reader = asyncio.StreamReader(_BUFFER_BYTES)
         protocol = asyncio.StreamReaderProtocol(reader)
         try:
@@ -112,7 +112,7 @@ class Listener:
         credentials = credentials_of_http("", certificate, origin)
         try:
             await Session(
-                self._node, credentials, reader.readexactly, send, needs_permissions
+                self._node, credentials, reader.readexactly, send, needs_permissions, port
             ).run()
         finally:
             transport.abort()

@@ -13,9 +13,11 @@ from quorumlog.broker.access.call_rules import CallRule
 from quorumlog.broker.access.callers import Caller, Credentials
 from quorumlog.broker.access.checked_call import CheckedCall
 from quorumlog.broker.access.needs import HOW_TO_AUTHENTICATE
+from quorumlog.broker.quotas import connections
 from quorumlog.errors import ProtocolError, QuorumlogError, Unauthenticated
 from quorumlog.kafka.apis import APIS
 from quorumlog.kafka.call import CHECKED, OPEN, Call, KafkaNode, Later, Peer
+from quorumlog.kafka.pacing import Pacing
 from quorumlog.kafka.requests.api_versions import unsupported_version
 from quorumlog.kafka.wire.frames import Header, read_header, read_request, response_frame
 from quorumlog.kafka.wire.messages.api_versions import ApiVersionsRequest
@@ -49,11 +51,13 @@ class Session:
         read: Callable[[int], Awaitable[bytes]],
         send: Callable[[bytes], Awaitable[None]],
         needs_permissions: bool = False,
+        port: int = 0,
     ) -> None:
         """
         Args:
             read: returns exactly this number of bytes, or raises EOFError.
             needs_permissions: the caller lacks a certificate, which only a token can replace.
+            port: that of the caller.
         """
         self._node = node
         self._peer = Peer(credentials)
@@ -61,6 +65,9 @@ class Session:
         self._send = send
         self._needs_permissions = needs_permissions
         self._is_admitted = False
+        self._port = port
+        self._counted: connections.Peer | None = None
+        self._pacing = Pacing(node.tenants.rates)
         self._answers: asyncio.Queue[_Answer] = asyncio.Queue(MAX_UNANSWERED)
 
     async def run(self) -> None:
@@ -77,6 +84,7 @@ class Session:
                 await self._answers.join()
                 responder.cancel()
         finally:
+            self._disconnect()
             if self._peer.client is not None:
                 await self._peer.client.close()
 
@@ -97,6 +105,7 @@ class Session:
             else:
                 async with self._node.large_requests:
                     await self._take(size_bytes, admit_by_s)
+            await self._pacing.pause()
 
     def _may_stay(self) -> bool:
         return self._is_admitted or (self._node.gate.is_open and not self._needs_permissions)
@@ -149,6 +158,9 @@ class Session:
             requests.errors[api.path, error.reason].value += 1
             raise
         call = Call(self._node, self._peer, api.path, header.version, header.client_id, checked)
+        if api.rule is not OPEN and self._node.tenants.rates.are_set:
+            is_large = len(frame) > LARGE_REQUEST_BYTES
+            await self._pacing.begin(call, request, len(frame), is_large=is_large)
         try:
             outcome = await api.handle(call, request)
         except QuorumlogError as error:
@@ -156,8 +168,11 @@ class Session:
             if api.refuse is None or (refusal := api.refuse(request, error)) is None:
                 raise
             outcome = refusal
+        throttle_ms = self._pacing.end(call, outcome)
 
         def encoded(response: Response) -> bytes:
+            if throttle_ms and hasattr(response, "throttle_time_ms"):
+                response.throttle_time_ms = throttle_ms
             requests.durations[api.path].observe(perf_counter() - arrived_s)
             return response_frame(api.request, header.version, header.correlation_id, response)
 
@@ -182,8 +197,22 @@ class Session:
                     "while permissions are off, a client needs a certificate: set "
                     "ssl.certificate.location or ssl.keystore.location"
                 )
+            if self._counted is None or self._counted.principal != checked.principal:
+                self._connect(path, checked.principal)
             self._is_admitted = True
         return checked
+
+    def _connect(self, path: str, principal: str) -> None:
+        """Raises QuotaExceeded."""
+        self._disconnect()
+        peer = connections.peer_at("kafka", self._peer.credentials.origin, self._port, principal)
+        self._node.tenants.connect(peer, path)
+        self._counted = peer
+
+    def _disconnect(self) -> None:
+        if self._counted is not None:
+            self._node.tenants.connections.leave(self._counted, is_closed=True)
+            self._counted = None
 
 
 def _refuse_version(header: Header) -> bytes:

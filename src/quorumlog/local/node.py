@@ -67,7 +67,7 @@ class LocalNode:
             await self._open()
         except OSError as error:
             raise unusable(self._config.data_dir, error) from error
-        self._run(self.services.tables.run())
+        self._run(self.services.run())
         if self._config.scrub_bytes_s:
             self._run(self._scrub_later())
         ready = self._run(self._wait_ready())
@@ -228,4 +228,4 @@ class _NoPeers:
 
     send = on_message = on_change = set_tags = _ignore
     propose = require_level = replacements = led_groups = replica_states = identify = _refuse
-    call_log = call_tables = await_change = backlogs = problems = usage = _refuse
+    call_log = call_tables = call_quotas = await_change = backlogs = problems = usage = _refuse

@@ -198,11 +198,17 @@ class Endpoint:
             await self.shared.close()
 
 
-def listen_at(address: str, setting: str, certificates: NodeCertificates | None = None) -> Endpoint:
+def listen_at(
+    address: str,
+    setting: str,
+    certificates: NodeCertificates | None = None,
+    max_connections: int = 0,
+) -> Endpoint:
     """Bind a server to ``HOST:PORT`` without starting it.
 
     Args:
         setting: the name of the setting that contains ``address``, for errors.
+        max_connections: further ones are closed before their handshake. 0: no limit.
 
     Raises:
         AddressInUse: the port is in use, or this machine does not have the address.
@@ -211,7 +217,8 @@ def listen_at(address: str, setting: str, certificates: NodeCertificates | None 
     check_grpc()
     try:
         _try_to_bind(address)
-        server = grpc.aio.server(options=SERVER_OPTIONS)
+        limit = (("grpc.max_allowed_incoming_connections", max_connections),)
+        server = grpc.aio.server(options=SERVER_OPTIONS + (limit if max_connections else ()))
         if certificates is None:
             return Endpoint(server, server.add_insecure_port(address))
         credentials = _server_credentials(certificates)

@@ -183,7 +183,9 @@ class Node(KeepsFormerNames):
 
         listener = StreamListener(self._capacity.stream_connections, certificates)
         stack.push_async_callback(listener.close)
-        self._server, self.address = bind_server(config, certificates)
+        self._server, self.address = bind_server(
+            config, certificates, self._capacity.grpc_connections
+        )
         stack.push_async_callback(self._server.stop, _STOP_GRACE_S)
         await listener.start(config.listen, self.address, config.stream_port)
         if (http_socket := bind_http(config)) is not None:
@@ -297,6 +299,7 @@ class Node(KeepsFormerNames):
             self.name,
             problems.of_nodes,
         )
+        self._metrics.tenants = self._server.services.tenants
         if kafka_socket is not None:
             self._serve_kafka(stack, kafka_socket)
         self._console_url = ""
@@ -322,6 +325,7 @@ class Node(KeepsFormerNames):
             self._server.requests,
             config.kafka_auto_partitions,
             config.segment_bytes,
+            self._server.services.tenants,
         )
         connections = self._capacity.kafka_connections
         listener = Listener(node, listening, connections, context, config.uses_tokens, is_open)
@@ -364,7 +368,11 @@ class Node(KeepsFormerNames):
 
             config, clients = self.config, self._own_clients()
             return Gateway(
-                access.admit_to_api, clients, limits.connections, config.max_record_bytes
+                access.admit_to_api,
+                clients,
+                limits.connections,
+                config.max_record_bytes,
+                self._server.services.tenants,
             )
 
         paths = HttpPaths(metrics.scraper.scrape, self._server.is_serving, access, new_gateway)
@@ -513,7 +521,7 @@ class Node(KeepsFormerNames):
 
     async def _run_tables(self) -> None:
         try:
-            await self._server.tables.run()
+            await self._server.services.run()
         except Exception as error:  # no caller waits for this task
             self._fail(error)
 

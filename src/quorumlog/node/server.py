@@ -83,7 +83,6 @@ class NodeServer:
         self.services = services = Services(
             broker, gate, limits, calls, name, problems, release=release, requests=self.requests
         )
-        self.tables = services.tables
         services.add(PEER, PeerService(peer_port))
         services.add(HEALTH, self._health)
         server.add_generic_rpc_handlers([GrpcHandlers(services, replication, listener)])
@@ -123,14 +122,14 @@ def load_certificates(config: NodeConfig) -> NodeCertificates | None:
 
 
 def bind_server(
-    config: NodeConfig, certificates: NodeCertificates | None
+    config: NodeConfig, certificates: NodeCertificates | None, max_connections: int = 0
 ) -> tuple[NodeServer, str]:
     """Bind the gRPC port. Returns the server and its advertised address.
 
     Raises as :func:`~quorumlog.net.channels.listen_at`.
     """
     host, _ = parse_address("listen", config.listen)
-    endpoint = listen_at(config.listen, "--listen", certificates)
+    endpoint = listen_at(config.listen, "--listen", certificates, max_connections)
     port = endpoint.port
     if config.advertise:
         host, advertised_port = parse_address("advertise", config.advertise)

@@ -62,6 +62,7 @@ class KafkaPort:
             Cluster(node.broker, gossip),
             own_client,
             services.requests,
+            tenants=services.tenants,
             slices=slices,
         )
         services.methods[METHOD] = self

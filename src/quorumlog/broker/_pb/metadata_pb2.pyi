@@ -59,13 +59,14 @@ class TopicConfig(_message.Message):
     def __init__(self, fsync: _Optional[str] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., retention_records: _Optional[int] = ..., segment_bytes: _Optional[int] = ..., key_index: bool = ..., cleanup: _Optional[str] = ..., min_compaction_lag_ms: _Optional[int] = ..., max_compaction_lag_ms: _Optional[int] = ..., tombstone_retention_ms: _Optional[int] = ..., max_tombstone_retention_ms: _Optional[int] = ..., table: bool = ..., protected: bool = ..., local_retention_ms: _Optional[int] = ..., local_retention_bytes: _Optional[int] = ...) -> None: ...
 
 class CreateTopic(_message.Message):
-    __slots__ = ("name", "partitions", "replicas", "config", "candidates", "target_replicas", "staged_until_ms")
+    __slots__ = ("name", "partitions", "replicas", "config", "candidates", "target_replicas", "owner", "staged_until_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
     CONFIG_FIELD_NUMBER: _ClassVar[int]
     CANDIDATES_FIELD_NUMBER: _ClassVar[int]
     TARGET_REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     STAGED_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     partitions: int
@@ -73,8 +74,9 @@ class CreateTopic(_message.Message):
     config: TopicConfig
     candidates: _containers.RepeatedScalarFieldContainer[str]
     target_replicas: int
+    owner: str
     staged_until_ms: int
-    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., replicas: _Optional[int] = ..., config: _Optional[_Union[TopicConfig, _Mapping]] = ..., candidates: _Optional[_Iterable[str]] = ..., target_replicas: _Optional[int] = ..., staged_until_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., replicas: _Optional[int] = ..., config: _Optional[_Union[TopicConfig, _Mapping]] = ..., candidates: _Optional[_Iterable[str]] = ..., target_replicas: _Optional[int] = ..., owner: _Optional[str] = ..., staged_until_ms: _Optional[int] = ...) -> None: ...
 
 class AlterTopic(_message.Message):
     __slots__ = ("name", "partitions", "config", "candidates", "replicas", "first_group")
@@ -317,6 +319,21 @@ class RaiseLevel(_message.Message):
     level: str
     def __init__(self, level: _Optional[str] = ...) -> None: ...
 
+class SetQuota(_message.Message):
+    __slots__ = ("subject", "limits")
+    class Limit(_message.Message):
+        __slots__ = ("name", "value")
+        NAME_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        name: str
+        value: int
+        def __init__(self, name: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    SUBJECT_FIELD_NUMBER: _ClassVar[int]
+    LIMITS_FIELD_NUMBER: _ClassVar[int]
+    subject: str
+    limits: _containers.RepeatedCompositeFieldContainer[SetQuota.Limit]
+    def __init__(self, subject: _Optional[str] = ..., limits: _Optional[_Iterable[_Union[SetQuota.Limit, _Mapping]]] = ...) -> None: ...
+
 class NoteBackup(_message.Message):
     __slots__ = ("time_ms", "max_age_s")
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
@@ -334,7 +351,7 @@ class Rack(_message.Message):
     def __init__(self, node: _Optional[str] = ..., rack: _Optional[str] = ...) -> None: ...
 
 class Command(_message.Message):
-    __slots__ = ("register_node", "create_topic", "alter_topic", "delete_topic", "allocate_producer", "assign_replicas", "replicas_moved", "drain_node", "remove_node", "forget_node", "set_voters", "set_cluster", "trim_log", "note_presence", "change_permissions", "raise_level", "add_replicas", "balance_replicas", "undelete_topic", "purge_topics", "note_backup", "racks")
+    __slots__ = ("register_node", "create_topic", "alter_topic", "delete_topic", "allocate_producer", "assign_replicas", "replicas_moved", "drain_node", "remove_node", "forget_node", "set_voters", "set_cluster", "trim_log", "note_presence", "change_permissions", "raise_level", "add_replicas", "balance_replicas", "undelete_topic", "purge_topics", "set_quota", "note_backup", "racks")
     REGISTER_NODE_FIELD_NUMBER: _ClassVar[int]
     CREATE_TOPIC_FIELD_NUMBER: _ClassVar[int]
     ALTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -355,6 +372,7 @@ class Command(_message.Message):
     BALANCE_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     UNDELETE_TOPIC_FIELD_NUMBER: _ClassVar[int]
     PURGE_TOPICS_FIELD_NUMBER: _ClassVar[int]
+    SET_QUOTA_FIELD_NUMBER: _ClassVar[int]
     NOTE_BACKUP_FIELD_NUMBER: _ClassVar[int]
     RACKS_FIELD_NUMBER: _ClassVar[int]
     register_node: RegisterNode
@@ -377,9 +395,10 @@ class Command(_message.Message):
     balance_replicas: BalanceReplicas
     undelete_topic: UndeleteTopic
     purge_topics: PurgeTopics
+    set_quota: SetQuota
     note_backup: NoteBackup
     racks: _containers.RepeatedCompositeFieldContainer[Rack]
-    def __init__(self, register_node: _Optional[_Union[RegisterNode, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., alter_topic: _Optional[_Union[AlterTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., allocate_producer: _Optional[_Union[AllocateProducer, _Mapping]] = ..., assign_replicas: _Optional[_Union[AssignReplicas, _Mapping]] = ..., replicas_moved: _Optional[_Union[ReplicasMoved, _Mapping]] = ..., drain_node: _Optional[_Union[DrainNode, _Mapping]] = ..., remove_node: _Optional[_Union[RemoveNode, _Mapping]] = ..., forget_node: _Optional[_Union[ForgetNode, _Mapping]] = ..., set_voters: _Optional[_Union[SetVoters, _Mapping]] = ..., set_cluster: _Optional[_Union[SetCluster, _Mapping]] = ..., trim_log: _Optional[_Union[TrimLog, _Mapping]] = ..., note_presence: _Optional[_Union[NotePresence, _Mapping]] = ..., change_permissions: _Optional[_Union[ChangePermissions, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_replicas: _Optional[_Union[AddReplicas, _Mapping]] = ..., balance_replicas: _Optional[_Union[BalanceReplicas, _Mapping]] = ..., undelete_topic: _Optional[_Union[UndeleteTopic, _Mapping]] = ..., purge_topics: _Optional[_Union[PurgeTopics, _Mapping]] = ..., note_backup: _Optional[_Union[NoteBackup, _Mapping]] = ..., racks: _Optional[_Iterable[_Union[Rack, _Mapping]]] = ...) -> None: ...
+    def __init__(self, register_node: _Optional[_Union[RegisterNode, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., alter_topic: _Optional[_Union[AlterTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., allocate_producer: _Optional[_Union[AllocateProducer, _Mapping]] = ..., assign_replicas: _Optional[_Union[AssignReplicas, _Mapping]] = ..., replicas_moved: _Optional[_Union[ReplicasMoved, _Mapping]] = ..., drain_node: _Optional[_Union[DrainNode, _Mapping]] = ..., remove_node: _Optional[_Union[RemoveNode, _Mapping]] = ..., forget_node: _Optional[_Union[ForgetNode, _Mapping]] = ..., set_voters: _Optional[_Union[SetVoters, _Mapping]] = ..., set_cluster: _Optional[_Union[SetCluster, _Mapping]] = ..., trim_log: _Optional[_Union[TrimLog, _Mapping]] = ..., note_presence: _Optional[_Union[NotePresence, _Mapping]] = ..., change_permissions: _Optional[_Union[ChangePermissions, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_replicas: _Optional[_Union[AddReplicas, _Mapping]] = ..., balance_replicas: _Optional[_Union[BalanceReplicas, _Mapping]] = ..., undelete_topic: _Optional[_Union[UndeleteTopic, _Mapping]] = ..., purge_topics: _Optional[_Union[PurgeTopics, _Mapping]] = ..., set_quota: _Optional[_Union[SetQuota, _Mapping]] = ..., note_backup: _Optional[_Union[NoteBackup, _Mapping]] = ..., racks: _Optional[_Iterable[_Union[Rack, _Mapping]]] = ...) -> None: ...
 
 class Result(_message.Message):
     __slots__ = ("error", "message", "details", "producer_id", "index")

@@ -10,7 +10,7 @@ from typing import Any, Final
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
-from quorumlog.errors import ConfigError, PermissionDenied
+from quorumlog.errors import ConfigError, PermissionDenied, QuotaExceeded
 from quorumlog.permissions.answers import Identity
 from quorumlog.ports import Worker
 from quorumlog.protocol.wire_errors import clip
@@ -79,9 +79,13 @@ class AuditLog:
         self._record("audit_call", _about(call, caller, address) | values)
 
     def denied(
-        self, call: str, caller: Identity | None, address: str, error: PermissionDenied
+        self,
+        call: str,
+        caller: Identity | None,
+        address: str,
+        error: PermissionDenied | QuotaExceeded,
     ) -> None:
-        principal = caller.principal if caller else error.principal
+        principal = caller.principal if caller else error.details().get("principal", "")
         if (
             self._denials[principal] >= MAX_DENIALS_OF_ONE
             or self._denials.total() >= MAX_DENIALS

@@ -201,6 +201,11 @@ def _decide(request: Any) -> Sequence[Need]:
     return ((GRANT, CLUSTER, ""),) if request.principal else ()
 
 
+def _list_clients(request: Any) -> Sequence[Need]:
+    """Their number is no secret, but their addresses and principals are."""
+    return ((MANAGE, CLUSTER, ""),) if request.limit or request.principal else ()
+
+
 _OPEN: Final = CallRule(callers=Callers.ALL)
 _NODES: Final = CallRule(callers=Callers.NODES)
 _PRODUCER_ID: Final = CallRule(always=((WRITE, SOME_TOPIC, ""),))
@@ -293,6 +298,14 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "StageTopic": _BACKUP,
         "WriteLog": CallRule(always=_COPY_CLUSTER),
         "ActivateTopic": _BACKUP,
+    },
+    "quorumlog.quotas.v1.Quotas": {
+        "SetQuota": _MANAGE_CLUSTER,
+        "DeleteQuota": _MANAGE_CLUSTER,
+        "ListQuotas": _cluster(DESCRIBE),
+        "ListClients": _cluster(DESCRIBE, needs=_list_clients),
+        "NodeUse": _NODES,
+        "NodeClients": _NODES,
     },
     "log.v1.Log": {
         "Produce": _default_topic(WRITE),

@@ -13,6 +13,9 @@ from quorumlog.permissions.tokens import bearer, node_token, token_in
 ON_BEHALF: Final = "quorumlog-on-behalf"
 """Metadata with the credentials of the caller for which a node makes a call."""
 
+FORWARDED: Final = "quorumlog-forwarded"
+"""Metadata of the other calls of a node. It proves nothing."""
+
 _MAX_FORWARDED_CHARACTERS: Final = 512
 """Of a token. A longer one is invalid anyway, and gRPC limits the metadata."""
 
@@ -94,6 +97,11 @@ class Caller:
 
     def address(self) -> str:
         return self._credentials.origin
+
+    def connection(self, principal: str, node_tokens: NodeTokens) -> str:
+        """Return the ``HOST:PORT`` of the client's own connection to the gRPC port, or ``""``.
+        ``principal`` is empty unless the caller has authenticated as a client."""
+        return ""
 
 
 LOCAL_CALLER: Final = Caller(Credentials(is_node=True, origin="local"))

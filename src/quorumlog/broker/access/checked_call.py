@@ -48,6 +48,11 @@ class CheckedCall:
         if not gate.is_open or rule.callers is _NODES:
             self._decide()
 
+    @property
+    def principal(self) -> str:
+        """Empty for a node, and while permissions are off."""
+        return "" if self._permit is None else self._permit.identity.principal
+
     def check(self, request: T) -> T:
         """Return ``request`` if the caller may send it."""
         if self._version != self._gate.version:

@@ -13,7 +13,7 @@ from typing import Final
 
 from quorumlog.broker.access.audit import AuditLog
 from quorumlog.broker.access.call_rules import Need
-from quorumlog.broker.access.callers import Credentials, NodeTokens
+from quorumlog.broker.access.callers import Caller, Credentials, NodeTokens
 from quorumlog.broker.access.needs import HOW_TO_AUTHENTICATE, check_need, check_permission
 from quorumlog.broker.metadata.events import Applied, Change, TopicChanged, TopicRemoved
 from quorumlog.broker.metadata.state import MetadataState
@@ -159,6 +159,13 @@ class Gate:
             self._make_room()
             self.permits[alias] = permit
         return permit
+
+    def principal_of(self, caller: Caller) -> str:
+        """Empty for a node, and while permissions are off. Raises Unauthenticated."""
+        if not self.is_on:
+            return ""
+        identity = self.permit_of(caller.credentials(self.node_tokens)).identity
+        return "" if identity is _NODE else identity.principal
 
     def check_known(self, permit: Permit, call: str) -> None:
         """Raise Unauthenticated for a caller without credentials, if no rule is for those."""

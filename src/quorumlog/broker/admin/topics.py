@@ -17,6 +17,7 @@ from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.reconcilers.purge import purge_command
 from quorumlog.broker.status.safety import check_reassignments
 from quorumlog.errors import InvalidArgument, NotFound, Unavailable
+from quorumlog.protocol.names import LOCKS_TABLE
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, text_of, topic_id_of
 
@@ -31,10 +32,12 @@ class TopicAdmin:
         self._broker = broker
         self._guard = guard
 
-    async def create(self, name: str, partitions: int, replicas: int, settings: Settings) -> Topic:
+    async def create(
+        self, name: str, partitions: int, replicas: int, settings: Settings, owner: str = ""
+    ) -> Topic:
         """``partitions`` and ``replicas`` may be 0 for their defaults."""
         await apply_command(
-            self._broker, creation(self._broker, name, partitions, replicas, settings)
+            self._broker, creation(self._broker, name, partitions, replicas, settings, owner)
         )
         return self._broker.metadata.topic(name)
 
@@ -145,7 +148,12 @@ def _config_of(broker: Broker, settings: Settings) -> metadata_pb2.TopicConfig:
 
 
 def creation(
-    broker: Broker, name: str, partitions: int, wanted_replicas: int, settings: Settings
+    broker: Broker,
+    name: str,
+    partitions: int,
+    wanted_replicas: int,
+    settings: Settings,
+    owner: str = "",
 ) -> metadata_pb2.Command:
     """Return the command that creates a topic, with defaults for missing values, and with the nodes
     that can receive replicas now.
@@ -170,4 +178,6 @@ def creation(
     )
     if broker.metadata.has_level(LEVEL_0_3):
         command.target_replicas = wanted_replicas or DEFAULT_REPLICAS
+        # All principals share the table of locks.
+        command.owner = "" if name == LOCKS_TABLE else owner
     return metadata_pb2.Command(create_topic=command)

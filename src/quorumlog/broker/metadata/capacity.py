@@ -69,6 +69,12 @@ class PartitionCapacity:
         return max(self.descriptors - max(self.descriptors // 8, 64), 0)
 
     @property
+    def grpc_connections(self) -> int:
+        """The number of connections to the gRPC port, so that callers without credentials cannot
+        take the descriptors that the logs need for their next segments."""
+        return min(self.descriptors // 2, 1 << 30)
+
+    @property
     def stream_connections(self) -> int:
         """The number of connections to the stream port: a quarter of what :attr:`stored` leaves.
         Clients work without them, but not without those of gRPC."""

@@ -14,6 +14,7 @@ from quorumlog.broker.metadata.model import (
     check_replica_count,
 )
 from quorumlog.broker.metadata.permissions import check_change
+from quorumlog.broker.metadata.quotas import check_quota
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.names import check_topic_name
 from quorumlog.protocol.topic_config import check_topic_config
@@ -79,6 +80,8 @@ def check_command(command: metadata_pb2.Command) -> None:
             check_cluster_settings(command.set_cluster)
         case "change_permissions":
             check_change(command.change_permissions)
+        case "set_quota":
+            check_quota(command.set_quota)
 
 
 def raise_for(result: metadata_pb2.Result) -> metadata_pb2.Result:

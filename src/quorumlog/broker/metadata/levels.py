@@ -29,7 +29,7 @@ FIELDS: Final[dict[str, dict[Level, str]]] = {
         "trim_log note_presence",
         LEVEL_0_2: "change_permissions",
         LEVEL_0_3: "raise_level add_replicas balance_replicas undelete_topic purge_topics racks "
-        "note_backup",
+        "set_quota note_backup",
     },
     "AddReplicas": {LEVEL_0_3: "partitions"},
     "AlterTopic": {
@@ -44,12 +44,13 @@ FIELDS: Final[dict[str, dict[Level, str]]] = {
     },
     "CreateTopic": {
         LEVEL_0_1: "name partitions replicas config candidates",
-        LEVEL_0_3: "target_replicas staged_until_ms",
+        LEVEL_0_3: "target_replicas owner staged_until_ms",
     },
     "DeleteTopic": {LEVEL_0_1: "name", LEVEL_0_2: "first_group", LEVEL_0_3: "kept_until_ms"},
     "Deletion": {LEVEL_0_3: "first_group kept_until_ms"},
     "DrainNode": {LEVEL_0_1: "node undo replicas candidates"},
     "ForgetNode": {LEVEL_0_1: "node"},
+    "Limit": {LEVEL_0_3: "name value"},
     "Move": {LEVEL_0_3: "group present wanted"},
     "Moved": {LEVEL_0_1: "group move replicas settled_index"},
     "NamedVoters": {LEVEL_0_2: "nodes"},
@@ -69,6 +70,7 @@ FIELDS: Final[dict[str, dict[Level, str]]] = {
         LEVEL_0_2: "metadata_voters named_voters",
         LEVEL_0_3: "balance keep_deleted_s",
     },
+    "SetQuota": {LEVEL_0_3: "subject limits"},
     "SetVoters": {LEVEL_0_1: "voters voters_index"},
     "SubjectRule": {LEVEL_0_2: "pattern principal"},
     "SubjectRules": {LEVEL_0_2: "rules"},

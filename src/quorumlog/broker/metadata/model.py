@@ -107,6 +107,8 @@ class Topic:
     target_replicas: int = 0
     """The number of replicas to which the topic grows as nodes join; 0: it is not stored
     (:mod:`quorumlog.broker.metadata.growth`)."""
+    owner: str = ""
+    """The principal that has created it; empty: permissions were off."""
 
 
 @dataclass(frozen=True, slots=True)

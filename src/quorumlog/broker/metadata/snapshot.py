@@ -11,7 +11,7 @@ key                   value
 ``voters``            ``[index, [id, ...]]``
 ``settings``          the fields of :class:`ClusterSettings`
 ``topics``            ``[{name, replicas, config, partitions}, ...]``; ``config`` has the fields of
-                      :class:`TopicConfig`. With ``target_replicas`` if that is stored
+                      :class:`TopicConfig`. With ``target_replicas`` and ``owner`` if stored
 ``partitions``        ``[[group, replicas, pending_replicas, superseded_replicas,
                       reassignment_index, config_index], ...]``, in the order of their numbers.
                       A pinned one has ``true`` as a seventh element
@@ -20,6 +20,7 @@ key                   value
 ``level``             the feature level, such as ``0.3``; only after it was raised
 ``restored``          ``[cluster_id, backup_ms, restore_ms]``; only in a restored cluster
 ``deleted``           ``[[topic, kept_until_ms], ...]``, the oldest deletion first; not if empty
+``quotas``            ``{subject: {name: limit}}``; not if empty
 ``last_backup``       ``[time_ms, max_age_s]``; only after a backup of the cluster
 ====================  ==========================================================================
 
@@ -54,8 +55,10 @@ from quorumlog.broker.metadata.model import (
     Topic,
 )
 from quorumlog.broker.metadata.permissions import decode_policy, encode_policy
+from quorumlog.broker.metadata.quotas import Quotas
 from quorumlog.errors import ProtocolError
 from quorumlog.permissions.policy import Policy
+from quorumlog.protocol.quotas import LOWEST
 from quorumlog.protocol.releases import Level, level_text
 from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_config import TopicConfig
@@ -70,10 +73,11 @@ _READABLE: Final = (1, 2, 3, 4, FORMAT, _WITH_PERMISSIONS, _WITH_LEVEL)
 _KEYS: Final = {
     *("format", "applied_index", "next_group", "next_producer_id", "free_index"),
     *("nodes", "removed", "voters", "settings", "topics", "permissions", "level", "restored"),
-    "deleted",
-    "last_backup",
+    *("deleted", "quotas", "last_backup"),
 }
-_TOPIC_KEYS: Final = {"name", "replicas", "config", "partitions", "fsync", "target_replicas"}
+_TOPIC_KEYS: Final = {
+    *("name", "replicas", "config", "partitions", "fsync", "target_replicas", "owner"),
+}
 _SETTINGS_OF_0_1: Final = {
     name for message in ("TopicConfig", "SetCluster") for name in FIELDS[message][LEVEL_0_1].split()
 }
@@ -101,6 +105,7 @@ class Contents:
     """None: no command has raised the feature level."""
     restored: RestoreInfo | None = None
     deleted: tuple[DeletedTopic, ...] = ()
+    quotas: Quotas = field(default_factory=Quotas)
     last_backup: LastBackup | None = None
 
 
@@ -133,16 +138,19 @@ def encode(contents: Contents) -> bytes:
         tree["last_backup"] = astuple(contents.last_backup)
     if contents.deleted:
         tree["deleted"] = [[_encode_topic(it.topic), it.kept_until_ms] for it in contents.deleted]
+    if contents.quotas.by_subject:
+        tree["quotas"] = contents.quotas.by_subject
     return json.dumps(tree, sort_keys=True, separators=(",", ":")).encode()
 
 
 def _encode_topic(topic: Topic) -> dict[str, Any]:
+    optional = {"target_replicas": topic.target_replicas, "owner": topic.owner}
     return {
         "name": topic.name,
         "replicas": topic.replicas,
         "config": _encode_settings(topic.config, _TOPIC_DEFAULTS),
         "partitions": [_encode_partition(each) for each in topic.partitions],
-    } | ({"target_replicas": topic.target_replicas} if topic.target_replicas else {})
+    } | {name: value for name, value in optional.items() if value}
 
 
 def _encode_settings(
@@ -216,12 +224,19 @@ def decode(encoded: bytes) -> Contents:
                 DeletedTopic(_decode_topic(topic, tree["format"]), int(kept_until_ms))
                 for topic, kept_until_ms in tree.get("deleted", ())
             ),
+            _decode_quotas(dict(tree.get("quotas", {}))),
             last_backup=(
                 LastBackup(*map(int, tree["last_backup"])) if "last_backup" in tree else None
             ),
         )
     except (ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
         raise ProtocolError(f"not a metadata snapshot: {error!r}") from error
+
+
+def _decode_quotas(tree: dict[str, Any]) -> Quotas:
+    for limits in tree.values():
+        _check_keys(limits, LOWEST)
+    return Quotas({subject: {name: int(it[name]) for name in it} for subject, it in tree.items()})
 
 
 def _decode_restore(cluster_id: str, backup_ms: int, restore_ms: int) -> RestoreInfo:
@@ -260,6 +275,7 @@ def _decode_topic(tree: dict[str, Any], format_number: int) -> Topic:
         config,
         tuple(_decode_partition(number, *each) for number, each in enumerate(tree["partitions"])),
         int(tree.get("target_replicas", 0)),
+        str(tree.get("owner", "")),
     )
 
 

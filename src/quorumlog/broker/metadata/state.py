@@ -52,6 +52,7 @@ from quorumlog.broker.metadata.placement import (
     resized,
     with_reported_config,
 )
+from quorumlog.broker.metadata.quotas import Quotas
 from quorumlog.broker.metadata.snapshot import Contents
 from quorumlog.errors import (
     InvalidArgument,
@@ -60,6 +61,7 @@ from quorumlog.errors import (
     NotFound,
     NotLeader,
     PartitionOutOfRange,
+    QuotaExceeded,
     TopicExists,
     TopicRecreated,
     UnknownTopic,
@@ -92,6 +94,7 @@ class MetadataState:
         free_index: no node needs the batches of the log through this index any more.
         settings: the settings of the cluster.
         policy: its tokens and rules.
+        quotas: the limits of its tenants.
         restored: the restore that has created the cluster, or None.
         last_backup: the newest backup of the whole cluster, or None.
     """
@@ -104,6 +107,7 @@ class MetadataState:
         self.free_index = 0
         self.settings = ClusterSettings()
         self.policy = Policy()
+        self.quotas = Quotas()
         self.restored: RestoreInfo | None = None
         self.last_backup: LastBackup | None = None
         self._raised_level: Level | None = None
@@ -287,7 +291,14 @@ class MetadataState:
         try:
             check_command(parsed)
             changes = self._dispatch(parsed, result, index)
-        except (InvalidArgument, NotFound, TopicExists, NodeRemoved, UnsafeChange) as error:
+        except (
+            InvalidArgument,
+            NotFound,
+            TopicExists,
+            NodeRemoved,
+            UnsafeChange,
+            QuotaExceeded,
+        ) as error:
             result = metadata_pb2.Result(
                 error=error.reason, message=str(error), details=error.details(), index=index
             )
@@ -340,6 +351,9 @@ class MetadataState:
                 return []
             case "change_permissions":
                 self.policy = permissions.changed(self.policy, command.change_permissions)
+                return []
+            case "set_quota":
+                self.quotas = self.quotas.changed_by(command.set_quota)
                 return []
             case "raise_level":
                 return self._raise_level(parse_level(command.raise_level.level))
@@ -508,7 +522,9 @@ class MetadataState:
         config = TopicConfig._of_new_topic(message.config)
         check_cleanup(TopicConfig(), config)
         check_table(config, message.partitions)
-        topic = Topic(message.name, message.replicas, config, (), message.target_replicas)
+        topic = Topic(
+            message.name, message.replicas, config, (), message.target_replicas, message.owner
+        )
         changes = self._grow(topic, message.partitions, message.candidates, racks)
         if not message.staged_until_ms:
             return changes
@@ -553,7 +569,7 @@ class MetadataState:
         missing = partitions - len(topic.partitions)
         added: list[PartitionInfo] = []
         if missing:
-            self._check_room(missing)
+            self._check_room(topic, missing)
             nodes = self._nodes.eligible_nodes(candidates)
             check_replica_count(topic.replicas, len(set(nodes)))
             added = [
@@ -565,7 +581,8 @@ class MetadataState:
             self.next_group += missing
         return self._partitions.grow(topic, added)
 
-    def _check_room(self, partitions: int) -> None:
+    def _check_room(self, topic: Topic, partitions: int) -> None:
+        self.quotas.check_growth(topic, partitions, self._partitions.topics.values(), self.policy)
         total = self._partitions.count
         if total + partitions > MAX_PARTITIONS:
             raise InvalidArgument(
@@ -597,7 +614,7 @@ class MetadataState:
         if group not in self._deleted.topics:
             raise NotFound("the deleted topic is not kept any more: restore it from a backup")
         topic = replace(self._deleted.topics[group].topic, name=message.name)
-        self._check_room(len(topic.partitions))
+        self._check_room(topic, len(topic.partitions))
         check_survives(topic, self._nodes.removed)
         # The removal of a node has moved only the replicas of the topics that existed.
         eligible = self._nodes.eligible_nodes(message.candidates)
@@ -653,6 +670,7 @@ class MetadataState:
                 self._raised_level,
                 self.restored,
                 tuple(self.deleted_topics()),
+                self.quotas,
                 last_backup=self.last_backup,
             )
         )
@@ -670,7 +688,7 @@ class MetadataState:
         self.next_producer_id = contents.next_producer_id
         self.settings, self.free_index = contents.settings, contents.free_index
         self.policy, self._raised_level = contents.policy, contents.level
-        self.restored = contents.restored
+        self.restored, self.quotas = contents.restored, contents.quotas
         self.last_backup = contents.last_backup
         self._nodes = NodeTable(
             contents.nodes, contents.removed, contents.voters, contents.voters_index

@@ -40,6 +40,7 @@ from quorumlog.client.models import (
     TopicInfo,
 )
 from quorumlog.client.parts import part
+from quorumlog.client.quotas import ClientsInfo, QuotaInfo
 from quorumlog.client.transport import AddressedConnector, Connector
 from quorumlog.codec import Codec
 from quorumlog.coordination.blocking.coordinator import Coordinator
@@ -500,6 +501,60 @@ class Client(Coordinator):
         Returns the id of the new leader.
         """
         return self._background.run(self._client.transfer_leadership(topic, partition, target))
+
+    def set_quota(
+        self,
+        subject: str,
+        *,
+        stored_bytes: int | None = None,
+        partitions: int | None = None,
+        groups: int | None = None,
+        write_bytes_s: int | None = None,
+        read_bytes_s: int | None = None,
+        requests_s: int | None = None,
+        connections: int | None = None,
+    ) -> None:
+        """Set limits of a quota. -1 means no limit, and None keeps the present value.
+
+        The first three are for the whole cluster, and the others for each node. A rate slows
+        callers down. Beyond another limit, calls raise ``QuotaExceeded``.
+
+        Args:
+            subject: ``principal:NAME``, ``prefix:TEXT`` for the topics, tables and groups whose
+                names begin with it, or ``principal:*`` for the default of each principal.
+        """
+        self._background.run(
+            self._client.set_quota(
+                subject,
+                stored_bytes=stored_bytes,
+                partitions=partitions,
+                groups=groups,
+                write_bytes_s=write_bytes_s,
+                read_bytes_s=read_bytes_s,
+                requests_s=requests_s,
+                connections=connections,
+            )
+        )
+
+    def delete_quota(self, subject: str) -> None:
+        """Delete a quota. Raises NotFound."""
+        self._background.run(self._client.delete_quota(subject))
+
+    def list_quotas(self) -> list[QuotaInfo]:
+        """Return all quotas with their use, and up to 1000 principals that use the default."""
+        return self._background.run(self._client.list_quotas())
+
+    def list_clients(self, *, principal: str | None = None, limit: int = 1000) -> ClientsInfo:
+        """Return the connections of clients to all nodes.
+
+        A connection of gRPC or HTTP is listed until 10 s after its last request or stream.
+
+        Args:
+            principal: only the connections of this one.
+            limit: at most 10,000. With 0, this only counts, which needs ``describe`` on
+                ``cluster`` instead of ``manage``.
+        """
+        return self._background.run(self._client.list_clients(principal=principal, limit=limit))
 
     def whoami(self) -> "Identity":
         """Return the principal of this client. Raises Unauthenticated for an invalid token."""

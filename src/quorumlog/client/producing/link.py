@@ -16,6 +16,8 @@ Answer = pb.ProduceResponse | QuorumlogError
 OnAnswer = Callable[[Answer], None]
 """Called once per request, in the event loop, with the response, or with the error that ended the
 stream before it."""
+OnThrottle = Callable[[float], None]
+"""Called with each time in seconds for which a quota has held requests that have no response."""
 
 
 class ProduceLink:
@@ -32,7 +34,7 @@ class ProduceLink:
         self.broken: QuorumlogError | None = None
         self._stream = stream
         self._outbox: deque[pb.ProduceRequest] = deque()
-        self._unanswered: dict[int, OnAnswer] = {}
+        self._unanswered: dict[int, tuple[OnAnswer, OnThrottle]] = {}
         self._next_request_id = 1
         self._node_takes_packed = False
         self._wakeup = Wakeup()
@@ -46,12 +48,13 @@ class ProduceLink:
         partition: int,
         batch: pb.Batch,
         on_answer: OnAnswer,
+        on_throttle: OnThrottle,
         topic_id: TopicId = ANY_TOPIC,
     ) -> None:
         """Queue one batch without waiting. The link must not be broken."""
         request_id = self._next_request_id
         self._next_request_id += 1
-        self._unanswered[request_id] = on_answer
+        self._unanswered[request_id] = on_answer, on_throttle
         self._outbox.append(
             pb.ProduceRequest(
                 topic=topic,
@@ -76,7 +79,7 @@ class ProduceLink:
                 task.cancel()
         unanswered = list(self._unanswered.values())
         self._unanswered.clear()
-        for on_answer in unanswered:
+        for on_answer, _ in unanswered:
             on_answer(error)
 
     async def _send(self) -> None:
@@ -91,7 +94,7 @@ class ProduceLink:
     def _next_message(self) -> pb.ProduceRequest:
         message = self._outbox.popleft()
         if not self._node_takes_packed:
-            message.takes_packed = True
+            message.takes_packed = message.takes_throttle = True
             return message
         more = message.more
         size_bytes = len(message.batch.body)
@@ -107,6 +110,9 @@ class ProduceLink:
             while (response := await self._stream.receive()) is not None:
                 if response.takes_packed:
                     self._node_takes_packed = True
+                if response.throttled_ms:
+                    for on_throttle in dict.fromkeys(it for _, it in self._unanswered.values()):
+                        on_throttle(response.throttled_ms / 1000)
                 self._dispatch(response)
                 for each in response.more:
                     self._dispatch(each)
@@ -115,9 +121,9 @@ class ProduceLink:
             self.break_off(error)
 
     def _dispatch(self, response: pb.ProduceResponse) -> None:
-        on_answer = self._unanswered.pop(response.request_id, None)
-        if on_answer is not None:
-            on_answer(response)
+        callbacks = self._unanswered.pop(response.request_id, None)
+        if callbacks is not None:
+            callbacks[0](response)
 
 
 class ProduceLinks:

@@ -75,6 +75,15 @@ class SenderOwner(Protocol):
         has the name."""
         ...
 
+    @property
+    def _batch_bytes(self) -> int:
+        """The limit of a new batch."""
+        ...
+
+    def _throttled(self) -> None:
+        """A quota has held a batch."""
+        ...
+
     def _update_layout(self, topic_id: TopicId, partitions: int) -> None:
         """A node has reported which topic has the name, or its number of partitions."""
         ...
@@ -103,7 +112,6 @@ class PartitionSender:
         partition: int,
         services: SenderServices,
         owner: SenderOwner,
-        batch_bytes: int,
         delivery_timeout_s: float,
         compression_level: int | None,
         fencing_token: int,
@@ -118,7 +126,6 @@ class PartitionSender:
         self._topic_id = ANY_TOPIC
         """The topic that the waiting batches are for; ``ANY_TOPIC`` before the first lookup."""
         self._is_acknowledged = False
-        self._batch_bytes = batch_bytes
         self._queue = BatchQueue(compression_level)
         self._link: ProduceLink | None = None
         self._connecting: asyncio.Task[None] | None = None
@@ -173,7 +180,9 @@ class PartitionSender:
         if queue.open is not None:
             queue.seal()
             self._owner._sealed(self._partition)
-        queue.open = OpenBatch(self._loop.time() + self._delivery_timeout_s, self._batch_bytes)
+        queue.open = OpenBatch(
+            self._loop.time() + self._delivery_timeout_s, self._owner._batch_bytes
+        )
         return queue.open
 
     def _drain_soon(self) -> None:
@@ -212,7 +221,18 @@ class PartitionSender:
 
         message = batch.message()
         message.fencing_token = self._fencing_token
-        link.submit(self._topic, self._partition, message, on_answer, self._topic_id)
+        link.submit(
+            self._topic, self._partition, message, on_answer, self._throttled, self._topic_id
+        )
+
+    def _throttled(self, delay_s: float) -> None:
+        self._owner._throttled()
+        self._postpone(delay_s)
+
+    def _postpone(self, delay_s: float) -> None:
+        """Do not count this time against the leader, or against the deadlines of the batches."""
+        self._progress_s += delay_s
+        self._queue.postpone(delay_s)
 
     def _connect(
         self, delay_s: float, avoid: str | None = None, missing: tuple[str, NotFound] | None = None
@@ -372,8 +392,7 @@ class PartitionSender:
         now_s = self._loop.time()
         late_s = now_s - self._due_s
         if late_s > BLOCKED_S:
-            self._progress_s += late_s
-            self._queue.postpone(late_s)
+            self._postpone(late_s)
         while (first := self._queue.first) is not None and first.deadline_s <= now_s:
             self._queue.rewind()
             where = f"partition {self._partition} of topic {self._topic!r}"

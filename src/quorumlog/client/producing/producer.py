@@ -55,6 +55,11 @@ LAYOUT_WAIT_S: Final = 1.0
 SUBMIT_RECORDS: Final = 10_000
 """Number of records that ``send_many`` reads from its iterable at a time."""
 
+_THROTTLED_BATCH_BYTES: Final = 64 * 1024
+_THROTTLED_S: Final = 10.0
+"""For this time after a quota has held a batch, new ones are small. The quota limits throughput
+anyway, and each large batch would delay the requests of other clients for milliseconds."""
+
 
 @dataclass(frozen=True, slots=True)
 class ProducerOptions(Generic[V]):
@@ -65,7 +70,8 @@ class ProducerOptions(Generic[V]):
             and memory.
         buffer_bytes: maximum size of all encoded records that are not acknowledged. Sending waits
             when the buffer is full.
-        delivery_timeout_s: time after which an unacknowledged record fails.
+        delivery_timeout_s: time after which an unacknowledged record fails, without the time for
+            which a quota holds it.
         compression: ``zstd`` or None. A batch that would not get smaller is sent uncompressed. The
             nodes and all consumers need the library too.
         compression_level: 1 (fastest) to 22 (smallest). Compression blocks the event loop: for a
@@ -175,6 +181,7 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._on_closed = on_closed
         self._services = services
         self._options = options
+        self._throttled_until_s = 0.0
         self._layout: TopicLayout | None = None
         self._is_confirmed = False
         """Whether a node has confirmed the number of partitions since the timer was set."""
@@ -318,9 +325,7 @@ class Producer(KeepsFormerNames, Generic[V]):
             return [
                 (chosen, chunk)
                 for chosen, some, positions in groups
-                for chunk in split_chunks(
-                    some, positions, self._options.batch_bytes, max_record_bytes
-                )
+                for chunk in split_chunks(some, positions, self._batch_bytes, max_record_bytes)
             ]
 
         for chosen, chunk in await encode_within_limit(self._services.routes, self.topic, encode):
@@ -410,6 +415,15 @@ class Producer(KeepsFormerNames, Generic[V]):
         return sum(sender.record_count for sender in self._senders.values())
 
     # ------------------------------------------------------------------------------ SenderOwner
+
+    @property
+    def _batch_bytes(self) -> int:
+        if self._throttled_until_s and asyncio.get_running_loop().time() < self._throttled_until_s:
+            return min(self._options.batch_bytes, _THROTTLED_BATCH_BYTES)
+        return self._options.batch_bytes
+
+    def _throttled(self) -> None:
+        self._throttled_until_s = asyncio.get_running_loop().time() + _THROTTLED_S
 
     def _update_layout(self, topic_id: TopicId, partitions: int) -> None:
         self._is_confirmed = True
@@ -548,7 +562,6 @@ class Producer(KeepsFormerNames, Generic[V]):
                 partition,
                 self._services,
                 self,
-                self._options.batch_bytes,
                 self._options.delivery_timeout_s,
                 self._options.compression_level if self._options.compression else None,
                 self._options.fencing_token or 0,

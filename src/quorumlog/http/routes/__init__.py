@@ -6,7 +6,7 @@ from typing import Final
 from quorumlog.http.openapi import describe
 from quorumlog.http.responses import encode, json_response
 from quorumlog.http.route import Call, Route, route
-from quorumlog.http.routes import appends, cluster, groups, keys, reads, tables, topics
+from quorumlog.http.routes import appends, cluster, groups, keys, quotas, reads, tables, topics
 from quorumlog.net.http_server.messages import Response
 
 
@@ -24,7 +24,7 @@ def _description() -> Response:
 ROUTES: Final[tuple[Route, ...]] = (
     *(
         each
-        for module in (appends, reads, keys, topics, tables, groups, cluster)
+        for module in (appends, reads, keys, topics, tables, groups, cluster, quotas)
         for each in vars(module).values()
         if isinstance(each, Route)
     ),

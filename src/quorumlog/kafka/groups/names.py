@@ -23,6 +23,8 @@ def group_code(error: QuorumlogError) -> Code:
         return error.code
     if isinstance(error, errors.PermissionDenied):
         return Code.GROUP_AUTHORIZATION_FAILED
+    if isinstance(error, errors.QuotaExceeded):
+        return Code.POLICY_VIOLATION
     if isinstance(error, errors.TableFull):
         return Code.INVALID_COMMIT_OFFSET_SIZE
     if isinstance(error, errors.InvalidArgument):

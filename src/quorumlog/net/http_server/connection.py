@@ -70,11 +70,14 @@ class Connection:
             the event loop. None: a handler runs.
     """
 
-    def __init__(self, accepted: socket.socket, remote_host: str, services: Services) -> None:
+    def __init__(
+        self, accepted: socket.socket, remote: tuple[str, int], services: Services
+    ) -> None:
         self._loop = asyncio.get_running_loop()
         self.waiting_since_s: float | None = self._loop.time()
         self._socket = accepted
-        self._hosts = accepted.getsockname()[0], remote_host
+        self._hosts = accepted.getsockname()[0], remote[0]
+        self._remote_port = remote[1]
         self._handler, self._limits, self._memory, self._slices, self._on_response = services
         self._reader = asyncio.StreamReader(self._limits.head_bytes)
         self._unparsed = b""
@@ -220,7 +223,16 @@ class Connection:
         if "transfer-encoding" not in headers:
             self._body_bytes = int(headers.get("content-length", 0))
         certificate = self._writer.get_extra_info("peercert") or None
-        return Request(head.method.decode(), path, query, headers, certificate, *self._hosts, self)
+        return Request(
+            head.method.decode(),
+            path,
+            query,
+            headers,
+            certificate,
+            *self._hosts,
+            self,
+            self._remote_port,
+        )
 
     async def _next_head(self) -> object:
         room_bytes, is_first_line, has_begun = self._limits.head_bytes, True, False

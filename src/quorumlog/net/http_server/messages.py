@@ -79,6 +79,7 @@ class Request(NamedTuple):
     local_host: str
     remote_host: str
     exchange: Exchange
+    remote_port: int = 0
 
 
 Handler = Callable[[Request], Awaitable[Response]]

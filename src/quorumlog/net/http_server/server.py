@@ -89,7 +89,7 @@ class HttpServer:
             except OSError:
                 await asyncio.sleep(_RETRY_S)
                 continue
-            connection = Connection(accepted, remote[0], self._services)
+            connection = Connection(accepted, remote[:2], self._services)
             self._connections.add(connection)
             self._serving.start(self._serve(connection), "http-connection")
 

@@ -287,6 +287,24 @@ TOKEN_EXPIRY = _gauge(
     "First expiry of these tokens, or else of any that may be in use, since the Unix epoch.",
 )
 
+CATALOG.begin_section("Clients and quotas")
+CLIENT_CONNECTIONS = _gauge(
+    "quorumlog_client_connections",
+    "Connections of clients to this node, as `cluster clients` lists them.",
+    "protocol",
+)
+QUOTA_LIMIT = _gauge("quorumlog_quota_limit", "A limit of a quota.", "subject", "limit")
+QUOTA_USED = _gauge(
+    "quorumlog_quota_used",
+    "Its use: rates and connections on this node, the others in the whole cluster.",
+    *("subject", "limit"),
+)
+QUOTA_DELAY = _counter(
+    "quorumlog_quota_delay_seconds_total",
+    "Time for which this rate has held requests and responses, since it was last changed.",
+    *("subject", "limit"),
+)
+
 CATALOG.begin_section("Scrapes")
 SCRAPE_FAILURES = _counter(
     "quorumlog_scrape_failures_total",

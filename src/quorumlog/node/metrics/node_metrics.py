@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 import quorumlog
+from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.broker.status.backlogs import Backlog, Position
 from quorumlog.broker.status.gossip_view import without_removed
 from quorumlog.node.config import NodeConfig
@@ -17,6 +18,7 @@ from quorumlog.node.metrics.files import FileMetrics
 from quorumlog.node.metrics.group_lag import GroupLagMetrics
 from quorumlog.node.metrics.partitions import PartitionMetrics, peer_labels
 from quorumlog.node.metrics.problems import ProblemWatch
+from quorumlog.node.metrics.quotas import add_quotas
 from quorumlog.node.metrics.scraper import Scraper
 from quorumlog.ports import MemberState
 from quorumlog.protocol._pb.quorumlog_pb2 import Problem
@@ -44,6 +46,7 @@ class NodeMetrics:
     """
     Attributes:
         http: the server whose connections and responses it reports.
+        tenants: whose quotas and connections it reports.
     """
 
     def __init__(
@@ -62,6 +65,8 @@ class NodeMetrics:
         host, controller, tables = core.host, core.controller, core.broker.tables
         disk, worker, clock = machine.disk, machine.workers.disk, machine.clock
         self.http: HttpServer | None = None
+        self.tenants: Tenants | None = None
+        self._storage, self._max_names = core.broker.storage, config.metrics_max_names
         self._started_s = time.time()
         self._identity = (host.node_id, name, config.rack, quorumlog.__version__)
         self._counted = requests
@@ -83,6 +88,7 @@ class NodeMetrics:
                 "groups": groups.collect,
                 "checkpoints": CheckpointLagMetrics(host, controller.metadata, limit).collect,
                 "tokens": self._tokens,
+                "quotas": self._quotas,
             }
         )
         self.problems = ProblemWatch(
@@ -113,6 +119,10 @@ class NodeMetrics:
     async def _tokens(self, samples: Samples, slices: TimeSlices) -> None:
         tokens = self._controller.metadata.policy.tokens.values()
         await add_tokens(samples, slices, tokens, self._clock.wall_ms() / 1000)
+
+    async def _quotas(self, samples: Samples, slices: TimeSlices) -> None:
+        if self.tenants is not None:
+            await add_quotas(samples, slices, self.tenants, self._storage, self._max_names)
 
     def _process(self, samples: Samples) -> None:
         samples.set(f.NODE_INFO, 1, *self._identity, self._controller.cluster_id)

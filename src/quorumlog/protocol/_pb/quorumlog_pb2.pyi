@@ -27,7 +27,7 @@ class Batch(_message.Message):
     def __init__(self, body: _Optional[bytes] = ..., record_count: _Optional[int] = ..., body_crc: _Optional[int] = ..., codec: _Optional[int] = ..., producer_id: _Optional[int] = ..., producer_epoch: _Optional[int] = ..., sequence: _Optional[int] = ..., fencing_token: _Optional[int] = ...) -> None: ...
 
 class ProduceRequest(_message.Message):
-    __slots__ = ("topic", "partition", "batch", "request_id", "more", "takes_packed", "topic_id")
+    __slots__ = ("topic", "partition", "batch", "request_id", "more", "takes_packed", "topic_id", "takes_throttle")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     BATCH_FIELD_NUMBER: _ClassVar[int]
@@ -35,6 +35,7 @@ class ProduceRequest(_message.Message):
     MORE_FIELD_NUMBER: _ClassVar[int]
     TAKES_PACKED_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    TAKES_THROTTLE_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition: int
     batch: Batch
@@ -42,10 +43,11 @@ class ProduceRequest(_message.Message):
     more: _containers.RepeatedCompositeFieldContainer[ProduceRequest]
     takes_packed: bool
     topic_id: int
-    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., request_id: _Optional[int] = ..., more: _Optional[_Iterable[_Union[ProduceRequest, _Mapping]]] = ..., takes_packed: bool = ..., topic_id: _Optional[int] = ...) -> None: ...
+    takes_throttle: bool
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., request_id: _Optional[int] = ..., more: _Optional[_Iterable[_Union[ProduceRequest, _Mapping]]] = ..., takes_packed: bool = ..., topic_id: _Optional[int] = ..., takes_throttle: bool = ...) -> None: ...
 
 class ProduceResponse(_message.Message):
-    __slots__ = ("request_id", "base_offset", "timestamp_ms", "error", "more", "takes_packed", "topic_partitions")
+    __slots__ = ("request_id", "base_offset", "timestamp_ms", "error", "more", "takes_packed", "topic_partitions", "throttled_ms")
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     BASE_OFFSET_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
@@ -53,6 +55,7 @@ class ProduceResponse(_message.Message):
     MORE_FIELD_NUMBER: _ClassVar[int]
     TAKES_PACKED_FIELD_NUMBER: _ClassVar[int]
     TOPIC_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    THROTTLED_MS_FIELD_NUMBER: _ClassVar[int]
     request_id: int
     base_offset: int
     timestamp_ms: int
@@ -60,7 +63,8 @@ class ProduceResponse(_message.Message):
     more: _containers.RepeatedCompositeFieldContainer[ProduceResponse]
     takes_packed: bool
     topic_partitions: int
-    def __init__(self, request_id: _Optional[int] = ..., base_offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., more: _Optional[_Iterable[_Union[ProduceResponse, _Mapping]]] = ..., takes_packed: bool = ..., topic_partitions: _Optional[int] = ...) -> None: ...
+    throttled_ms: int
+    def __init__(self, request_id: _Optional[int] = ..., base_offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., more: _Optional[_Iterable[_Union[ProduceResponse, _Mapping]]] = ..., takes_packed: bool = ..., topic_partitions: _Optional[int] = ..., throttled_ms: _Optional[int] = ...) -> None: ...
 
 class ProduceAtRequest(_message.Message):
     __slots__ = ("topic", "partition", "batch", "expected_end", "topic_id")

@@ -11,6 +11,7 @@ import { printable, text } from "./lib/payload.js";
 import { decide, whoami } from "./lib/permissions.js";
 import { themeSwitch } from "./lib/theme.js";
 import { brand, empty, failure, heading, loading } from "./lib/widgets.js";
+import { clientsView } from "./views/clients.js";
 import { clusterView } from "./views/cluster.js";
 import { groupView } from "./views/group.js";
 import { groupsView } from "./views/groups.js";
@@ -35,6 +36,7 @@ const AREAS = [
   { path: "streams", title: "Event streams", view: storesView, item: storeView },
   { path: "tables", title: "Tables", view: tablesView, item: tableView },
   { path: "locks", title: "Locks", view: locksView, need: ["read", `table:${LOCKS_TABLE}`] },
+  { path: "clients", title: "Clients", view: clientsView, need: ["manage", "cluster"] },
 ];
 
 const RETRY_MS = 2000;

@@ -8,6 +8,7 @@ const PATHS = {
   streams: "M1.5 8h3l2-5l3 10l2-5h3",
   tables: "M2 3h12v10H2zM2 6.5h12M6.5 6.5V13",
   locks: "M3.5 7h9v7h-9zM5.5 7V4.5a2.5 2.5 0 0 1 5 0V7",
+  clients: "M2 3h12v8H2zM8 11v3M5 14h6",
 };
 
 /** @param {keyof typeof PATHS} name */

@@ -1,0 +1,123 @@
+"""``quorumlog.quotas.v1.Quotas``: quotas and connected clients, at any node."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from operator import attrgetter
+from typing import Any, Final
+
+from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.access.callers import Caller
+from quorumlog.broker.admin.metadata_commands import apply_command
+from quorumlog.broker.broker import Broker
+from quorumlog.broker.metadata.commands import BARRIER
+from quorumlog.broker.metadata.model import NodeInfo
+from quorumlog.broker.metadata.quotas import MAX_QUOTAS
+from quorumlog.broker.quotas.tenants import Tenants
+from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError
+from quorumlog.protocol._pb import quotas_pb2 as pb
+from quorumlog.protocol.quotas import DEFAULT, MAX_LISTED_CLIENTS, check_limits
+
+QUOTAS: Final = pb.DESCRIPTOR.services_by_name["Quotas"]
+
+_TIMEOUT_S: Final = 1.0
+
+CallQuotas = Callable[[str, str, Any, float], Awaitable[Any]]
+"""Calls a method of this service at another node: address, method, request, timeout in seconds."""
+
+
+class QuotasService:
+    def __init__(self, broker: Broker, tenants: Tenants, call: CallQuotas, name: str) -> None:
+        """``name`` is that of this node."""
+        self._broker = broker
+        self._tenants = tenants
+        self._call = call
+        self._name = name
+
+    async def SetQuota(self, request: pb.SetQuotaRequest, caller: Caller) -> pb.QuotaChanged:
+        check_limits(request.subject, request.limits)
+        command = metadata_pb2.SetQuota(subject=request.subject)
+        for name, value in sorted(request.limits.items()):
+            command.limits.add(name=name, value=value)
+        await apply_command(self._broker, metadata_pb2.Command(set_quota=command))
+        return pb.QuotaChanged()
+
+    async def DeleteQuota(self, request: pb.DeleteQuotaRequest, caller: Caller) -> pb.QuotaChanged:
+        await apply_command(self._broker, BARRIER)
+        if request.subject not in self._broker.metadata.quotas.by_subject:
+            raise NotFound(f"{request.subject!r:.300} has no quota: see `quorumlog quota list`")
+        command = metadata_pb2.SetQuota(subject=request.subject)
+        await apply_command(self._broker, metadata_pb2.Command(set_quota=command))
+        return pb.QuotaChanged()
+
+    async def ListQuotas(
+        self, request: pb.ListQuotasRequest, caller: Caller
+    ) -> pb.ListQuotasResponse:
+        broker = self._broker
+        metadata = broker.metadata
+        if not metadata.quotas.by_subject:
+            return pb.ListQuotasResponse()
+        _, reports = await asyncio.gather(
+            broker.storage.measure(broker.usage), self._ask_others("NodeUse", request)
+        )
+        used = self._tenants.use_in_cluster(broker.storage.used) | self._tenants.use_here()
+        for report in reports.values():
+            for each in report.quotas if report is not None else ():
+                for name, value in each.used.items():
+                    used[each.subject, name] = max(value, used.get((each.subject, name), 0))
+        quotas, response = metadata.quotas, pb.ListQuotasResponse()
+        others = {subject for subject, _ in used if quotas.limits_of(subject, metadata.policy)}
+        others.difference_update(quotas.by_subject)
+        for subject in sorted([*quotas.by_subject, *sorted(others)[:MAX_QUOTAS]]):
+            limits = quotas.limits_of(subject, metadata.policy)
+            response.quotas.add(
+                subject=subject,
+                limits={**quotas.by_subject.get(subject, {}), **limits},
+                used={name: used.get((subject, name), 0) for name in limits if subject != DEFAULT},
+                is_default=subject in others,
+            )
+        return response
+
+    async def NodeUse(self, request: pb.ListQuotasRequest, caller: Caller) -> pb.ListQuotasResponse:
+        used = self._tenants.use_here().items()
+        return pb.ListQuotasResponse(
+            quotas=[pb.Quota(subject=subject, used={name: it}) for (subject, name), it in used]
+        )
+
+    async def ListClients(
+        self, request: pb.ListClientsRequest, caller: Caller
+    ) -> pb.ListClientsResponse:
+        if request.limit > MAX_LISTED_CLIENTS:
+            raise InvalidArgument(f"limit must be 0 to {MAX_LISTED_CLIENTS}, not {request.limit}")
+        reports = await self._ask_others("NodeClients", request)
+        found = [await self.NodeClients(request, caller)]
+        found += [each for each in reports.values() if each is not None]
+        clients = sorted((it for each in found for it in each.clients), key=attrgetter("since_ms"))
+        return pb.ListClientsResponse(
+            clients=clients[: request.limit],
+            total=sum(each.total for each in found),
+            silent_nodes=[node.name or node.id for node, it in reports.items() if it is None],
+        )
+
+    async def NodeClients(
+        self, request: pb.ListClientsRequest, caller: Caller
+    ) -> pb.ListClientsResponse:
+        connections = self._tenants.connections.all()
+        found = [each for each in connections if request.principal in ("", each[0].principal)]
+        response = pb.ListClientsResponse(total=len(found))
+        for peer, since_ms in found[: request.limit]:
+            response.clients.add(node=self._name, since_ms=since_ms, **peer._asdict())
+        return response
+
+    async def _ask_others(self, method: str, request: Any) -> dict[NodeInfo, Any]:
+        """The response of each other node. None: it has given none."""
+        alive = self._broker.alive_nodes()
+
+        async def ask(node: NodeInfo) -> Any:
+            with suppress(QuorumlogError):
+                if node.id in alive:
+                    return await self._call(node.address, method, request, _TIMEOUT_S)
+            return None
+
+        nodes = [it for it in self._broker.known_metadata.nodes() if it.id != self._broker.node_id]
+        return dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))

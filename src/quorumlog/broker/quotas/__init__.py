@@ -1,0 +1,1 @@
+"""How a node enforces quotas, for all protocols (decision 0055)."""

@@ -1,0 +1,233 @@
+"""Slows callers down to the rates of their quotas, on one node.
+
+A request books its cost in advance, and waits until all earlier bookings are paid off (the generic
+cell rate algorithm). So requests get their turns in the order of their arrival, and no request is
+too large for its rate: it delays those after it.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.quotas.costs import Cost
+from quorumlog.errors import Overloaded
+from quorumlog.protocol.quotas import PRINCIPAL, READ_BYTES_S, REQUESTS_S, WRITE_BYTES_S
+
+BURST_S: Final = 1.0
+"""After a pause, a subject can use the amount of this time at once."""
+
+VITAL_REQUESTS_S: Final = 1000
+"""Vital requests have a rate of their own: ``requests_s``, but at least this. Each KiB counts as a
+further request."""
+
+_RATES: Final = (WRITE_BYTES_S, READ_BYTES_S, REQUESTS_S)
+_VITAL: Final = "vital_requests_s"
+_STEP_S: Final = 0.5
+"""After this time, a waiting request notices a change of its quota."""
+_AVERAGE_S: Final = 5.0
+_MAX_SUBJECTS: Final = 10_000
+"""Beyond this number, subjects without bookings are forgotten."""
+
+
+class Bucket:
+    """One rate of one subject. Times are those of the event loop.
+
+    Attributes:
+        waited_s: the sum of the delays that it has caused.
+        is_replaced: the limit has changed, so its bookings are void.
+    """
+
+    __slots__ = (
+        "_paid_s",
+        "_recent",
+        "_recent_s",
+        "is_replaced",
+        "name",
+        "rate",
+        "subject",
+        "waited_s",
+    )
+
+    def __init__(self, subject: str, name: str, rate: int) -> None:
+        self.subject, self.name, self.rate = subject, name, rate
+        self.waited_s = 0.0
+        self.is_replaced = False
+        self._paid_s = self._recent_s = -math.inf
+        self._recent = 0.0
+
+    def wait_s(self, now_s: float) -> float:
+        return max(self._paid_s - now_s, 0.0)
+
+    def book(self, amount: float, now_s: float) -> None:
+        """A negative ``amount`` takes a booking back."""
+        self._paid_s = max(self._paid_s, now_s - BURST_S) + amount / self.rate
+        self._recent = max(self._faded(now_s) + amount, 0.0)
+        self._recent_s = now_s
+
+    def used(self, now_s: float) -> int:
+        """The average rate of the last seconds, without what is booked ahead of the limit."""
+        return min(round(self._faded(now_s) / _AVERAGE_S), self.rate)
+
+    def _faded(self, now_s: float) -> float:
+        return self._recent * math.exp((self._recent_s - now_s) / _AVERAGE_S)
+
+
+class Turn:
+    """The bookings of one message.
+
+    Attributes:
+        wait_s: from the booking until the message may pass.
+    """
+
+    __slots__ = ("_amounts", "_follow_changes", "_slowest", "wait_s")
+
+    def __init__(self, amounts: dict[Bucket, float], follow_changes: Callable[[], None]) -> None:
+        """``follow_changes`` marks the buckets that are replaced."""
+        self._follow_changes = follow_changes
+        now_s = asyncio.get_running_loop().time()
+        self._amounts = amounts
+        self._slowest: Bucket | None = None
+        self.wait_s = 0.0
+        for bucket, amount in amounts.items():
+            if (wait_s := bucket.wait_s(now_s)) > self.wait_s:
+                self._slowest, self.wait_s = bucket, wait_s
+            bucket.book(amount, now_s)
+
+    def next(self) -> "Turn":
+        """The turn of a message that follows now, and costs nothing."""
+        return Turn(dict.fromkeys(self._amounts, 0), self._follow_changes)
+
+    async def wait(self, on_step: Callable[[float], None] | None = None) -> None:
+        """Wait for the rest of ``wait_s``. ``on_step`` gets each part of that time as it ends."""
+        while self.wait_s:
+            step_s = await self._step()
+            if on_step is not None:
+                on_step(step_s)
+
+    async def is_later_than(self, duration_s: float) -> bool:
+        """Wait for about ``duration_s`` at most, and return whether the turn is still to come."""
+        while self.wait_s and duration_s > 0:
+            duration_s -= await self._step()
+        return bool(self.wait_s)
+
+    async def _step(self) -> float:
+        """Wait for a part of ``wait_s``, and return that. Cancelling takes the bookings back."""
+        step_s = min(self.wait_s, _STEP_S)
+        try:
+            await asyncio.sleep(step_s)
+        except asyncio.CancelledError:
+            self._take_back()
+            raise
+        self.wait_s -= step_s
+        if (slowest := self._slowest) is not None:
+            slowest.waited_s += step_s
+            self._follow_changes()
+            if slowest.is_replaced:
+                self.wait_s = 0.0
+        return step_s
+
+    async def wait_or_refuse(self, hold_s: float) -> None:
+        """Raise Overloaded if the turn is more than ``hold_s`` away. That error is delayed too,
+        because clients repeat their request at once."""
+        slowest, wait_s = self._slowest, self.wait_s
+        if slowest is None or wait_s <= hold_s:
+            return await self.wait()
+        self._take_back()
+        self.wait_s = _STEP_S
+        await self.wait()
+        raise Overloaded(
+            f"{slowest.subject} is {wait_s:.1f} s ahead of its quota of {slowest.rate} "
+            f"{slowest.name} on this node: send less, or ask an operator to raise the quota"
+        )
+
+    def _take_back(self) -> None:
+        now_s = asyncio.get_running_loop().time()
+        while self._amounts:
+            bucket, amount = self._amounts.popitem()
+            bucket.book(-amount, now_s)
+
+
+class Rates:
+    """In all methods, ``principal`` is empty for a node, and while permissions are off."""
+
+    def __init__(self, metadata: MetadataState) -> None:
+        self._metadata = metadata
+        self._quotas, self._policy = metadata.quotas, metadata.policy
+        self._buckets: dict[str, dict[str, Bucket]] = {}
+
+    @property
+    def are_set(self) -> bool:
+        """False: no request has to wait."""
+        return bool(self._metadata.quotas.by_subject)
+
+    def book(self, principal: str, cost: Cost) -> Turn:
+        """Book a request. One that reads waits for the earlier responses."""
+        amounts: dict[Bucket, float] = {}
+        for name, size_bytes in cost.parts if self.are_set else ():
+            wanted = {REQUESTS_S: 1.0}
+            if cost.is_vital:
+                wanted = {_VITAL: 1 + size_bytes / 1024}
+            elif size_bytes:
+                wanted[WRITE_BYTES_S] = size_bytes
+            if cost.reads:
+                wanted[READ_BYTES_S] = 0
+            for bucket in self._buckets_of(principal, name):
+                if bucket.name in wanted:
+                    amounts[bucket] = amounts.get(bucket, 0) + wanted[bucket.name]
+        return Turn(amounts, self._follow_changes)
+
+    def book_read(self, principal: str, parts: Iterable[tuple[str, int]]) -> Turn:
+        """Book a response, which has these numbers of bytes of topics or tables."""
+        amounts: dict[Bucket, float] = {}
+        for name, size_bytes in parts:
+            for bucket in self._buckets_of(principal, name):
+                if bucket.name == READ_BYTES_S and size_bytes:
+                    amounts[bucket] = amounts.get(bucket, 0) + size_bytes
+        return Turn(amounts, self._follow_changes)
+
+    def read_size(self, principal: str, name: str, max_bytes: int) -> int:
+        """Lower the size of a response, so that the pause after it is short."""
+        rates = [it.rate for it in self._buckets_of(principal, name) if it.name == READ_BYTES_S]
+        return min([max_bytes, *rates])
+
+    def buckets(self) -> list[Bucket]:
+        """Those of the subjects that have sent requests to this node."""
+        self._follow_changes()
+        return [bucket for each in self._buckets.values() for bucket in each.values()]
+
+    def _buckets_of(self, principal: str, name: str) -> Iterator[Bucket]:
+        self._follow_changes()
+        subjects = self._quotas.prefixes_of(name) if name else []
+        for subject in [PRINCIPAL + principal, *subjects] if principal else subjects:
+            if (buckets := self._buckets.get(subject)) is None:
+                self._make_room()
+                buckets = self._buckets[subject] = self._updated(subject, {})
+            yield from buckets.values()
+
+    def _follow_changes(self) -> None:
+        metadata = self._metadata
+        if self._quotas is not metadata.quotas or self._policy is not metadata.policy:
+            self._quotas, self._policy = metadata.quotas, metadata.policy
+            updated = {each: self._updated(each, old) for each, old in self._buckets.items()}
+            self._buckets = {subject: each for subject, each in updated.items() if each}
+
+    def _updated(self, subject: str, old: dict[str, Bucket]) -> dict[str, Bucket]:
+        limits = self._quotas.limits_of(subject, self._policy)
+        rates = {name: limit for name, limit in limits.items() if name in _RATES}
+        if rates:
+            rates[_VITAL] = max(limits.get(REQUESTS_S, 0), VITAL_REQUESTS_S)
+        for bucket in old.values():
+            bucket.is_replaced = bucket.rate != rates.get(bucket.name)
+        kept = {name: bucket for name, bucket in old.items() if not bucket.is_replaced}
+        return {name: kept.get(name) or Bucket(subject, name, rate) for name, rate in rates.items()}
+
+    def _make_room(self) -> None:
+        if len(self._buckets) >= _MAX_SUBJECTS:
+            now_s = asyncio.get_running_loop().time()
+            self._buckets = {
+                subject: buckets
+                for subject, buckets in self._buckets.items()
+                if any(each.wait_s(now_s) for each in buckets.values())
+            }

@@ -1,0 +1,56 @@
+"""``quorumlog cluster clients``, and the number of clients for ``cluster status``."""
+
+import dataclasses
+from typing import TYPE_CHECKING
+
+import click
+
+from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
+from quorumlog.cli.output import local_time, plural, print_json, print_table
+from quorumlog.errors import QuorumlogError
+from quorumlog.protocol.quotas import MAX_LISTED_CLIENTS
+
+if TYPE_CHECKING:
+    from quorumlog.client.client import AsyncClient
+
+
+@click.command()
+@click.option("--principal", metavar="NAME", help="List only the connections of this principal.")
+@click.option(
+    "--limit",
+    type=click.IntRange(0, MAX_LISTED_CLIENTS),
+    default=1000,
+    show_default=True,
+    help="List at most this number, the oldest first.",
+)
+@client_options
+@pass_context
+def clients(context: CliContext, principal: str | None, limit: int) -> None:
+    """List the connections of clients to all nodes, with their principals.
+
+    A connection of gRPC or HTTP is listed until 10 s after its last request or stream.
+    """
+    info = with_client(context, lambda it: it.list_clients(principal=principal, limit=limit))
+    if context.json:
+        print_json(dataclasses.asdict(info))
+        return
+    if info.clients:
+        print_table(
+            ["NODE", "ADDRESS", "PROTOCOL", "PRINCIPAL", "SINCE"],
+            [
+                [each.node, each.address, each.protocol, each.principal, local_time(each.since_ms)]
+                for each in info.clients
+            ],
+        )
+    shown = f", of which {len(info.clients):,} shown" * (len(info.clients) < info.total)
+    print(plural(info.total, "connection") + shown)
+    if info.silent_nodes:
+        print(f"no response from {', '.join(info.silent_nodes)}")
+
+
+async def count_clients(client: "AsyncClient") -> int | None:
+    """None: the node cannot tell, for example because it runs an earlier release."""
+    try:
+        return (await client.list_clients(limit=0)).total
+    except QuorumlogError:
+        return None

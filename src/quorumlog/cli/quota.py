@@ -1,0 +1,129 @@
+"""``quorumlog quota``: set, list and delete."""
+
+import dataclasses
+import re
+from collections.abc import Callable
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
+from quorumlog.cli.output import byte_size, print_json, print_note, print_table
+from quorumlog.protocol import quotas
+from quorumlog.protocol.quotas import NO_LIMIT
+
+if TYPE_CHECKING:
+    from quorumlog.client.client import AsyncClient
+
+_UNITS: Final = {"": 1} | {
+    f"{letter}{suffix}": base**power
+    for power, letter in enumerate("kmgt", 1)
+    for suffix, base in (("b", 1000), ("ib", 1024))
+}
+
+_HELP: Final = {
+    quotas.STORED_BYTES: "Refuse writes to its topics and tables when they store this size.",
+    quotas.PARTITIONS: "Refuse more partitions than this. A table has one.",
+    quotas.GROUPS: "Refuse more consumer groups and queues than this.",
+    quotas.WRITE_BYTES_S: "Slow writes down to this size per second, on each node.",
+    quotas.READ_BYTES_S: "Slow reads down to this size per second, on each node.",
+    quotas.REQUESTS_S: "Slow requests down to this number per second, on each node.",
+    quotas.CONNECTIONS: "Refuse more connections of a principal than this, on each node.",
+}
+
+
+class _Limit(click.ParamType):  # type: ignore[type-arg,unused-ignore]
+    def __init__(self, *, is_size: bool) -> None:
+        self.name = "size" if is_size else "number"
+        self._units = _UNITS if is_size else {"": 1}
+
+    def convert(self, value: Any, param: Any, ctx: Any) -> int:
+        if value in ("none", str(NO_LIMIT)):
+            return NO_LIMIT
+        found = re.fullmatch(r"([0-9]{1,20}(?:\.[0-9]{1,9})?) ?([a-z]*)", str(value).lower())
+        if not found or found[2] not in self._units or ("." in found[1] and not found[2]):
+            wanted = "a size such as 500000, 20MB or 1.5GiB" if self.name == "size" else "a number"
+            self.fail(f"it must be {wanted}, or none for no limit, not {value!r}", param, ctx)
+        return int(Decimal(found[1]) * self._units[found[2]])
+
+
+def _limit_options(command: Callable[..., None]) -> Callable[..., None]:
+    for name, text in reversed(_HELP.items()):
+        kind = _Limit(is_size="bytes" in name)
+        command = click.option(f"--{name.replace('_', '-')}", type=kind, help=text)(command)
+    return command
+
+
+@click.group()
+def quota() -> None:
+    """Limit what a principal, or the topics with a prefix, can use."""
+
+
+@quota.command("set")
+@click.argument("subject")
+@_limit_options
+@client_options
+@pass_context
+def set_quota(context: CliContext, /, subject: str, **limits: int | None) -> None:
+    """Set limits of a quota. Its other limits keep their values.
+
+    SUBJECT is principal:NAME, prefix:TEXT for the topics, tables and groups whose names begin with
+    it, or 'principal:*' for the default of each principal. A size is a number of bytes, or such as
+    20MB or 1.5GiB. The value none means no limit.
+    """
+
+    async def work(client: "AsyncClient") -> bool:
+        await client.set_quota(subject, **limits)
+        return subject.startswith(quotas.PREFIX) or (await client.whoami()).permissions
+
+    if not with_client(context, work):
+        note = "permissions are off, so callers have no principals: this has no effect yet"
+        print_note(note, context.json)
+    if context.json:
+        print_json({"subject": subject})
+    else:
+        print(f"set the quota of {subject}")
+
+
+@quota.command("list")
+@client_options
+@pass_context
+def list_quotas(context: CliContext) -> None:
+    """Show each limit and its use. Rates and connections are those of the node that has most."""
+    found = with_client(context, lambda client: client.list_quotas())
+    if context.json:
+        print_json([dataclasses.asdict(each) for each in found])
+    elif not found:
+        print("no quotas: `quorumlog quota set` sets one")
+    else:
+        rows = [
+            [
+                each.subject + (" (default)" if each.is_default else ""),
+                name,
+                _shown(name, each.used.get(name)),
+                _shown(name, limit),
+            ]
+            for each in found
+            for name, limit in each.limits.items()
+        ]
+        print_table(["SUBJECT", "QUOTA", "USED", "LIMIT"], rows)
+
+
+@quota.command("delete")
+@click.argument("subject")
+@client_options
+@pass_context
+def delete_quota(context: CliContext, subject: str) -> None:
+    """Delete a quota. A principal then has the default again."""
+    with_client(context, lambda client: client.delete_quota(subject))
+    if context.json:
+        print_json({"deleted": subject})
+    else:
+        print(f"deleted the quota of {subject}")
+
+
+def _shown(name: str, value: int | None) -> str | None:
+    if value is None or value == NO_LIMIT:
+        return None if value is None else "none"
+    return byte_size(value) if "bytes" in name else f"{value:,}"

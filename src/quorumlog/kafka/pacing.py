@@ -1,0 +1,83 @@
+"""Applies the rates of quotas to one connection, as Kafka does (KIP-219).
+
+A request is carried out at once. Its response has the time that pays for it in
+``throttle_time_ms``, and the connection is not read for that time.
+"""
+
+import math
+from typing import Any, Final
+
+from quorumlog.broker.quotas.costs import HOLD_S, Cost, charged
+from quorumlog.broker.quotas.rates import Rates, Turn
+from quorumlog.kafka.call import Call
+from quorumlog.kafka.wire.messages.fetch import FetchRequest, FetchResponse
+from quorumlog.kafka.wire.messages.list_offsets import ListOffsetsRequest
+from quorumlog.kafka.wire.messages.produce import ProduceRequest
+from quorumlog.permissions.rules import DESCRIBE, READ, WRITE
+
+_MAX_THROTTLE_MS: Final = (1 << 31) - 1
+
+
+class Pacing:
+    def __init__(self, rates: Rates) -> None:
+        self._rates = rates
+        self._kinds: set[type] = set()
+        self._pause: Turn | None = None
+
+    async def begin(self, call: Call, request: Any, size_bytes: int, *, is_large: bool) -> None:
+        """Book a request. The first of its kind waits for its turn, or a client could escape each
+        pause with a new connection.
+
+        Raises:
+            Overloaded: it ``is_large``, so other connections would wait for its memory.
+        """
+        principal = call.checked.principal
+        cost = _cost_of(call, request, size_bytes)
+        turn = self._rates.book(principal, cost)
+        if type(request) not in self._kinds:
+            self._kinds.add(type(request))
+            await turn.wait_or_refuse(HOLD_S if is_large else math.inf)
+        self._pause = turn.next()
+        if isinstance(request, FetchRequest):
+            for name, _ in cost.parts:
+                request.max_bytes = self._rates.read_size(principal, name, request.max_bytes)
+
+    def end(self, call: Call, outcome: object) -> int:
+        """Book the records of a response, and return ``throttle_time_ms``."""
+        if self._pause is None:
+            return 0
+        if isinstance(outcome, FetchResponse):
+            sizes = [
+                (topic.topic, sum(len(each.records or b"") for each in topic.partitions))
+                for topic in outcome.responses
+            ]
+            read = self._rates.book_read(call.checked.principal, sizes).next()
+            self._pause = max(self._pause.next(), read, key=lambda turn: turn.wait_s)
+        return min(math.ceil(1000 * self._pause.wait_s), _MAX_THROTTLE_MS)
+
+    async def pause(self) -> None:
+        """Call this before the next request is read."""
+        if (pause := self._pause) is not None:
+            self._pause = None
+            await pause.wait()
+
+
+def _cost_of(call: Call, request: Any, size_bytes: int) -> Cost:
+    """Requests that change topics become calls of gRPC's methods, which have their own costs."""
+    allows = call.checked.allows
+    if isinstance(request, ProduceRequest):
+        return Cost(
+            [
+                (charged(allows, WRITE, topic.name), len(each.records or b""))
+                for topic in request.topic_data
+                for each in topic.partition_data
+            ]
+            or [("", size_bytes)]
+        )
+    if isinstance(request, FetchRequest):
+        names = [charged(allows, READ, each.topic) for each in request.topics]
+    elif isinstance(request, ListOffsetsRequest):
+        names = [charged(allows, DESCRIBE, each.name) for each in request.topics]
+    else:
+        return Cost([("", size_bytes)], is_vital=True)
+    return Cost([(name, 0) for name in names or [""]], reads=isinstance(request, FetchRequest))
