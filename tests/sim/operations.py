@@ -134,6 +134,22 @@ class Operations:
         while not self._is_balanced():
             await asyncio.sleep(0.1)
 
+    async def stop_balancing(self) -> None:
+        """Wait until nothing moves any more, for a check that leaders stay."""
+        if self.names:
+            process = Process(_CLIENT)
+            await self._loop.spawn(process, self._turn_off(process), "operations")
+
+    async def _turn_off(self, process: Process) -> None:
+        async with self._client(process, self._rng, _TIMEOUT_S) as client:
+            await client.alter_cluster(balance=False)
+        while self._machines.metadata.settings.balance or any(
+            each.pending_replicas
+            for topic in self._machines.metadata.topics()
+            for each in topic.partitions
+        ):
+            await asyncio.sleep(0.1)
+
     def _is_balanced(self) -> bool:
         """Whether nothing moves, racks are used, and the nodes of a rack have equal numbers."""
         metadata = self._machines.metadata

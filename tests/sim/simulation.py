@@ -443,6 +443,7 @@ class Simulation:
         self._check_all_read()
         if self.swarm.slow_disks:
             self.loop.end_s = self.loop.time() + 2 * LIVENESS_S
+            await self.operations.stop_balancing()
             await self.slow_disks.check_progress(self.checker.histories)
         if self.swarm.wrong_clocks:
             await self._wait_until_expired()

@@ -18,6 +18,7 @@ from quorumlog.broker.partition.client_state_commands import is_client_state_com
 from quorumlog.broker.partition.producers import ProducerTable
 from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.start_command import StartCommand
+from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError
 from quorumlog.log.batch import Batch, Draft, Kind, join_batches
@@ -77,7 +78,9 @@ async def restore_topic(
     staged = kept[0].topic
     logs = [LogAtPoint(point, each.group, f"{name}/{each.partition}") for each in topic.partitions]
     try:
-        await for_each(staged.partitions, lambda each: _upload(calls, logs[each.partition], each))
+        await for_each(
+            staged.partitions, lambda each: _upload(calls, logs[each.partition], each, topic)
+        )
         activation = pb.ActivateTopicRequest(name=new_name, first_group=first_group)
         await calls.call("ActivateTopic", activation, pb.Done)
     except (QuorumlogError, asyncio.CancelledError):
@@ -111,7 +114,9 @@ def _find(metadata: MetadataState, name: str, point: Point) -> Topic:
     return topic
 
 
-async def _upload(calls: ClusterCalls, log: LogAtPoint, partition: PartitionInfo) -> None:
+async def _upload(
+    calls: ClusterCalls, log: LogAtPoint, partition: PartitionInfo, topic: Topic
+) -> None:
     async def write(batches: Sequence[Batch], state: bytes = b"", *, is_last: bool = False) -> None:
         request = pb.WriteLogRequest(
             cluster_id=calls.cluster_id,
@@ -123,17 +128,40 @@ async def _upload(calls: ClusterCalls, log: LogAtPoint, partition: PartitionInfo
         )
         await for_each(partition.replicas, lambda node: calls.write(node, request))
 
+    state = await log.state()
+    catalog = PartitionState.decode(state.state).catalog if state else None
     async for part in log.parts():
+        for command in filter(None, map(_start_command, part)):
+            catalog = command.catalog.merged(catalog) if command.catalog else catalog
         for batches in _in_requests(part):
             await write([_without_producer(batch) for batch in batches])
+    if catalog is not None and catalog.has_records:
+        _leave_out(catalog, log, f"{topic.name}/{partition.partition}", topic.config.key_index)
     index, offset, term, timestamp_ms = log.end
     members = Draft.of(Members(partition.replicas).encode(), kind=Kind.CONFIG)
-    state = await log.state()
     await write(
         [members.stamp(index, term + 1, offset, timestamp_ms)],
         encode_snapshot(_without_producers(state), "the state") if state else b"",
         is_last=True,
     )
+
+
+def _leave_out(catalog: Catalog, log: LogAtPoint, name: str, has_keys: bool) -> None:
+    """The objects in the bucket belong to the original, whose deletion removes them."""
+    offsets = f"offsets [{catalog.start_offset}, {catalog.recent[-1].next_offset})"
+    if has_keys:
+        raise InvalidArgument(
+            f"{name} has the {offsets} in object storage, and its keys would be incomplete "
+            "without them: restore the cluster elsewhere, with the same object_storage"
+        )
+    log.notes.append(f"{name}: left out the {offsets}, which are in object storage")
+
+
+def _start_command(batch: Batch) -> StartCommand | None:
+    body = batch.body
+    if batch.header.kind is not Kind.COMMAND or is_client_state_command(body):
+        return None
+    return None if truncation_of(body) else StartCommand.decode(body)
 
 
 def _in_requests(batches: Sequence[Batch]) -> Iterator[Sequence[Batch]]:
@@ -147,19 +175,19 @@ def _in_requests(batches: Sequence[Batch]) -> Iterator[Sequence[Batch]]:
 
 def _without_producer(batch: Batch) -> Batch:
     """A producer of the running cluster may have the same id. Its first batches for the new topic
-    would count as duplicates."""
+    would count as duplicates. The catalog of the original is dropped too."""
     header, body = batch.header, batch.body
     if header.producer_id:
         header = replace(header, producer_id=0, producer_epoch=0, sequence=0)
         return Batch(header, header.encode(), body)
-    if header.kind is not Kind.COMMAND or is_client_state_command(body) or truncation_of(body):
+    if (command := _start_command(batch)) is None:
         return batch
-    command = replace(StartCommand.decode(body), forgotten_through=0)
+    command = replace(command, forgotten_through=0, catalog=None)
     draft = Draft.of(command.encode(), kind=Kind.COMMAND)
     return draft.stamp(header.index, header.term, header.base_offset, header.timestamp_ms)
 
 
 def _without_producers(snapshot: StateSnapshot) -> StateSnapshot:
     state = PartitionState.decode(snapshot.state)
-    state = replace(state, forgotten_through=0, producers=ProducerTable().snapshot())
+    state = replace(state, forgotten_through=0, producers=ProducerTable().snapshot(), catalog=None)
     return replace(snapshot, state=state.encode())
