@@ -75,7 +75,12 @@ class BackupService:
     async def StageTopic(self, request: pb.StageTopicRequest, caller: Caller) -> pb.StagedTopic:
         settings = {field.name: value for field, value in request.config.ListFields()}
         group = await stage_topic(
-            self._broker, request.name, request.partitions, request.replicas, settings
+            self._broker,
+            request.name,
+            request.partitions,
+            request.replicas,
+            settings,
+            request.owner,
         )
         return pb.StagedTopic(first_group=group)
 

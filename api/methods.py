@@ -106,7 +106,7 @@ class Method:
                 self._tenants.connections.leave(peer)
         answer: bytes = response.SerializeToString()
         if read is not None:
-            self._rates.book_read(call.principal, [(read, len(answer))])
+            self._rates.book_read(call.principal, [(read, len(answer))], is_call=True)
         return answer
 
     async def stream(self, receive: Receive, send: Send, caller: Caller) -> None:
@@ -155,7 +155,7 @@ class Method:
         if self._costs is None or self._costs.cost is None:
             return None
         cost = self._costs.cost(request, size_bytes)
-        turn = self._rates.book(call.principal, cost)
+        turn = self._rates.book(call.principal, cost, is_call=True)
         if turn.wait_s:
             await turn.wait_or_refuse(self._costs.hold_s)
             call.check(request)  # the caller may have lost its permission meanwhile
@@ -192,7 +192,9 @@ class Method:
             async for response in responses:
                 encoded = response.SerializeToString()
                 if read is not None and rates.are_set:
-                    turn = rates.book_read(call.principal, [(read, len(encoded))])
+                    turn = rates.book_read(
+                        call.principal, [(read, len(encoded))], is_call=not self._rule.waits
+                    )
                     if self._rule.waits:  # otherwise its next request waits
                         await turn.wait()
                 await send(encoded)

@@ -11,16 +11,18 @@ from quorumlog.errors import (
     ConfigError,
     Conflict,
     Corrupt,
+    InvalidArgument,
     KeyMissing,
+    NotFound,
     Unavailable,
     UnusableDirectory,
     WrongCluster,
 )
 from quorumlog.log.key_ring import KeyRing
 from quorumlog.node.backup.cluster import log_copy
-from quorumlog.node.backup.cluster.manifest import Manifest
+from quorumlog.node.backup.cluster.manifest import Manifest, new_id
 from quorumlog.types import RecordData
-from support.cluster_backups import at_a_site, stored_records, stored_values
+from support.cluster_backups import at_a_site, restore_node, stored_records, stored_values
 
 NODE_KEYS, KEYS = KeyRing.generate("of-nodes"), KeyRing.generate("of-backups")
 LARGE = [bytes([number]) * 10_000 for number in range(4)]
@@ -263,3 +265,62 @@ async def test_a_backup_with_a_new_key_needs_no_earlier_one(site):
         assert await stored_values(site.archive, "orders", keys=keys) == [b"one"]
     with pytest.raises(ConfigError, match="are encrypted: add --keys"):
         await site.back_up()
+
+
+@pytest.mark.parametrize("start", [0, 3])
+@at_a_site
+async def test_a_deleted_topic_with_several_segments_is_copied(site, start):
+    await site.client.alter_cluster(keep_deleted_s=3600)
+    await site.client.create_topic("orders")
+    values = [bytes([number]) * 900 for number in range(6)]
+    await site.send("orders", *values)
+    await site.client.delete_before("orders", 0, start)
+    await asyncio.sleep(3)
+    await site.client.delete_topic("orders")
+    await asyncio.sleep(1)
+    await site.back_up()
+    assert not (await site.restore_topic("orders", "copy")).notes
+    assert await site.values("copy") == values[start:]
+
+
+@at_a_site
+async def test_a_restore_repeats_that_the_copy_of_a_deleted_topic_is_incomplete(site):
+    await site.client.alter_cluster(keep_deleted_s=3600)
+    (holder,) = (await site.client.create_topic("orders", replicas=1)).partitions[0].replicas
+    await site.send("orders", b"one")
+    await site.back_up()
+    await site.send("orders", b"two")
+    await site.client.delete_topic("orders")
+    site.cluster.nodes[holder].crash(power=False)
+    await asyncio.sleep(15)
+    await site.back_up()
+    for restored in (
+        await site.restore_topic("orders", "copy"),
+        (await restore_node(site.archive))[0],
+    ):
+        assert "orders: may lack records" in restored.notes[0]
+
+
+@at_a_site
+async def test_dropping_keeps_what_an_overlapping_backup_needs(site):
+    await site.client.create_topic("orders")
+    await site.send("orders", b"one" * 500)
+    first = (await site.back_up()).manifest
+    await asyncio.sleep(2)
+    full = (await site.back_up(is_full=True)).manifest
+    await asyncio.sleep(2)
+    # It began after the full one, and was killed before it noticed that one.
+    late = replace(first, id=new_id(full.created_ms + 1000, full.id, site.rng), previous=first.id)
+    await site.archive.publish(late, [first.id, full.id])
+    ids, objects = await site.archive.ids(), await site.archive.sizes()
+    assert await site.archive.drop_before(full.created_ms + 1, ids, objects) == [first.id]
+    assert await site.archive.damage_of(late, {}) == []
+
+
+@at_a_site
+async def test_a_time_before_the_cluster_and_the_names_of_restores_are_refused(site):
+    await site.back_up()
+    with pytest.raises(NotFound, match="did not exist"):
+        await site.restore_topic("orders", "copy", time_ms=1000)
+    with pytest.raises(InvalidArgument, match="reserved"):
+        await site.client.create_topic("quorumlog-restoring.orders")

@@ -209,3 +209,27 @@ async def test_a_queue_delivers_at_the_rate_of_its_topic(cluster, client):
         with takes(2, 9):
             for _ in range(3):
                 await (await anext(jobs)).accept()
+
+
+@on_nodes(1)
+async def test_the_backlog_of_streams_does_not_starve_single_calls(cluster, client):
+    await client.create_topic("a.t", partitions=4)
+    table = client.table("a.s")
+    await table.put("k", b"v")
+    for partition in range(4):
+        for _ in range(10):
+            await send(client, "a.t", [8 * KIB], partition)
+    await client.set_quota("prefix:a.", read_bytes_s=8192, write_bytes_s=8192)
+
+    async def consume():
+        async with client.consumer("a.t", follow=False) as consumer:
+            return [record async for record in consumer]
+
+    streams = asyncio.gather(consume(), *(send(client, "a.t", [64 * KIB], n) for n in range(4)))
+    await asyncio.sleep(5)
+    with takes(0, 1):
+        await table.put("k", b"w")
+        assert (await table.get("k")).value == b"w"
+    assert not streams.done()
+    await client.delete_quota("prefix:a.")
+    await streams

@@ -7,7 +7,7 @@ from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.admin.topics import Settings, creation
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.metadata.deleted import STAGED, is_staged
+from quorumlog.broker.metadata.deleted import STAGED, check_not_reserved, is_staged
 from quorumlog.broker.metadata.growth import count_active
 from quorumlog.errors import InvalidArgument, NotFound, TopicExists
 from quorumlog.protocol.names import check_topic_name
@@ -20,16 +20,17 @@ _NAME_CHARACTERS: Final = 100
 
 
 async def stage_topic(
-    broker: Broker, name: str, partitions: int, replicas: int, settings: Settings
+    broker: Broker, name: str, partitions: int, replicas: int, settings: Settings, owner: str
 ) -> GroupId:
     """Assign groups and nodes to a topic that nothing can use yet, and return its first group."""
     check_topic_name(name)
+    check_not_reserved(name)
     if settings.get("table"):
         raise InvalidArgument("a table cannot be restored alone: restore the whole cluster")
     if broker.metadata.has_topic(name):
         raise TopicExists(name)
     staged, nodes = STAGED + name[:_NAME_CHARACTERS], count_active(broker.metadata.nodes())
-    command = creation(broker, staged, partitions, min(replicas, nodes), settings)
+    command = creation(broker, staged, partitions, min(replicas, nodes), settings, owner)
     if replicas:
         command.create_topic.target_replicas = replicas
     until_ms = command.create_topic.staged_until_ms = broker.cluster_time_ms() + _STAGED_MS

@@ -9,7 +9,12 @@ from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.admin.topic_guard import TopicGuard
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.metadata.deleted import DeletedTopic, check_deletable, is_staged
+from quorumlog.broker.metadata.deleted import (
+    DeletedTopic,
+    check_deletable,
+    check_not_reserved,
+    is_staged,
+)
 from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS
 from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.model import Topic
@@ -36,6 +41,7 @@ class TopicAdmin:
         self, name: str, partitions: int, replicas: int, settings: Settings, owner: str = ""
     ) -> Topic:
         """``partitions`` and ``replicas`` may be 0 for their defaults."""
+        check_not_reserved(name)
         await apply_command(
             self._broker, creation(self._broker, name, partitions, replicas, settings, owner)
         )
@@ -99,6 +105,7 @@ class TopicAdmin:
 
     async def undelete(self, name: str, topic_id: TopicId, new_name: str) -> Topic:
         """Without a ``topic_id``, bring back the topic with this name that was deleted last."""
+        check_not_reserved(new_name)
         new_name = new_name or name
         deleted = (await self._deleted(name, topic_id))[-1]
         if is_staged(deleted.topic):

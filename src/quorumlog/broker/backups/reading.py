@@ -110,6 +110,7 @@ class LogReading:
         def read() -> LogPart:
             with closing(FollowedLog(host.disk, directory, host.clock, keys)) as followed:
                 log = followed.readable()
+                log.slice(log.start_index, 1)  # loads the first segment, which has the origin
                 part = _read(log, index, log.last_index, not wants_state)
             if not wants_state:
                 return part

@@ -70,8 +70,8 @@ class PartitionCapacity:
 
     @property
     def grpc_connections(self) -> int:
-        """The number of connections to the gRPC port, so that callers without credentials cannot
-        take the descriptors that the logs need for their next segments."""
+        """The number of connections to the gRPC port, which holds before authentication. It leaves
+        the other half of the descriptors to the logs and the other ports."""
         return min(self.descriptors // 2, 1 << 30)
 
     @property

@@ -6,7 +6,7 @@ from typing import Final
 
 from quorumlog.broker.metadata.events import Change, PartitionRemoved
 from quorumlog.broker.metadata.model import MAX_PARTITIONS, Topic
-from quorumlog.errors import UnsafeChange
+from quorumlog.errors import InvalidArgument, UnsafeChange
 from quorumlog.types import GroupId, NodeId
 
 MAX_KEPT: Final = 1000
@@ -57,6 +57,11 @@ class DeletedTable:
 
 def is_staged(topic: Topic) -> bool:
     return topic.name.startswith(STAGED)
+
+
+def check_not_reserved(name: str) -> None:
+    if name.startswith(STAGED):
+        raise InvalidArgument(f"names that begin with {STAGED!r} are reserved: choose another one")
 
 
 def removals(topic: Topic) -> list[Change]:

@@ -3,6 +3,9 @@
 A request books its cost in advance, and waits until all earlier bookings are paid off (the generic
 cell rate algorithm). So requests get their turns in the order of their arrival, and no request is
 too large for its rate: it delays those after it.
+
+Streams wait for any time, and so they can book far ahead. A single call cannot wait that long. So
+calls may pass them at up to half of the rate, and the streams pay for that later.
 """
 
 import asyncio
@@ -40,6 +43,7 @@ class Bucket:
     """
 
     __slots__ = (
+        "_calls_paid_s",
         "_paid_s",
         "_recent",
         "_recent_s",
@@ -54,14 +58,23 @@ class Bucket:
         self.subject, self.name, self.rate = subject, name, rate
         self.waited_s = 0.0
         self.is_replaced = False
-        self._paid_s = self._recent_s = -math.inf
+        self._paid_s = self._calls_paid_s = self._recent_s = -math.inf
         self._recent = 0.0
 
-    def wait_s(self, now_s: float) -> float:
-        return max(self._paid_s - now_s, 0.0)
+    def wait_s(self, now_s: float, *, is_call: bool = False) -> float:
+        return max((self._calls_paid_s if is_call else self._paid_s) - now_s, 0.0)
+
+    def book_call(self, amount: float, now_s: float) -> float:
+        """Call this after :meth:`book`. Returns the time by which later calls are delayed."""
+        before_s = max(self._calls_paid_s, now_s)
+        self._calls_paid_s = min(before_s + 2 * amount / self.rate, self._paid_s)
+        return max(self._calls_paid_s - before_s, 0.0)
+
+    def take_back(self, amount: float, calls_s: float, now_s: float) -> None:
+        self.book(-amount, now_s)
+        self._calls_paid_s = min(self._calls_paid_s - calls_s, self._paid_s)
 
     def book(self, amount: float, now_s: float) -> None:
-        """A negative ``amount`` takes a booking back."""
         self._paid_s = max(self._paid_s, now_s - BURST_S) + amount / self.rate
         self._recent = max(self._faded(now_s) + amount, 0.0)
         self._recent_s = now_s
@@ -81,19 +94,27 @@ class Turn:
         wait_s: from the booking until the message may pass.
     """
 
-    __slots__ = ("_amounts", "_follow_changes", "_slowest", "wait_s")
+    __slots__ = ("_amounts", "_calls_s", "_follow_changes", "_slowest", "wait_s")
 
-    def __init__(self, amounts: dict[Bucket, float], follow_changes: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        amounts: dict[Bucket, float],
+        follow_changes: Callable[[], None],
+        is_call: bool = False,
+    ) -> None:
         """``follow_changes`` marks the buckets that are replaced."""
         self._follow_changes = follow_changes
         now_s = asyncio.get_running_loop().time()
         self._amounts = amounts
+        self._calls_s: dict[Bucket, float] = {}
         self._slowest: Bucket | None = None
         self.wait_s = 0.0
         for bucket, amount in amounts.items():
-            if (wait_s := bucket.wait_s(now_s)) > self.wait_s:
+            if (wait_s := bucket.wait_s(now_s, is_call=is_call)) > self.wait_s:
                 self._slowest, self.wait_s = bucket, wait_s
             bucket.book(amount, now_s)
+            if is_call:
+                self._calls_s[bucket] = bucket.book_call(amount, now_s)
 
     def next(self) -> "Turn":
         """The turn of a message that follows now, and costs nothing."""
@@ -146,7 +167,7 @@ class Turn:
         now_s = asyncio.get_running_loop().time()
         while self._amounts:
             bucket, amount = self._amounts.popitem()
-            bucket.book(-amount, now_s)
+            bucket.take_back(amount, self._calls_s.get(bucket, 0.0), now_s)
 
 
 class Rates:
@@ -162,7 +183,7 @@ class Rates:
         """False: no request has to wait."""
         return bool(self._metadata.quotas.by_subject)
 
-    def book(self, principal: str, cost: Cost) -> Turn:
+    def book(self, principal: str, cost: Cost, *, is_call: bool = False) -> Turn:
         """Book a request. One that reads waits for the earlier responses."""
         amounts: dict[Bucket, float] = {}
         for name, size_bytes in cost.parts if self.are_set else ():
@@ -176,16 +197,18 @@ class Rates:
             for bucket in self._buckets_of(principal, name):
                 if bucket.name in wanted:
                     amounts[bucket] = amounts.get(bucket, 0) + wanted[bucket.name]
-        return Turn(amounts, self._follow_changes)
+        return Turn(amounts, self._follow_changes, is_call)
 
-    def book_read(self, principal: str, parts: Iterable[tuple[str, int]]) -> Turn:
+    def book_read(
+        self, principal: str, parts: Iterable[tuple[str, int]], *, is_call: bool = False
+    ) -> Turn:
         """Book a response, which has these numbers of bytes of topics or tables."""
         amounts: dict[Bucket, float] = {}
         for name, size_bytes in parts:
             for bucket in self._buckets_of(principal, name):
                 if bucket.name == READ_BYTES_S and size_bytes:
                     amounts[bucket] = amounts.get(bucket, 0) + size_bytes
-        return Turn(amounts, self._follow_changes)
+        return Turn(amounts, self._follow_changes, is_call)
 
     def read_size(self, principal: str, name: str, max_bytes: int) -> int:
         """Lower the size of a response, so that the pause after it is short."""

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.deleted import DeletedTopic
+from quorumlog.broker.metadata.deleted import DeletedTopic, is_staged
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
@@ -44,6 +44,8 @@ class PurgeReconciler:
         here = [each for each in kept if self._groups_here(each)]
         if not here or any(map(self._is_purged, await self._host.stored_groups())):
             return
+        # A topic that is being restored can be downloaded again.
+        here = [each for each in here if is_staged(each.topic)] or here
         sizes = [await self._host.stored_bytes(self._groups_here(each)) for each in here]
         # Another node may have purged a topic meanwhile.
         if await self._host.space.is_still_low() and self._metadata.deleted_topics() == kept:

@@ -17,6 +17,7 @@ T = TypeVar("T")
 
 _PARTIAL: Final = ".partial"
 _CALL_S: Final = 120.0
+_LIST_S: Final = 1800.0
 
 
 class FolderBucket:
@@ -64,7 +65,7 @@ class FolderBucket:
         return data
 
     async def list(self, folder: str) -> Sequence[StoredObject]:
-        return await self._run("list", folder, lambda: sorted(self._walk(folder)))
+        return await self._run("list", folder, lambda: sorted(self._walk(folder)), _LIST_S)
 
     async def delete(self, name: str) -> None:
         def remove() -> None:
@@ -88,15 +89,17 @@ class FolderBucket:
     def _path(self, name: str) -> str:
         return posixpath.join(self._root, name) if name else self._root
 
-    async def _run(self, verb: str, name: str, function: Callable[[], T]) -> T:
+    async def _run(
+        self, verb: str, name: str, function: Callable[[], T], limit_s: float = _CALL_S
+    ) -> T:
         def in_folder() -> T:
             if not self._disk.exists(self._root):
                 raise Unavailable(f"the folder {self._root} does not exist: create or mount it")
             return function()
 
         try:
-            async with asyncio.timeout(_CALL_S):
+            async with asyncio.timeout(limit_s):
                 return await self._worker.run(in_folder)
         except OSError as error:
-            cause = error.strerror or str(error) or f"no answer in {_CALL_S:g} s"
+            cause = error.strerror or str(error) or f"no answer in {limit_s:g} s"
             raise Unavailable(f"cannot {verb} {self._path(name)}: {cause}") from error

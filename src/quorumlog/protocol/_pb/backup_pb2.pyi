@@ -89,16 +89,18 @@ class NoteBackupRequest(_message.Message):
     def __init__(self, cluster_id: _Optional[str] = ..., time_ms: _Optional[int] = ..., max_age_s: _Optional[int] = ...) -> None: ...
 
 class StageTopicRequest(_message.Message):
-    __slots__ = ("name", "partitions", "replicas", "config")
+    __slots__ = ("name", "partitions", "replicas", "config", "owner")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
     CONFIG_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     name: str
     partitions: int
     replicas: int
     config: _quorumlog_pb2.TopicConfig
-    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., replicas: _Optional[int] = ..., config: _Optional[_Union[_quorumlog_pb2.TopicConfig, _Mapping]] = ...) -> None: ...
+    owner: str
+    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., replicas: _Optional[int] = ..., config: _Optional[_Union[_quorumlog_pb2.TopicConfig, _Mapping]] = ..., owner: _Optional[str] = ...) -> None: ...
 
 class StagedTopic(_message.Message):
     __slots__ = ("first_group",)

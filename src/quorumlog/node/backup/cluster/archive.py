@@ -148,6 +148,12 @@ class Archive:
             oldest = await self.load(old[-2])
         dropped = [each for each in backups if each < oldest.id]
         needed = {each.name for each in oldest.objects()}
+        # One that has overlapped the oldest does not continue it, and may use other objects.
+        for later in backups[len(dropped) + 1 :]:
+            manifest = await self.load(later)
+            if manifest.previous >= oldest.id:
+                break
+            needed.update(each.name for each in manifest.objects())
         # The manifests first, so that every backup that can be listed is complete.
         await self._delete(_name_of(COMPLETE, each) for each in dropped)
         await self._delete(it for it in objects if backup_of(it) < oldest.id and it not in needed)

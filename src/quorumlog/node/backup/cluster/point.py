@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import takewhile
 
+from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import KeyMissing, NotFound, ProtocolError
 from quorumlog.log.batch import Batch, Kind
@@ -102,7 +103,18 @@ class Point:
                 not state or batch.header.index > state.index
             ):
                 metadata.apply(bytes(batch.body), batch.header.index)
+        if not metadata.nodes():
+            raise NotFound(
+                f"the cluster did not exist at {time_text(self.time_ms)}: choose a later time"
+            )
         return metadata, log
+
+    def notes_on_deleted(self, topic: Topic) -> list[str]:
+        """Say if the backup may lack a part of a topic that was deleted at this point."""
+        entries = (self.last.logs.get(each.group) for each in topic.partitions)
+        if self.later or all(each is None or each.kept_until_ms for each in entries):
+            return []
+        return [f"{topic.name}: may lack records, because its nodes did not respond to the backup"]
 
     async def read(self, stored: Stored) -> list[Batch]:
         name = f"{self.archive.location}/{stored.name}"

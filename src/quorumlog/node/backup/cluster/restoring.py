@@ -45,6 +45,7 @@ async def restore_cluster(
     for deleted in (each for each in metadata.deleted_topics() if not is_staged(each.topic)):
         if all(point.has(each.group) for each in deleted.topic.partitions):
             kept.append(deleted)
+            notes += point.notes_on_deleted(deleted.topic)
         else:
             notes.append(f"{deleted.topic.name}: this deleted topic is not in the backup")
 

@@ -69,6 +69,7 @@ async def restore_topic(
         partitions=len(topic.partitions),
         replicas=replicas or topic.target_replicas,
         config=asdict(topic.config),
+        owner=topic.owner,
     )
     first_group = (await calls.call("StageTopic", request, pb.StagedTopic)).first_group
     await calls.describe()
@@ -91,6 +92,8 @@ async def restore_topic(
                 await client.purge_topic(staged.name, topic_id=topic_id)
         raise
     notes = [note for log in logs for note in log.notes]
+    if not metadata.has_topic(name):
+        notes += point.notes_on_deleted(topic)
     return RestoredTopic([log.end.next_offset for log in logs], notes)
 
 
@@ -128,13 +131,15 @@ async def _upload(
         )
         await for_each(partition.replicas, lambda node: calls.write(node, request))
 
-    state = await log.state()
-    catalog = PartitionState.decode(state.state).catalog if state else None
+    catalog: Catalog | None = None
     async for part in log.parts():
         for command in filter(None, map(_start_command, part)):
             catalog = command.catalog.merged(catalog) if command.catalog else catalog
         for batches in _in_requests(part):
             await write([_without_producer(batch) for batch in batches])
+    state = await log.state()
+    if state and (saved := PartitionState.decode(state.state).catalog):
+        catalog = saved.merged(catalog)
     if catalog is not None and catalog.has_records:
         _leave_out(catalog, log, f"{topic.name}/{partition.partition}", topic.config.key_index)
     index, offset, term, timestamp_ms = log.end
