@@ -54,11 +54,13 @@ async def _measure(cluster: LocalCluster, scale: Scale) -> list[Figure]:
         await client.create_topic(_FLOODED, partitions=3, replicas=3, config=config)
         for _ in range(scale.repeats):
             alone.append(await _run(client, duration_s))
-            for found, bytes_s in ((limited, _QUOTA_BYTES_S), (unlimited, -1)):
-                await client.set_quota(_SUBJECT, write_bytes_s=bytes_s)
-                found.append(await _beside_flood(cluster, client, duration_s))
+            await client.set_quota(_SUBJECT, write_bytes_s=_QUOTA_BYTES_S)
+            limited.append(await _beside_flood(cluster, client, duration_s))
             await client.delete_quota(_SUBJECT)
             await asyncio.sleep(_SETTLE_S * scale.factor)
+        # Last, because the nodes remove its segments for a long time, which would slow the others.
+        for _ in range(scale.repeats):
+            unlimited.append(await _beside_flood(cluster, client, duration_s))
     names = "alone", "beside a flood", "beside a flood with a quota of 1 MB/s on each node"
     return [
         _figure(name, found, alone, "at most 2 times" if found is limited else "")
