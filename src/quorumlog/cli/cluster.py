@@ -95,6 +95,8 @@ def _print_status(info: "ClusterInfo", connections: int | None) -> None:
     if info.partitions_moving:
         counts.append(f"{info.partitions_moving:,} moving")
     print(", ".join(counts))
+    if connections is not None:
+        print(plural(connections, "client connection"))
     _print_nodes(info)
     for node in info.nodes:
         if node.absent_since_ms:
@@ -114,8 +116,6 @@ def _print_status(info: "ClusterInfo", connections: int | None) -> None:
             f"every node runs release {info.available_feature_level} or later: `quorumlog cluster "
             "raise-level` turns on its features, and ends the way back"
         )
-    if connections is not None:
-        print(plural(connections, "client connection"))
     if info.permissions:
         print("permissions are on")
     _print_problems(info)
