@@ -68,7 +68,7 @@ def _replay(client: Client, store: S3Store, record_bytes: int, scale: Scale) -> 
 
 def _wait_for_objects(store: S3Store, count: int) -> list[str]:
     for _ in range(_UPLOAD_S):
-        time.sleep(1)
+        time.sleep(1)  # a bucket sends no notifications
         names = [each["path"] for page in obstore.list(store) for each in page]
         if any(f"-{count}-" in name for name in names):
             time.sleep(2)  # for the commit, and the removal of the files

@@ -101,5 +101,5 @@ def _wait_until_writable(
             # The first write of an administrator creates the bucket.
             obstore.put(server.store(), "ready", b"ready")
             return
-        time.sleep(0.1)
+        time.sleep(0.1)  # the port opens before the server accepts writes
     raise ServerFailed(f"SeaweedFS does not serve: {output.read_text()[-2000:]}")

@@ -2,12 +2,13 @@
 
 A command gets a network namespace, a read-only root, its mounts at their real paths, and a user
 without capabilities. It is process 1, which ignores the signals that it does not handle. The
-Python environment of the tests appears at /opt/quorumlog.
+Python environment of the tests appears where the image and the unit install quorumlog.
 """
 
 import http.client
 import json
 import os
+import re
 import signal
 import ssl
 import subprocess
@@ -17,9 +18,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from deploy.programs import ROOT, output, program, run
+from deploy.programs import DEPLOY, ROOT, output, program, run
 from support.faults.namespaces import Namespaces
 from support.waiting import wait_for
+
+PREFIX = re.search(r"-m venv (\S+)", (DEPLOY / "Dockerfile").read_text("utf-8"))[1]
 
 _SYSTEM = ("/usr", "/bin", "/lib", "/lib64")
 
@@ -67,7 +70,7 @@ class Sandbox:
         return run(*self._wrap(command, **variables), stdin=stdin)
 
     def quorumlog(self, *arguments: str, stdin: str = "", **variables: str) -> str:
-        return output(self.run(["/opt/quorumlog/bin/quorumlog", *arguments], stdin, **variables))
+        return output(self.run([f"{PREFIX}/bin/quorumlog", *arguments], stdin, **variables))
 
     def json(self, *arguments: str, **variables: str) -> Any:
         return json.loads(self.quorumlog(*arguments, "--json", **variables))
@@ -95,7 +98,7 @@ class Sandbox:
     def _wrap(self, command: Sequence[str], **variables: str) -> list[str]:
         python = [sys.base_prefix, sys.prefix, str(ROOT)]
         read_only = {path: path for path in (*_SYSTEM, *python) if os.path.exists(path)}
-        read_only["/opt/quorumlog"] = sys.prefix
+        read_only[PREFIX] = sys.prefix
         read_only |= {f"/etc/{file.name}": file for file in self.network.etc.iterdir()}
         # bwrap cannot kill the process of another user, but the end of an outer namespace does.
         words = [program("unshare"), "--pid", "--kill-child", "--mount-proc"]

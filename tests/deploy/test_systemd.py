@@ -16,7 +16,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from deploy.programs import DEPLOY, output, program, run
-from deploy.sandbox import Network, Sandbox
+from deploy.sandbox import PREFIX, Network, Sandbox
 from quorumlog import NodeConfig
 from quorumlog.node.main import NOT_A_MEMBER, WRONG_CONFIGURATION
 from quorumlog.node.systemd import Notifier, SupervisedNode, watchdog_s
@@ -116,7 +116,7 @@ def machines(network: Network, tmp_path: Path) -> Iterator[list[Machine]]:
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     # It also checks that the program exists.
     unit = tmp_path / UNIT.name
-    unit.write_text(UNIT.read_text("utf-8").replace("/opt/quorumlog", sys.prefix))
+    unit.write_text(UNIT.read_text("utf-8").replace(PREFIX, sys.prefix))
     result = run(program("systemd-analyze"), "verify", unit)
     assert output(result) == ""
     assert UNIT.name not in result.stderr  # an unknown key is only a warning

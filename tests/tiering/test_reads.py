@@ -400,6 +400,13 @@ async def test_a_replica_that_cannot_serve_the_history_declines_to_lead(has_buck
 
 
 @simulated
+async def test_a_leader_without_a_bucket_does_not_blame_other_nodes():
+    async with Tiered(a={"bucket": None}) as cluster:
+        await cluster.filled(200)
+        assert "this node has no object storage" in cluster.storage().failure
+
+
+@simulated
 async def test_local_retention_is_refused_without_a_bucket():
     async with Tiered("a", a={"bucket": None}) as cluster:
         with pytest.raises(InvalidArgument, match="--object-storage"):

@@ -48,7 +48,7 @@ def replay(client: Client) -> None:
         for second in range(REPLAY_S):
             count = round(1500 + 1000 * math.sin(second / 8))
             producer.send_many(RecordData(each.value, each.key) for each in islice(records, count))
-            time.sleep(1)
+            time.sleep(1)  # the charts show rates in real time
 
 
 def take(page: Page, name: str) -> None:

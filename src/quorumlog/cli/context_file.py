@@ -108,7 +108,7 @@ def _lock(path: Path) -> SystemLock:
     while time.monotonic() < end_s:
         with suppress(BlockingIOError):
             return lock_file(str(path))
-        time.sleep(0.01)
+        time.sleep(0.01)  # flock has no timeout
     raise ConfigError(f"another command is changing the contexts, and holds {path}: try again")
 
 

@@ -33,6 +33,7 @@ _HELP: Final = {
 }
 
 
+# ParamType is generic only in newer releases of click.
 class _Limit(click.ParamType):  # type: ignore[type-arg,unused-ignore]
     def __init__(self, *, is_size: bool) -> None:
         self.name = "size" if is_size else "number"

@@ -193,7 +193,7 @@ class NodeConfig:
     docs/operations/object-storage.md. ``s3://BUCKET/FOLDER``, ``gs://…``, ``az://…``, or a folder
     that all nodes share. Empty: none."""
     object_cache_bytes: int = field(default=128 * 1024 * 1024, kw_only=True)
-    """Memory for records that were read from ``object_storage``. A replay uses up to 32 MiB of it
+    """Memory for records that were read from ``object_storage``. A replay uses about 16 MiB of it
     to read ahead. 8 MiB to 64 GiB."""
 
     def __post_init__(self) -> None:

@@ -1,8 +1,11 @@
 """Background tasks that end with their owner and log their failures; how to await or wake one."""
 
 import asyncio
-from collections.abc import Awaitable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from contextlib import asynccontextmanager
 from typing import Any, Final, TypeVar
+
+from quorumlog.errors import QuorumlogError
 
 _CLEANUP_S: Final = 1.0
 
@@ -80,6 +83,33 @@ def shielded(work: Awaitable[Value]) -> "asyncio.Future[Value]":
     inner.add_done_callback(pass_on)
     outer.add_done_callback(lambda _: inner.remove_done_callback(pass_on))
     return outer
+
+
+@asynccontextmanager
+async def together() -> AsyncIterator[asyncio.TaskGroup]:
+    """A task group that raises one of its errors instead of a group. A bug comes first."""
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            yield tasks
+    except ExceptionGroup as errors:
+        _, bugs = errors.split((QuorumlogError, OSError))
+        first = (bugs or errors).exceptions[0]
+        raise first from first.__cause__
+
+
+async def for_each(
+    items: Iterable[Value], work: Callable[[Value], Awaitable[object]], at_once: int = 4
+) -> None:
+    """Call ``work`` for each item, ``at_once`` at a time. An error cancels the other calls."""
+    rest = iter(items)
+
+    async def work_on() -> None:
+        for item in rest:
+            await work(item)
+
+    async with together() as tasks:
+        for _ in range(at_once):
+            tasks.create_task(work_on())
 
 
 class Wakeup:

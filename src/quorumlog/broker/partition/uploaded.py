@@ -7,11 +7,11 @@ from typing import Final, TypeVar
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.reader import BucketReader
-from quorumlog.broker.tiering.storage import together
 from quorumlog.errors import NotLeader, OffsetOutOfRange, StorageError, Unavailable
 from quorumlog.log.batch import Batch
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.tasks import together
 from quorumlog.types import PAGE_BYTES, Offset
 
 T = TypeVar("T")

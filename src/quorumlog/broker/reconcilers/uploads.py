@@ -22,7 +22,7 @@ from quorumlog.broker.tiering.catalog import Catalog, page_folder, partition_fol
 from quorumlog.broker.tiering.objects import Extent, encode_object, encode_page
 from quorumlog.broker.tiering.reader import BY_OFFSET, BucketReader
 from quorumlog.broker.tiering.registry import TOKEN_TAG, Registry
-from quorumlog.broker.tiering.storage import NOT_CONFIGURED, together
+from quorumlog.broker.tiering.storage import NOT_CONFIGURED
 from quorumlog.errors import (
     Closed,
     ConfigError,
@@ -44,7 +44,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import LogStart
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import Tasks, shielded
+from quorumlog.runtime.tasks import Tasks, shielded, together
 from quorumlog.types import GroupId, Index, NodeId
 
 _log = get_logger(__name__)

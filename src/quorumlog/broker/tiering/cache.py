@@ -23,7 +23,7 @@ class _Kept(NamedTuple):
 
 class DownloadCache:
     """What was read is evicted before what was read ahead, which takes at most half of the cache.
-    So many readers at once read ahead less, and do not evict each other's blocks."""
+    With many concurrent readers, each one reads ahead less instead of evicting others' blocks."""
 
     def __init__(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes

@@ -40,7 +40,7 @@ class Registry:
         try:
             found = json.loads(await self._storage.get(f"{self._nodes}/{node}"))
             prints = list(found["keys"]) if token in (None, found["token"]) else None
-        except (FileNotFoundError, ValueError, KeyError, TypeError):
+        except (FileNotFoundError, json.JSONDecodeError, UnicodeDecodeError, KeyError, TypeError):
             prints = None
         if prints is None:
             raise ConfigError(

@@ -1,14 +1,14 @@
 """The bucket of a node: its settings, and the requests to it with their counters."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from quorumlog.errors import ConfigError, QuorumlogError
+from quorumlog.errors import ConfigError
 from quorumlog.ports import Bucket
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.tasks import for_each
 
 if TYPE_CHECKING:
     from quorumlog.log.key_ring import KeyRing
@@ -83,15 +83,7 @@ class ObjectStorage:
         return [each.name for each in await self._bucket.list(folder)]
 
     async def delete(self, names: Iterable[str]) -> None:
-        rest = iter(names)
-
-        async def work() -> None:
-            for name in rest:
-                await self._bucket.delete(name)
-
-        async with together() as tasks:
-            for _ in range(_MAX_DELETIONS):
-                tasks.create_task(work())
+        await for_each(names, self._bucket.delete, _MAX_DELETIONS)
 
     def failed(self, error: Exception) -> None:
         """Count an error of the bucket, or of what it contains."""
@@ -101,15 +93,3 @@ class ObjectStorage:
         if now_s - self._logged_s >= _LOG_INTERVAL_S:
             self._logged_s = now_s
             _log.warning("object_storage_failed", error=self.failure)
-
-
-@asynccontextmanager
-async def together() -> AsyncIterator[asyncio.TaskGroup]:
-    """A task group that raises one of its errors, and not a group of them."""
-    try:
-        async with asyncio.TaskGroup() as tasks:
-            yield tasks
-    except ExceptionGroup as errors:
-        _, bugs = errors.split((QuorumlogError, OSError))
-        first = (bugs or errors).exceptions[0]
-        raise first from first.__cause__

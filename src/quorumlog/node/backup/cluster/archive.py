@@ -19,7 +19,6 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.client.routing.retry import gave_up
 from quorumlog.errors import Conflict, Corrupt, NotFound, Unavailable
-from quorumlog.node.backup.cluster.concurrency import for_each
 from quorumlog.node.backup.cluster.manifest import (
     ANOTHER_BACKUP,
     Manifest,
@@ -31,6 +30,7 @@ from quorumlog.node.backup.cluster.manifest import (
 )
 from quorumlog.ports import Bucket
 from quorumlog.runtime.backoff import Backoff
+from quorumlog.runtime.tasks import for_each
 
 T = TypeVar("T")
 

@@ -16,7 +16,6 @@ from quorumlog.log.backup.log_building import extend_log
 from quorumlog.log.config import LogConfig
 from quorumlog.log.state_snapshot import save_snapshot
 from quorumlog.node.backup.cluster.calls import name_of
-from quorumlog.node.backup.cluster.concurrency import for_each
 from quorumlog.node.backup.cluster.plan import Plan
 from quorumlog.node.backup.cluster.point import LogAtPoint, Point
 from quorumlog.node.backup.restore import RestoredNode, restore_copies
@@ -24,6 +23,7 @@ from quorumlog.node.backup.selection import Backups
 from quorumlog.node.new_cluster import GROUPS, NewCluster
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.topic_config import UNSET
+from quorumlog.runtime.tasks import for_each
 from quorumlog.types import METADATA_GROUP, GroupId
 
 _DOWNLOAD: Final = "download"

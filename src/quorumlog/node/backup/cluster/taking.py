@@ -29,7 +29,6 @@ from quorumlog.log.batch import Batch
 from quorumlog.log.key_ring import KeyRing
 from quorumlog.node.backup.cluster.archive import COMPLETE, UNFINISHED, Archive
 from quorumlog.node.backup.cluster.calls import ClusterCalls, is_transient, name_of
-from quorumlog.node.backup.cluster.concurrency import for_each
 from quorumlog.node.backup.cluster.log_copy import LogCopy
 from quorumlog.node.backup.cluster.manifest import (
     LogEntry,
@@ -42,6 +41,7 @@ from quorumlog.node.backup.cluster.manifest import (
 from quorumlog.node.backup.cluster.objects import can_decrypt, encode_object, key_of, new_key_check
 from quorumlog.node.backup.copying import MAX_PASSES, SHORT_PASS_S
 from quorumlog.protocol._pb import backup_pb2 as pb
+from quorumlog.runtime.tasks import for_each
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 PROGRESS_S: Final = 30.0

@@ -25,11 +25,11 @@ from quorumlog.log.batch import Batch, Draft, Kind, join_batches
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.state_snapshot import StateSnapshot, encode_snapshot
 from quorumlog.node.backup.cluster.calls import ClusterCalls
-from quorumlog.node.backup.cluster.concurrency import for_each
 from quorumlog.node.backup.cluster.point import LogAtPoint, Point, time_text
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.protocol.topic_id import text_of, topic_id_of
 from quorumlog.replication.core.members import Members
+from quorumlog.runtime.tasks import for_each
 
 WRITE_BYTES: Final = 2 * 1024 * 1024
 """A request ends with the batch that reaches this size."""
