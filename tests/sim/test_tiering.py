@@ -4,10 +4,10 @@ import pytest
 
 from sim.simulation import Simulation, swarm_of
 from sim.tiering import TIERING_SEEDS
-from support.thorough import times
 
 
-@pytest.mark.parametrize("seed", TIERING_SEEDS[: times(2, 12)])
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", TIERING_SEEDS[:12])
 def test_all_records_reach_the_bucket_and_are_read_from_it(seed):
     simulation = Simulation(swarm_of(seed))
     simulation.run()

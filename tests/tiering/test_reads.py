@@ -155,6 +155,7 @@ async def offsets_of_key(broker, key, *, reverse=False):
     return offsets
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_new_replica_copies_the_local_part_and_knows_all_keys():
     async with Tiered("abcd") as cluster:
@@ -219,6 +220,7 @@ async def test_nothing_leaves_the_disks_that_another_replica_could_not_read(chan
     ("limit", "kept"),
     [({"retention_records": 400}, 400), ({"retention_bytes": 500_000}, None), ({}, 499)],
 )
+@pytest.mark.slow
 @simulated
 async def test_retention_and_trimming_remove_objects(limit, kept):
     async with Tiered() as cluster:
@@ -304,6 +306,7 @@ async def test_a_lost_object_is_named_and_harms_no_replica(harm, cause):
         assert replica.serving
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_topic_with_records_in_the_bucket_is_not_compacted():
     async with Tiered() as cluster:
@@ -320,6 +323,7 @@ async def test_a_topic_with_records_in_the_bucket_is_not_compacted():
         assert len(await cluster.read(start)) == 3
 
 
+@pytest.mark.slow
 @simulated
 async def test_an_upload_does_not_bring_back_what_compaction_has_removed_meanwhile():
     async with Tiered() as cluster:
@@ -345,6 +349,7 @@ async def test_an_upload_does_not_bring_back_what_compaction_has_removed_meanwhi
 
 
 @pytest.mark.parametrize("pages", [range(9), [8], [3, 12]])
+@pytest.mark.slow
 @simulated
 async def test_lost_pages_affect_only_their_objects(pages):
     async with Tiered() as cluster:
@@ -380,6 +385,7 @@ async def test_what_an_earlier_process_has_announced_does_not_count():
 
 
 @pytest.mark.parametrize("has_bucket", [True, False])
+@pytest.mark.slow
 @simulated
 async def test_a_replica_that_cannot_serve_the_history_declines_to_lead(has_bucket):
     async with Tiered("abcd", d={} if has_bucket else {"bucket": None}) as cluster:
