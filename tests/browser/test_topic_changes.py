@@ -134,6 +134,7 @@ def test_traffic_appears_for_its_topic_and_its_node(console, client):
     )
     expect(console.page.locator("dt:text-is('Bytes in') ~ .muted")).to_contain_text(has_traffic)
     expect(console.figure("Size of one replica")).to_contain_text("KiB")
+    expect(console.figure("In object storage")).to_have_text("0 B")
     console.open("cluster")
     expect(console.rows("Usage")).to_contain_text(re.compile(r"KiB.*iBof .*iB"))
     expect(console.rows("Usage").locator("path").first).to_have_attribute("d", re.compile("V0.0h1"))

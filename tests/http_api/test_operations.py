@@ -33,6 +33,8 @@ async def test_usage_is_returned_on_request(tmp_path):
         assert (await api("GET /topics/t"))["size_bytes"] is None
         size_bytes = (await api("GET /topics/t?usage"))["size_bytes"]
         for path in ("topics", "topic-summaries"):
-            assert (await api(f"GET /{path}?usage"))[0]["size_bytes"] == size_bytes > 0
+            listed = (await api(f"GET /{path}?usage"))[0]
+            assert listed["size_bytes"] == size_bytes > 0
+            assert listed["object_bytes"] == 0
         assert await api("GET /cluster/balance") == {"moves": [], "obstacle": "", "pinned": 0}
         assert (await api.send("GET /topics/missing/consumers")).status == 404

@@ -41,6 +41,7 @@ _SUMMARY: Final = object_of(
     partitions_without_leader=INTEGER,
     config=schema_of(TopicConfig),
     size_bytes=nullable(INTEGER),
+    object_bytes=nullable(INTEGER),
     rates=nullable(schema_of(RatesInfo)),
     kept_until_ms=nullable(INTEGER),
 )
@@ -48,7 +49,7 @@ _DELETED_PATH: Final = "/v1/deleted-topics/{topic}"
 
 _IF_NOT_EXISTS: Final = flag("if_not_exists", "If the topic exists, return it unchanged.")
 _USAGE: Final = flag(
-    "usage", "Ask all nodes for `size_bytes` and `rates`, for two seconds at most."
+    "usage", "Ask all nodes for the sizes and `rates`, for two seconds at most."
 )
 _ID: Final = optional("id", TEXT, "Chooses among the deleted topics with this name.")
 _NEW_NAME: Final = optional("new_name", NAME, "Give the topic this name, if its own is taken.")
@@ -102,6 +103,7 @@ def _summary(topic: pb.Topic) -> Document:
         "partitions_without_leader": sum(not each.leader for each in topic.partitions),
         "config": config,
         "size_bytes": topic.size_bytes if topic.HasField("size_bytes") else None,
+        "object_bytes": topic.object_bytes if topic.HasField("size_bytes") else None,
         "rates": rates_info(topic.rates),
         "kept_until_ms": topic.kept_until_ms or None,
     }

@@ -104,6 +104,7 @@ export interface Topic {
   partitions: Partition[];
   config: TopicSummary["config"];
   size_bytes: number | null;
+  object_bytes: number | null;
   rates: Rates | null;
 }
 
