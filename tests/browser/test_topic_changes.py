@@ -169,7 +169,7 @@ def test_changes_need_their_permissions(console, cluster, client):
         console.button("Continue without a token").click()
         console.link("guarded").click()
         console.link("Settings").click()
-        expect(console.text("retention_ms")).to_have_count(3)
+        expect(console.text("retention_ms")).to_have_count(4)
         expect(console.button("Change…")).to_be_hidden()
         permissions.add(Rule("anonymous", "manage", "topic:guarded"))
         expect(console.button("Change…")).to_be_visible()

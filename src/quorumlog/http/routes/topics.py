@@ -48,9 +48,7 @@ _SUMMARY: Final = object_of(
 _DELETED_PATH: Final = "/v1/deleted-topics/{topic}"
 
 _IF_NOT_EXISTS: Final = flag("if_not_exists", "If the topic exists, return it unchanged.")
-_USAGE: Final = flag(
-    "usage", "Ask all nodes for the sizes and `rates`, for two seconds at most."
-)
+_USAGE: Final = flag("usage", "Ask all nodes for the sizes and `rates`, for two seconds at most.")
 _ID: Final = optional("id", TEXT, "Chooses among the deleted topics with this name.")
 _NEW_NAME: Final = optional("new_name", NAME, "Give the topic this name, if its own is taken.")
 _FORCE: Final = flag("force", "Also make a change that is refused because it can lose data.")
