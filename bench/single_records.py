@@ -18,7 +18,8 @@ from quorumlog import AsyncClient
 _REPLICAS: Final = 3
 _VALUE: Final = bytes(256)
 _CLIENTS: Final = 64
-_WARM_UP: Final = 100
+_WARM_UP: Final = 2_000
+"""The nodes move into huge pages after their first busy second."""
 _ROUNDS: Final = 5
 """In each both are measured, in turns: what disturbs the machine disturbs both."""
 
@@ -53,9 +54,9 @@ async def _one_at_a_time(
     ours_s: list[float] = []
     peers_s: list[float] = []
     async with client.producer(topic) as producer:
-        await _timed(producer.send, _WARM_UP)
+        await _timed(producer.send, scale.count(_WARM_UP))
         if peer is not None:
-            await _timed(peer.put, _WARM_UP)
+            await _timed(peer.put, scale.count(_WARM_UP))
         for _ in range(_ROUNDS):
             ours_s += await _timed(producer.send, count)
             if peer is not None:
@@ -81,9 +82,8 @@ async def measure_cpu(
     cluster: LocalCluster, on_grpc: LocalCluster, scale: Scale, configured: str
 ) -> Figure:
     """``on_grpc`` has no stream ports."""
-    count = scale.count(3_000)
     (used_ms, latencies_s), (grpc_ms, grpc_latencies_s) = [
-        await _cpu_per_record(each, count) for each in (cluster, on_grpc)
+        await _cpu_per_record(each, scale) for each in (cluster, on_grpc)
     ]
     client_ms, leader_ms, *followers_ms = used_ms
     latency_ratio = percentile(latencies_s, 50) / percentile(grpc_latencies_s, 50)
@@ -97,13 +97,14 @@ async def measure_cpu(
     )
 
 
-async def _cpu_per_record(cluster: LocalCluster, count: int) -> tuple[list[float], list[float]]:
+async def _cpu_per_record(cluster: LocalCluster, scale: Scale) -> tuple[list[float], list[float]]:
     """The milliseconds of the client and of the nodes, the busiest first, and the latencies."""
+    count = scale.count(3_000)
     pids = [os.getpid(), *(node.pid for node in cluster.nodes)]
     async with AsyncClient(*cluster.servers) as client:
         await client.create_topic("cpu", partitions=1, replicas=_REPLICAS)
         async with client.producer("cpu") as producer:
-            await _timed(producer.send, _WARM_UP)
+            await _timed(producer.send, scale.count(_WARM_UP))
             before_s = [process_usage(pid).cpu_s for pid in pids]
             latencies_s = await _timed(producer.send, count)
             client_ms, *nodes_ms = [
