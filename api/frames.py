@@ -12,7 +12,6 @@ offset  size  field    meaning
 """
 
 import struct
-from collections.abc import Iterator
 
 from quorumlog.errors import ProtocolError
 from quorumlog.types import Buffer, GroupId
@@ -28,8 +27,8 @@ def frame_head(group: GroupId, payload: Buffer) -> bytes:
     return _HEAD.pack(group, len(payload))
 
 
-def split_frame(frame: bytes) -> Iterator[tuple[GroupId, memoryview]]:
-    """Iterate over the messages of a frame.
+def split_frame(frame: bytes) -> list[tuple[GroupId, memoryview]]:
+    """Return the messages of a frame.
 
     A message can stay in memory for long, and a view of the frame keeps the whole frame in memory.
     So only a message that takes at least half of the frame is a view, and smaller ones are copies.
@@ -38,19 +37,19 @@ def split_frame(frame: bytes) -> Iterator[tuple[GroupId, memoryview]]:
     Raises:
         ProtocolError: a length goes beyond the frame.
     """
-    view = memoryview(frame)
-    at = 0
-    while at < len(view):
-        if len(view) - at < HEAD_SIZE:
-            raise ProtocolError(f"a frame ends within a message head, {len(view) - at} bytes left")
-        group, length = _HEAD.unpack_from(view, at)
-        at += HEAD_SIZE
-        if length > len(view) - at:
+    messages = []
+    at, size_bytes = 0, len(frame)
+    while at < size_bytes:
+        if size_bytes - at < HEAD_SIZE:
+            raise ProtocolError(f"a frame ends within a message head, {size_bytes - at} bytes left")
+        group, length = _HEAD.unpack_from(frame, at)
+        begin = at + HEAD_SIZE
+        at = begin + length
+        if at > size_bytes:
             raise ProtocolError(
-                f"a message of {length} bytes in a frame with {len(view) - at} left"
+                f"a message of {length} bytes in a frame with {size_bytes - begin} left"
             )
-        payload = view[at : at + length]
-        if 2 * length < len(view):
-            payload = memoryview(bytes(payload))
-        yield GroupId(group), payload
-        at += length
+        is_small = 2 * length < size_bytes
+        payload = memoryview(frame[begin:at]) if is_small else memoryview(frame)[begin:at]
+        messages.append((group, payload))
+    return messages

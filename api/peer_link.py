@@ -66,7 +66,9 @@ class PeerLink:
         self._queued_bytes = 0
         self._wakeup = Wakeup()
         self._idle_stream: FrameStream | None = None
-        """The stream, while the task that writes to it waits for messages."""
+        """The stream, while the task that writes to it waits and has not been woken."""
+        self._awaits_frame = False
+        """A message has left at once, and no frame has arrived since."""
         self._stream: asyncio.Task[None] | None = None
 
     @property
@@ -76,15 +78,19 @@ class PeerLink:
     def send(self, group: GroupId, payload: Buffer) -> None:
         if self._stream is None:
             return
-        # The first message of a turn of the event loop leaves at once. The others share a frame.
-        idle, self._idle_stream = self._idle_stream, None
-        self._wakeup.notify()
+        # One message leaves at once after each frame that was received, or sent by the task. So a
+        # request and its response wake no task, and the other messages of a turn share a frame.
+        idle = self._idle_stream
         if (
             idle is not None
+            and not self._awaits_frame
             and len(payload) <= _SMALL_BYTES
             and idle.send_now(frame_head(group, payload) + payload)
         ):
+            self._awaits_frame = True
             return
+        self._idle_stream = None
+        self._wakeup.notify()
         if self._queued_bytes + len(payload) > MAX_QUEUE_BYTES:
             self.dropped += 1
             return
@@ -149,6 +155,7 @@ class PeerLink:
 
         def received(frame: bytes) -> None:
             self.last_received_s = loop.time()
+            self._awaits_frame = False
             for group, payload in split_frame(frame):
                 handler(self.peer, group, payload)
 
@@ -165,7 +172,7 @@ class PeerLink:
                 pause_s = min(PAUSE_SHARE * self._timeout_slack_s(), MAX_PAUSE_S)
                 if pause_s > 0:
                     await asyncio.sleep(pause_s)
-            self._idle_stream = frames
+            self._idle_stream, self._awaits_frame = frames, False
             try:
                 await self._wakeup.wait()
             finally:

@@ -41,9 +41,6 @@ class Submission:
     arrived_s: float
     took_long: bool = False
 
-    def settled(self) -> bool:
-        return isinstance(self.outcome, QuorumlogError) or self.outcome.done()
-
 
 @fast_dataclass(frozen=True, slots=True)
 class Answer:
@@ -137,7 +134,7 @@ class ProducePipeline(Generic[Message]):
             self._settle(submission.partition)
         else:
             # This runs in a later turn of the event loop, even if the future is already done.
-            submission.outcome.add_done_callback(partial(self._committed, submission.partition))
+            submission.outcome.add_done_callback(partial(self._settle, submission.partition))
 
     def _full(self) -> bool:
         return (
@@ -147,18 +144,16 @@ class ProducePipeline(Generic[Message]):
 
     def _release(self, submissions: Sequence[Submission]) -> None:
         self._unanswered_requests -= len(submissions)
-        self._unanswered_bytes -= sum([each.size_bytes for each in submissions])
+        for each in submissions:
+            self._unanswered_bytes -= each.size_bytes
         self._space_freed.notify()
 
-    def _committed(self, partition: TopicPartition, outcome: "asyncio.Future[ProduceAck]") -> None:
-        self._settle(partition)
-
-    def _settle(self, partition: TopicPartition) -> None:
+    def _settle(self, partition: TopicPartition, done: object = None) -> None:
         """Move the settled requests at the head of the partition's queue to the answers."""
         queue = self._unanswered.get(partition)
         if queue is None:
             return
-        while queue and queue[0].settled():
+        while queue and (isinstance(head := queue[0].outcome, QuorumlogError) or head.done()):
             self._ready.append(queue.popleft())
         if not queue:
             del self._unanswered[partition]

@@ -296,13 +296,21 @@ def iterate_batches(buffer: Buffer) -> Iterator[Batch]:
     view = memoryview(buffer)
     at = 0
     while at < len(view):
-        header = decode_header(view, at)
+        header = header_of(decode_fields(view, at))
         body_at = at + HEADER_SIZE
         end = body_at + header.body_length
         body = view[body_at:end]
         check_body(header, body)
         yield Batch(header, view[at:body_at], body)
         at = end
+
+
+def size_of(batches: Sequence[Batch]) -> int:
+    """The bytes of the headers and bodies of ``batches``."""
+    size_bytes = 0
+    for batch in batches:
+        size_bytes += HEADER_SIZE + len(batch.body)
+    return size_bytes
 
 
 def join_batches(batches: Sequence[Batch]) -> bytes:

@@ -149,9 +149,11 @@ class Flusher:
         """All batches through this index are on stable storage."""
         return self._writer.synced_index
 
-    @property
-    def has_overdue_sync(self) -> bool:
-        """Whether the next flush has to sync writes of earlier flushes, which may be many."""
+    def has_more_to_sync(self) -> bool:
+        """Whether the next flush has to sync the start offset, or writes of earlier flushes, which
+        may be many."""
+        if self._writer.durable_start != self._state.start_offset:
+            return True
         if self._writer.is_synced:
             return False
         due_s = self.sync_due_s

@@ -3,7 +3,7 @@
 from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import Final
 
 from quorumlog.errors import InvariantViolation
 from quorumlog.log.batch import ENCRYPTED, HEADER_SIZE, Batch, BatchHeader, Draft, Kind
@@ -19,17 +19,9 @@ from quorumlog.types import Index, Offset, Term
 
 _SMALL_BYTES: Final = 32 * 1024
 
-
-class _End(NamedTuple):
-    """The end of a log and the amount of pending work: the state that an append changes."""
-
-    segments: list[Segment]
-    position: int
-    next_index: Index
-    end_offset: Offset
-    last_term: Term
-    last_timestamp_ms: int
-    works: int
+_End = tuple[list[Segment], int, Index, Offset, Term, int, int]
+"""The state that an append changes: the segments, the end of the last one, the next index, the end
+offset, the last term, the last timestamp, and the amount of pending work."""
 
 
 class Layout:
@@ -80,7 +72,7 @@ class Layout:
         return (
             isinstance(work, AppendWork)
             and len(work.batches) == 1
-            and work.batches[0].size_bytes <= _SMALL_BYTES
+            and HEADER_SIZE + len(work.batches[0].body) <= _SMALL_BYTES
         )
 
     @property
@@ -104,7 +96,7 @@ class Layout:
             InvariantViolation: a batch does not continue the log. Nothing was changed.
         """
         self._check_order(batches)
-        before = _End(
+        before = (
             self.segments,
             self.segments[-1].end,
             self.next_index,
@@ -122,7 +114,8 @@ class Layout:
     def _append(self, batches: Sequence[Batch], now_ms: int) -> None:
         for batch in batches:
             header = batch.header
-            segment = self._segment_for(batch, now_ms)
+            plain_bytes = HEADER_SIZE + len(batch.body)
+            segment = self._segment_for(header, plain_bytes, now_ms)
             index = segment.index
             if index is None:
                 raise InvariantViolation(f"{segment.path}: the last segment has no index")
@@ -135,10 +128,10 @@ class Layout:
                 work = AppendWork(segment, segment.end)
                 self._work.append(work)
             work.batches.append(batch)
-            segment.end += batch.size_bytes if segment.key_id is None else encrypted_size(header)
+            segment.end += plain_bytes if segment.key_id is None else encrypted_size(header)
             self.tail.append(batch)
             self.next_index = Index(header.index + header.index_count)
-            self.end_offset = header.next_offset
+            self.end_offset = Offset(header.base_offset + header.record_count)
             self.last_term = header.term
             self.last_timestamp_ms = header.timestamp_ms
 
@@ -268,7 +261,8 @@ class Layout:
         return self.next_index - 1
 
     def _check_order(self, batches: Sequence[Batch]) -> None:
-        index, offset = self.next_index, self.end_offset
+        index: int = self.next_index
+        offset: int = self.end_offset
         term, timestamp_ms = self.last_term, self.last_timestamp_ms
         for batch in batches:
             header = batch.header
@@ -286,39 +280,40 @@ class Layout:
                     "cannot follow: expected "
                     f"index {index}, offset {offset}, term >= {term}, timestamp >= {timestamp_ms}"
                 )
-            index = Index(index + header.index_count)
-            offset = header.next_offset
+            index += header.index_count
+            offset += header.record_count
             term = header.term
             timestamp_ms = header.timestamp_ms
 
     def _undo_append(self, before: _End) -> None:
         """Undo an append that was interrupted at any point."""
-        del self._work[before.works :]
+        segments, position, next_index, end_offset, last_term, last_timestamp_ms, works = before
+        del self._work[works:]
         work = self._work[-1] if self._work else None
         if isinstance(work, AppendWork):
-            work.cut(before.next_index)
-        self.segments = before.segments
-        segment = self.segments[-1]
-        segment.end = before.position
+            work.cut(next_index)
+        self.segments = segments
+        segment = segments[-1]
+        segment.end = position
         if segment.index is not None:
-            segment.index = segment.index.until(before.next_index)
-        if before.position == DATA_START:
+            segment.index = segment.index.until(next_index)
+        if position == DATA_START:
             segment.first_term = segment.first_timestamp_ms = None
-        self.tail.cut(before.next_index)
-        self.next_index = before.next_index
-        self.end_offset = before.end_offset
-        self.last_term = before.last_term
-        self.last_timestamp_ms = before.last_timestamp_ms
+        self.tail.cut(next_index)
+        self.next_index = next_index
+        self.end_offset = end_offset
+        self.last_term = last_term
+        self.last_timestamp_ms = last_timestamp_ms
 
-    def _segment_for(self, batch: Batch, now_ms: int) -> Segment:
-        """The last segment, or a new one if ``batch`` does not fit."""
+    def _segment_for(self, header: BatchHeader, plain_bytes: int, now_ms: int) -> Segment:
+        """The last segment, or a new one if the batch with ``header`` does not fit."""
         last = self.segments[-1]
         has_other_key = last.key_id != self._key_id
         if last.end == DATA_START:
             return self._remake_last(now_ms) if has_other_key else last
         if has_other_key:
             return self._add_segment(now_ms)
-        size_bytes = batch.size_bytes if last.key_id is None else encrypted_size(batch.header)
+        size_bytes = plain_bytes if last.key_id is None else encrypted_size(header)
         max_age_s = self._config.segment_age_s
         is_full = last.end + size_bytes - DATA_START > self._config.segment_bytes
         is_old = max_age_s is not None and now_ms - last.header.created_ms >= max_age_s * 1000

@@ -153,11 +153,7 @@ class Log(ReadableLog):
     def is_flush_small(self) -> bool:
         """Whether ``flush`` has to write only one batch of at most 32 KiB, and to sync nothing
         else."""
-        return (
-            self._layout.is_work_small
-            and self._flusher.is_start_durable
-            and not self._flusher.has_overdue_sync
-        )
+        return self._layout.is_work_small and not self._flusher.has_more_to_sync()
 
     @property
     def sync_due_s(self) -> float | None:
@@ -216,12 +212,13 @@ class Log(ReadableLog):
         Raises:
             InvariantViolation: the log does not contain ``index``.
         """
-        if index > self.last_index:
+        if index >= self._layout.next_index:
             raise InvariantViolation(
                 f"{self._state.directory}: batch {index} cannot be committed: the last batch is "
                 f"{self.last_index}"
             )
-        self._state.commit_floor = Index(max(self.commit_floor, index))
+        if index > self._state.commit_floor:
+            self._state.commit_floor = Index(index)
 
     def find_committed_offset(self) -> Offset:
         """The offset after the last committed record. May read a header from disk."""

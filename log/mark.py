@@ -24,6 +24,8 @@ before the segment.
 """
 
 import struct
+from dataclasses import fields
+from operator import attrgetter
 from typing import Final
 
 from quorumlog.log.fast_dataclass import fast_dataclass
@@ -63,6 +65,10 @@ class Mark:
     is_closed: bool = False
 
 
+_values_of: Final = attrgetter(*(each.name for each in fields(Mark)))
+"""The fields of a mark are in the order of the format."""
+
+
 class MarkPages:
     """The two slots that hold the mark of one segment."""
 
@@ -84,7 +90,7 @@ class MarkPages:
 
     def store(self, file: File, mark: Mark) -> None:
         """Write ``mark``. The file must have been synced since the last ``store``."""
-        self._slots.store(file, _payload_of(mark))
+        self._slots.store(file, _MARK.pack(*_values_of(mark)))
 
     def store_again(self, file: File, mark: Mark) -> None:
         """Write the loaded ``mark`` again in the same slot, so that the next sync writes it to
@@ -92,23 +98,7 @@ class MarkPages:
 
         After a failed sync, it may be readable without being on disk.
         """
-        self._slots.store_again(file, _payload_of(mark))
-
-
-def _payload_of(mark: Mark) -> bytes:
-    return _MARK.pack(
-        mark.index,
-        mark.position,
-        mark.next_offset,
-        mark.term,
-        mark.timestamp_ms,
-        mark.commit_floor,
-        mark.start_offset,
-        mark.cleaned_to,
-        mark.horizon_offset,
-        mark.horizon_ms,
-        mark.is_closed,
-    )
+        self._slots.store_again(file, _MARK.pack(*_values_of(mark)))
 
 
 def _mark_of(payload: bytes) -> Mark:

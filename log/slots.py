@@ -49,6 +49,7 @@ class SlotPair:
         """The position after all pages."""
         self._places = range(position, self.end, SLOT_STRIDE)
         """The positions of all slots. Even and odd numbers alternate."""
+        self._copies = tuple(self._places[::2]), tuple(self._places[1::2])
         self._number = 0
 
     @property
@@ -96,7 +97,7 @@ class SlotPair:
     def _write(self, file: File, payload: bytes) -> None:
         head = _HEAD.pack(self._magic, self._number) + payload
         slot = head + _CRC.pack(crc32c(head))
-        for place in self._places[self._number % 2 :: 2]:
+        for place in self._copies[self._number % 2]:
             file.write_at(place, [slot])
 
     def _decode(self, raw: bytes) -> tuple[int, bytes] | None:

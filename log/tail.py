@@ -45,7 +45,10 @@ class Tail:
         """Batches from ``first_index`` to ``last_index``, at most ``max_bytes``, but at least
         one."""
         begin = self._number_of(first_index)
-        end = bisect_right(self._ends, self._end_before(first_index) + max_bytes, lo=begin)
+        if first_index == last_index:
+            return self._batches[begin : begin + 1]
+        start = self._ends[begin - 1] if begin else self._start
+        end = bisect_right(self._ends, start + max_bytes, lo=begin)
         end = min(max(end, begin + 1), self._number_of(last_index) + 1)
         return self._batches[begin:end]
 

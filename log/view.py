@@ -109,7 +109,8 @@ class LogView:
             layout = self._layout
             if first_index >= layout.next_index:
                 return []
-            self._check_index(first_index, self._start_index)
+            if first_index < layout.segments[0].first_index:
+                raise IndexOutOfRange(first_index, self._start_index, layout.next_index)
             if first_index >= layout.tail.first_index:
                 return layout.tail.slice(first_index, layout.next_index - 1, max_bytes)
         opened, where = self._lookup.at_index(first_index)

@@ -169,7 +169,7 @@ class SegmentWriter:
             raise
         self._filled_bytes = filled_bytes
         last = work.batches[-1].header
-        next_index = last.next_index
+        next_index = Index(last.index + last.index_count)
         self._position, self._last, self.next_index, self.done = end, last, next_index, work
 
     def _encrypted(self, work: AppendWork) -> Iterable[Batch]:
@@ -351,7 +351,8 @@ class SegmentWriter:
         return first_mark(header, self._floor(header.first_index), self._start(header.base_offset))
 
     def _mark_behind(self, last: BatchHeader, position: int, *, is_closed: bool = False) -> Mark:
-        next_index, next_offset = last.next_index, last.next_offset
+        next_index = last.index + last.index_count
+        next_offset = Offset(last.base_offset + last.record_count)
         return Mark(
             Index(next_index - 1),
             position,

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorumlog.errors import InvariantViolation
-from quorumlog.log.batch import Batch, Kind
+from quorumlog.log.batch import HEADER_SIZE, Batch, Kind
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.replication.barriers import Barriers
@@ -19,7 +19,7 @@ from quorumlog.replication.state_machine import StateMachine
 from quorumlog.replication.trimmer import Trimmer
 from quorumlog.replication.watermark import Watermark
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import GroupId, Index
+from quorumlog.types import GroupId, Index, Offset
 
 _log = get_logger(__name__)
 
@@ -79,6 +79,7 @@ class Applier:
         self._proposals = proposals
         self._barriers = barriers
         self._chunk_bytes = chunk_bytes
+        self._read_bytes = min(_READ_BYTES, chunk_bytes)
         self._wake = wake
         self._failed = failed
         self.applied_index = Index(log.start_index - 1)
@@ -107,19 +108,21 @@ class Applier:
 
     def apply(self) -> None:
         """Apply committed batches, unless a state is pending. Raises as :meth:`advance`."""
-        commit_index = self._core.commit_index
+        commit_index, chunk_bytes = self._core.commit_index, self._chunk_bytes
         self._log.advance_commit_floor(commit_index)
         if self.pending_state is not None:
             return
         applied_bytes = 0
         while self.applied_index < commit_index:
-            first = Index(self.applied_index + 1)
-            for batch in self._log.slice(first, min(_READ_BYTES, self._chunk_bytes)):
-                if batch.header.last_index > commit_index or applied_bytes >= self._chunk_bytes:
+            first = self.applied_index + 1
+            for batch in self._log.slice(first, self._read_bytes):
+                header = batch.header
+                last_index = header.index + header.index_count - 1
+                if last_index > commit_index or applied_bytes >= chunk_bytes:
                     break
-                self._apply_batch(batch)
-                applied_bytes += batch.size_bytes + BATCH_COST_BYTES
-            if applied_bytes >= self._chunk_bytes:
+                self._apply_batch(batch, Index(last_index))
+                applied_bytes += HEADER_SIZE + header.body_length + BATCH_COST_BYTES
+            if applied_bytes >= chunk_bytes:
                 self._wake()
                 break
             if self.applied_index < first:
@@ -147,15 +150,15 @@ class Applier:
         self._trimmer.apply_log_start()
         _log.info("state_installed", group=self._group, index=state.index)
 
-    def _apply_batch(self, batch: Batch) -> None:
+    def _apply_batch(self, batch: Batch, last_index: Index) -> None:
         header = batch.header
         result = self._state_machine.apply(batch)
-        self.applied_index = Index(header.next_index - 1)
+        self.applied_index = last_index
         own_noop = header.kind is Kind.NOOP and header.term == self._core.term
         if own_noop and self._core.role is Role.LEADER:
             self.serving_term = header.term
             _log.info("leadership_won", group=self._group, term=header.term)
-        self.high_watermark.advance(header.next_offset)
+        self.high_watermark.advance(Offset(header.base_offset + header.record_count))
         self._proposals.committed(header, result)
         self._saver.applied(batch, self._failed)
         if header.kind is Kind.COMMAND:

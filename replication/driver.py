@@ -100,6 +100,15 @@ class CoreDriver:
             self._drain_scheduled = True
             self._loop.call_soon(self._drain)
 
+    def drain_after_response(self) -> None:
+        """As :meth:`schedule_drain`, but at once on a leader that has no request to send. Then no
+        later input can share anything with this one, and producers wait for the commit."""
+        leadership = self._core.leadership
+        if leadership is None or leadership.due or self._drain_scheduled:
+            self.schedule_drain()
+        else:
+            self._drain()
+
     def guarded(self, function: Callable[..., object], *arguments: object) -> None:
         """Call the core, the log or the state machine. An exception fences the replica."""
         try:
@@ -143,23 +152,27 @@ class CoreDriver:
 
     def _drain(self) -> None:
         self._drain_scheduled = False
-        if not self._replica.takes_part:
+        replica, core = self._replica, self._core
+        if not replica.takes_part:
             return
-        self.guarded(self._handle_outputs)
+        try:
+            if core.has_ready:
+                self._take_ready()
+            # The leader waits for the response of a follower, and not until it has applied
+            # anything.
+            if replica.takes_part and self.persister.flush_for_response() and core.has_ready:
+                self._take_ready()
+            if replica.takes_part:
+                replica.outputs_handled()
+        except Exception as error:
+            replica.fail(error)
         self.persister.start()
         self._arm_timer()
 
-    def _handle_outputs(self) -> None:
-        self._take_ready()
-        # The leader waits for the response of a follower, and not until it has applied anything.
-        if self._replica.takes_part and self.persister.flush_for_response():
-            self._take_ready()
-        if self._replica.takes_part:
-            self._replica.outputs_handled()
-
     def _take_ready(self) -> None:
+        """Handle the outputs of the core, which has some."""
         core = self._core
-        while core.has_ready:
+        while True:
             ready = core.take_ready()
             if ready.messages:
                 self._send_all(ready.messages)
@@ -169,6 +182,8 @@ class CoreDriver:
                 )
             for event in ready.events:
                 self._replica.handle(event)
+            if not core.has_ready:
+                return
 
     def _send_all(self, messages: Sequence[Outgoing]) -> None:
         encoded: dict[int, bytes] = {}
@@ -192,18 +207,19 @@ class CoreDriver:
     def durable(self, messages: Sequence[Outgoing], flushed: Flushed | None) -> None:
         """``messages`` can be sent. ``flushed`` is what the flush that just ended made durable;
         None: nothing had to be flushed for them."""
-        if self._replica.failure is not None:
+        replica = self._replica
+        if replica.failure is not None:
             return
-        self.guarded(self._send_all, messages)
-        if flushed is not None:
-            self._full_in_a_row = 0
-        if flushed is not None and self._replica.takes_part:
-            self.guarded(
-                self._core.persisted,
-                flushed.last_index,
-                flushed.last_term,
-                self._clock.monotonic_s(),
-            )
+        try:
+            if messages:
+                self._send_all(messages)
+            if flushed is not None:
+                self._full_in_a_row = 0
+                if replica.takes_part:
+                    now = self._clock.monotonic_s()
+                    self._core.persisted(flushed.last_index, flushed.last_term, now)
+        except Exception as error:
+            replica.fail(error)
 
     def disk_full(self, error: DiskFull) -> None:
         """The disk is full. Nothing is lost, and nothing is written until the next attempt.
@@ -266,8 +282,8 @@ class CoreDriver:
             return
         due_s = self._core.deadline
         sync_due_s = self.persister.sync_due_s
-        if sync_due_s is not None:
-            due_s = min(due_s, sync_due_s)
+        if sync_due_s is not None and sync_due_s < due_s:
+            due_s = sync_due_s
         is_set = self._timer is not None and self._timer_at <= due_s
         if due_s == inf or (is_set and not self._core.timeout_slack_s):
             return

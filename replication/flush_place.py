@@ -49,9 +49,8 @@ class FlushPlace:
 
     def done_in_loop(self, began_s: float, ended_s: float) -> None:
         """A flush ran in the event loop between these times of the monotonic clock."""
-        self._note(ended_s - began_s)
         self._free_at_s = 2 * ended_s - began_s
-        self._pause_after(ended_s - began_s, ended_s)
+        self._note(ended_s - began_s, ended_s)
 
     def given_to_worker(self) -> None:
         """A flush starts on the worker. :meth:`done_on_worker` follows."""
@@ -62,14 +61,11 @@ class FlushPlace:
         for a thread."""
         self._on_worker -= 1
         if took_s is not None:
-            self._note(took_s)
-            self._pause_after(took_s, ended_s)
+            self._note(took_s, ended_s)
 
-    def _pause_after(self, took_s: float, ended_s: float) -> None:
+    def _note(self, took_s: float, ended_s: float) -> None:
         if took_s > _HUNG_S:
             self._free_at_s = ended_s + min(_PAUSE_FACTOR * took_s, _MAX_PAUSE_S)
-
-    def _note(self, took_s: float) -> None:
         counted_s = min(took_s, _OUTLIER_FACTOR * self._limit_s)
         mean_s = counted_s if self._mean_s is None else self._mean_s
         self._mean_s = mean_s + _WEIGHT * (counted_s - mean_s)

@@ -15,7 +15,7 @@ from quorumlog.log.log import LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.ports import Clock, ClockReading, Disk, PeerTransport, Space, Worker
 from quorumlog.replication.catch_up.clean_points import FIRST_CLEAN_TYPE, CleanPoints
-from quorumlog.replication.catch_up.messages import is_repair_message
+from quorumlog.replication.catch_up.messages import FIRST_TYPE, is_repair_message
 from quorumlog.replication.catch_up.pacing import CatchUpPacer
 from quorumlog.replication.catch_up.resync import ONLY_COPY_ADVICE
 from quorumlog.replication.catch_up.segment_repair import SegmentRepairer
@@ -588,12 +588,14 @@ class GroupHost:
     def _receive(self, sender: NodeId, group: GroupId, payload: memoryview) -> None:
         replica = self.replicas.get(group)
         if replica is not None:
-            if is_repair_message(payload):
+            if not payload or payload[0] < FIRST_TYPE:
+                replica.receive(sender, payload)
+            elif is_repair_message(payload):
                 self._repairer.receive(sender, group, payload)
-            elif len(payload) and payload[0] >= FIRST_CLEAN_TYPE:
+            elif payload[0] >= FIRST_CLEAN_TYPE:
                 self.clean_points.receive(sender, replica, payload)
             else:
-                replica.receive(sender, payload)
+                replica.receive_catch_up(sender, payload)
         elif group == HEARTBEAT_GROUP:
             self._quiescer.receive(sender, payload)
         elif group == CLOCK_GROUP:

@@ -79,8 +79,8 @@ class Persister:
     def sync_due_s(self) -> float | None:
         """When, on the monotonic clock, :meth:`start` has to be called for a flush that is due by
         time."""
-        # No flush starts during another flush or a save, or before the next attempt on a full disk.
-        return None if self._is_busy or self.is_saving else self._log.sync_due_s
+        due_s = self._log.sync_due_s
+        return due_s if due_s is not None and self._may_flush() else None
 
     @property
     def is_saving(self) -> bool:
@@ -88,10 +88,16 @@ class Persister:
         election."""
         return self._hard_state is not None or self._saving is not None
 
-    @property
-    def _is_busy(self) -> bool:
-        """Whether a flush is in progress or scheduled, or the disk is full."""
-        return self._flush is not None or self._scheduled_flush is not None or self.full is not None
+    def _may_flush(self) -> bool:
+        """No flush starts during another flush or a save, or before the next attempt on a full
+        disk."""
+        return (
+            self._flush is None
+            and self._scheduled_flush is None
+            and self._hard_state is None
+            and self._saving is None
+            and self.full is None
+        )
 
     def take_slow_flush(self) -> bool:
         """Whether a flush has been in progress for ``slow_disk_s``. True again after each further
@@ -115,14 +121,11 @@ class Persister:
         """
         if hard_state is not None:
             self._hard_state = hard_state
-        for waiting, new in (
-            (self._messages, messages),
-            (self._hard_state_messages, hard_state_messages),
-        ):
-            waiting.extend(new)
-            excess = len(waiting) - self._config.max_waiting_messages
-            if excess > 0:
-                del waiting[:excess]
+        self._messages += messages
+        self._hard_state_messages += hard_state_messages
+        limit = self._config.max_waiting_messages
+        if len(self._messages) > limit or len(self._hard_state_messages) > limit:
+            del self._messages[:-limit], self._hard_state_messages[:-limit]
 
     def start(self) -> None:
         """Start a save and a flush if there is anything to write. Send messages that wait for
@@ -133,7 +136,7 @@ class Persister:
         elif self._saving is None and self._hard_state_messages:
             messages, self._hard_state_messages = self._hard_state_messages, []
             self._driver.durable(messages, None)
-        if self._is_busy or self.is_saving:
+        if not self._may_flush():
             return
         if not self._log.dirty:
             if not self._messages:
@@ -151,7 +154,8 @@ class Persister:
         whether it has. The driver is not told that the disk is idle."""
         return (
             bool(self._messages)
-            and not (self._hard_state_messages or self._is_busy or self.is_saving)
+            and not self._hard_state_messages
+            and self._may_flush()
             and self._can_flush_in_loop()
             and self._flush_in_loop()
         )
@@ -230,9 +234,10 @@ class Persister:
         except Exception as caught:
             error = caught
         ended_s = self._clock.monotonic_s()
+        # First, because the leader waits for the messages.
+        self._flush_ended(flushed, error, messages)
         self._place.done_in_loop(began_s, ended_s)
         self._latency.record(ended_s - began_s, ended_s)
-        self._flush_ended(flushed, error, messages)
         return error is None
 
     def _flush_on_worker(self) -> None:
@@ -298,21 +303,21 @@ class Persister:
         messages: list[Outgoing],
     ) -> None:
         """A flush ended. ``messages`` waited for it."""
-        if isinstance(error, DiskFull):
-            # No message was sent that relies on these batches. The next flush writes them.
-            self._messages[:0] = messages
-            self._wait_for_space(error)
-        elif isinstance(error, Exception):
-            self._driver.disk_failed(error)
-        elif error is not None:
-            raise error
-        else:
+        if error is None:
             self.has_waiting_leader = False
             if flushed is not None and flushed.last_index > self._log.durable_index:
                 # The log was truncated after the flush had ended. Another batch with the same index
                 # and term may have replaced the one that was written, and is not flushed yet.
                 flushed = None
             self._driver.durable(messages, flushed)
+        elif isinstance(error, DiskFull):
+            # No message was sent that relies on these batches. The next flush writes them.
+            self._messages[:0] = messages
+            self._wait_for_space(error)
+        elif isinstance(error, Exception):
+            self._driver.disk_failed(error)
+        else:
+            raise error
 
     def _wait_for_space(self, error: DiskFull) -> None:
         is_known = self.full is not None

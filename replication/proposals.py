@@ -5,17 +5,11 @@ from collections import deque
 from typing import Any
 
 from quorumlog.errors import NotLeader
-from quorumlog.log.batch import Batch, BatchHeader
-from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.log.batch import HEADER_SIZE, Batch, BatchHeader
 from quorumlog.types import Index
 
-
-@fast_dataclass(frozen=True, slots=True)
-class _Proposal:
-    index: Index
-    term: int
-    size_bytes: int
-    outcome: "asyncio.Future[Any]"
+_Proposal = tuple[Index, int, int, "asyncio.Future[Any]"]
+"""Index, term, size in bytes and outcome."""
 
 
 class Proposals:
@@ -29,32 +23,33 @@ class Proposals:
     def add(self, batch: Batch) -> "asyncio.Future[Any]":
         """Add the proposal ``batch``. The future may be ignored, even if it fails."""
         outcome: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        header, size_bytes = batch.header, batch.size_bytes
-        self._waiting.append(_Proposal(header.index, header.term, size_bytes, outcome))
+        header = batch.header
+        size_bytes = HEADER_SIZE + header.body_length
+        self._waiting.append((header.index, header.term, size_bytes, outcome))
         self.pending_bytes += size_bytes
         return outcome
 
     def committed(self, header: BatchHeader, result: object) -> None:
         """The batch with ``header`` was committed and applied, with ``result``."""
         waiting = self._waiting
-        while waiting and waiting[0].index <= header.index:
-            proposal = waiting.popleft()
-            self.pending_bytes -= proposal.size_bytes
-            if proposal.outcome.done():
+        while waiting and waiting[0][0] <= header.index:
+            index, term, size_bytes, outcome = waiting.popleft()
+            self.pending_bytes -= size_bytes
+            if outcome.done():
                 continue
-            if (proposal.index, proposal.term) == (header.index, header.term):
-                proposal.outcome.set_result(result)
+            if index == header.index and term == header.term:
+                outcome.set_result(result)
             else:
                 error = NotLeader("another leader's batch was committed in place of this one")
-                _fail(proposal.outcome, error)
+                _fail(outcome, error)
 
     def fail(self, error: Exception) -> None:
         """Fail all proposals, because their outcome will not be known here."""
         waiting, self._waiting = self._waiting, deque()
         self.pending_bytes = 0
-        for proposal in waiting:
-            if not proposal.outcome.done():
-                _fail(proposal.outcome, error)
+        for *_, outcome in waiting:
+            if not outcome.done():
+                _fail(outcome, error)
 
 
 def _fail(outcome: "asyncio.Future[Any]", error: Exception) -> None:

@@ -30,7 +30,6 @@ from quorumlog.ports import Clock, Worker
 from quorumlog.replication.applier import Applier
 from quorumlog.replication.barriers import Barriers
 from quorumlog.replication.catch_up.catch_up import CatchUp
-from quorumlog.replication.catch_up.messages import FIRST_TYPE
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.replication.core.messages import AppendResponse, TimeoutNow
@@ -100,6 +99,9 @@ class Replica:
         self.log = log
         self.state_machine = state_machine
         self.failure: Exception | None = None
+        self.takes_part = True
+        """Whether the replica responds, votes and may lead. It does unless it is fenced or
+        closed."""
         self.declines_leadership: Callable[[], bool] = lambda: False
         """Whether to refuse a transfer of the leadership. It can still win an election."""
         self._config = config
@@ -182,18 +184,10 @@ class Replica:
     @property
     def serving(self) -> bool:
         """This node leads, and has applied everything that was committed before its term."""
+        core = self.core
         return (
-            self.core.role is Role.LEADER
-            and self._applier.serving_term == self.core.term
-            and self.failure is None
-            and not self._closed
+            core.role is Role.LEADER and self._applier.serving_term == core.term and self.takes_part
         )
-
-    @property
-    def takes_part(self) -> bool:
-        """Whether the replica responds, votes and may lead. It does unless it is fenced or
-        closed."""
-        return self.failure is None and not self._closed
 
     @property
     def transferring(self) -> bool:
@@ -284,11 +278,8 @@ class Replica:
         - OutcomeUnknown: this node was deposed or closed. The batch may be committed or not.
         - NotLeader: another batch was committed in its place. It will never be committed.
         """
-        self._check_accepts(uses_reserve)
-        self._check_room(len(draft.body))
-        outcome = self._append(
-            lambda wall_ms, now: self.core.append_entry([draft], wall_ms, now)[0]
-        )
+        self._check_accepts(uses_reserve, len(draft.body))
+        outcome = self._append(draft)
         if uses_reserve:
             self._urgent_index = self.log.last_index
         return outcome
@@ -296,17 +287,14 @@ class Replica:
     def propose_pair(self, first: Draft, second: Draft) -> "asyncio.Future[Any]":
         """As :meth:`propose`, for two consecutive batches. Both are appended, or neither. The
         future is that of ``second``. If the leader changes, ``first`` may be committed alone."""
-        self._check_accepts()
-        self._check_room(len(first.body) + len(second.body))
-        self._append(lambda wall_ms, now: self.core.append_entry([first], wall_ms, now)[0])
-        return self._append(lambda wall_ms, now: self.core.append_entry([second], wall_ms, now)[0])
+        self._check_accepts(False, len(first.body) + len(second.body))
+        self._append(first)
+        return self._append(second)
 
     def change_members(self, members: Members) -> "asyncio.Future[Any]":
         """Change the configuration of the group. Raises as :meth:`propose`, and InvalidArgument."""
         self._check_accepts(uses_reserve=True)
-        return self._append(
-            lambda wall_ms, now: self.core.begin_members_change(members, wall_ms, now)
-        )
+        return self._append(members)
 
     propose_members = change_members
     """The name in release 0.1, for programs that create a GroupHost."""
@@ -334,7 +322,7 @@ class Replica:
 
     def campaign(self) -> None:
         """Start an election, unless a vote is being saved: that election has only begun."""
-        if self.failure is None and not self._closed and not self._driver.persister.is_saving:
+        if self.takes_part and not self._driver.persister.is_saving:
             self._driver.update_delays()
             campaign = self.core.campaign_alone if self._config.is_alone else self.core.campaign
             campaign(self._clock.monotonic_s())
@@ -355,11 +343,8 @@ class Replica:
             self._driver.give_up_leadership()
 
     def receive(self, sender: NodeId, payload: memoryview) -> None:
-        if self.failure is not None or self._closed:
-            return
-        if len(payload) and payload[0] >= FIRST_TYPE:
-            self._driver.guarded(self._catch_up.receive, sender, payload)
-            self._driver.schedule_drain()
+        """Handle a message of Raft."""
+        if not self.takes_part:
             return
         try:
             message = decode(payload)
@@ -368,15 +353,24 @@ class Replica:
             return
         if isinstance(message, TimeoutNow) and (self._space.is_low or self.declines_leadership()):
             return  # it would have to refuse requests that the present leader may accept
-        now = self._clock.monotonic_s()
-        if self.core.is_unquiesced_by(message):
-            # A quiesced leader counts as alive as long as its node does.
-            self._driver.guarded(
-                self.core.unquiesce, now, self._last_contact_at(self.core.leader_id)
-            )
-        self._driver.guarded(self.core.receive, sender, message, now)
+        core, now = self.core, self._clock.monotonic_s()
+        try:
+            if core.quiesced and core.is_unquiesced_by(message):
+                # A quiesced leader counts as alive as long as its node does.
+                core.unquiesce(now, self._last_contact_at(core.leader_id))
+            core.receive(sender, message, now)
+        except Exception as error:
+            self._fence(error)
+        if not (isinstance(message, AppendResponse) and message.success):
+            self._driver.schedule_drain()
         # The acknowledgement of a batch that is committed already leaves nothing to do.
-        if self.core.has_ready or not (isinstance(message, AppendResponse) and message.success):
+        elif core.has_ready:
+            self._driver.drain_after_response()
+
+    def receive_catch_up(self, sender: NodeId, payload: memoryview) -> None:
+        """Handle a message of :mod:`quorumlog.replication.catch_up.messages`."""
+        if self.takes_part:
+            self._driver.guarded(self._catch_up.receive, sender, payload)
             self._driver.schedule_drain()
 
     def unquiesce(self, last_contact_at: float | None) -> None:
@@ -387,7 +381,7 @@ class Replica:
 
     def feed(self, peer: NodeId, batches: Sequence[Batch]) -> None:
         """Send ``batches`` to ``peer``, for which they were read from disk."""
-        if self.failure is None and not self._closed:
+        if self.takes_part:
             self._driver.guarded(self.core.feed, peer, batches)
             self._driver.schedule_drain()
 
@@ -406,7 +400,7 @@ class Replica:
     def stop(self) -> "asyncio.Task[None]":
         """Take no further part from now on. Returns the task that :meth:`close` waits for."""
         if self._closing is None:
-            self._closed = True
+            self._closed, self.takes_part = True, False
             self._end_quiescence()
             self._closing = asyncio.create_task(self._close())
         return self._closing
@@ -431,8 +425,10 @@ class Replica:
         if self.failure is not None:
             raise _fenced(self.failure) from self.failure
 
-    def _check_accepts(self, uses_reserve: bool = False) -> None:
-        self._check_usable()
+    def _check_accepts(self, uses_reserve: bool, size_bytes: int | None = None) -> None:
+        """Without ``size_bytes``, the limit of pending bytes does not apply."""
+        if not self.takes_part:
+            self._check_usable()
         if self._config.is_read_only:
             raise Overloaded("this node only reads its logs")
         if not uses_reserve:
@@ -446,18 +442,24 @@ class Replica:
                 )
         if not self.serving:
             raise NotLeader()
-
-    def _check_room(self, size_bytes: int) -> None:
         pending_bytes = self._proposals.pending_bytes
-        if pending_bytes and pending_bytes + size_bytes > self._config.max_pending_bytes:
+        if (
+            pending_bytes
+            and size_bytes is not None
+            and pending_bytes + size_bytes > self._config.max_pending_bytes
+        ):
             raise Overloaded(
                 f"{pending_bytes} bytes are waiting to be committed on this node, and the limit "
                 f"is {self._config.max_pending_bytes}: try again in a moment"
             )
 
-    def _append(self, propose: Callable[[int, float], Batch]) -> "asyncio.Future[Any]":
+    def _append(self, proposal: Draft | Members) -> "asyncio.Future[Any]":
         try:
-            batch = propose(self._clock.wall_ms(), self._clock.monotonic_s())
+            wall_ms, now = self._clock.wall_ms(), self._clock.monotonic_s()
+            if isinstance(proposal, Draft):
+                (batch,) = self.core.append_entry((proposal,), wall_ms, now)
+            else:
+                batch = self.core.begin_members_change(proposal, wall_ms, now)
         except (Unavailable, InvalidArgument):
             self._driver.schedule_drain()  # the core may have been unquiesced
             raise
@@ -502,6 +504,7 @@ class Replica:
         if self.failure is not None:
             return
         self.failure = error if isinstance(error, Exception) else LogFenced(repr(error))
+        self.takes_part = False
         fenced = _fenced(error)
         _log.error("replica_fenced", group=self.group, error=_reason_of(error), exc_info=error)
         self._driver.cancel_timer()

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorumlog.errors import ProtocolError, StorageError
-from quorumlog.log.batch import Batch, BatchHeader, Kind
+from quorumlog.log.batch import HEADER_SIZE, Batch, BatchHeader, Kind
 from quorumlog.log.disk_errors import is_full
 from quorumlog.log.log import Log
 from quorumlog.log.segment import placeholder_header
@@ -148,9 +148,12 @@ class StateSaver:
             self._configuration = bytes(batch.body)
             self._configuration_index = header.index
         self._applied = self._unsaved = header
-        self._unsaved_bytes += batch.size_bytes + self._batch_bytes
-        due_bytes = max(self._interval_bytes, self._state_bytes)
-        if self._unsaved_bytes >= due_bytes and self._saving is None:
+        self._unsaved_bytes += HEADER_SIZE + header.body_length + self._batch_bytes
+        if (
+            self._unsaved_bytes >= self._interval_bytes
+            and self._unsaved_bytes >= self._state_bytes
+            and self._saving is None
+        ):
             self._begin(header, failed)
 
     async def save_now(self, failed: Callable[[Exception], None]) -> None:

@@ -35,7 +35,8 @@ class Watermark:
     def advance(self, value: Offset) -> None:
         if value > self.value:
             self.value = value
-            self._wake()
+            if self._waiting:
+                self._wake()
 
     def close(self, error: Exception) -> None:
         """Raise ``error`` in all present and future calls of :meth:`wait_above` that have to

@@ -29,7 +29,7 @@ from quorumlog.replication.core.messages import (
     VoteRequest,
     VoteResponse,
 )
-from quorumlog.types import MAX_MESSAGE_BYTES, Buffer, Index, Term
+from quorumlog.types import MAX_MESSAGE_BYTES, Buffer
 
 _VOTE_REQUEST: Final = 1
 _VOTE_RESPONSE: Final = 2
@@ -133,9 +133,7 @@ def _decode_append_request(payload: Buffer) -> AppendRequest:
     _, term, prev_index, prev_term, commit_index, round_number = fields.unpack_from(view)
     batches = tuple(iterate_batches(view[fields.size :]))
     _check_continues(batches, prev_index, prev_term, term)
-    return AppendRequest(
-        Term(term), Index(prev_index), Term(prev_term), Index(commit_index), batches, round_number
-    )
+    return AppendRequest(term, prev_index, prev_term, commit_index, batches, round_number)
 
 
 def _check_continues(

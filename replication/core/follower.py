@@ -69,13 +69,14 @@ def _append_new(
 ) -> Index | None:
     """Append the batches that ``log`` does not have. Returns the index from which it was truncated,
     or None."""
+    last_index = log.last_index
     new = batches
     truncate_from: Index | None = None
     for number, batch in enumerate(batches):
         index = batch.header.index
         if batch.header.index_count > 1:
             index = _first_to_compare(log, batch.header)
-        if index > log.last_index:
+        if index > last_index:
             new = batches[number:]
             break
         if index >= log.start_index and log.term_at(index) != batch.header.term:
@@ -94,7 +95,8 @@ def _append_new(
     if truncate_from is not None:
         log.truncate(truncate_from)
         configurations.truncate(truncate_from)
-    if new[0].header.index < log.next_index:
+        last_index = Index(truncate_from - 1)
+    if new[0].header.index <= last_index:
         new = (_rest_of_gap(log, new[0].header), *new[1:])
     log.append(new)
     for index, members in changes:

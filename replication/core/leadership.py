@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from math import inf
 
 from quorumlog.errors import InvariantViolation, Unavailable
-from quorumlog.log.batch import Batch
+from quorumlog.log.batch import Batch, size_of
 from quorumlog.replication.core.config import RaftConfig
 from quorumlog.replication.core.log_port import RaftLog
 from quorumlog.replication.core.members import Members
@@ -19,6 +19,9 @@ from quorumlog.replication.core.progress import Progress, Transfer, find_conflic
 from quorumlog.replication.core.quorum import agreed
 from quorumlog.replication.core.reads import Reads
 from quorumlog.types import Index, NodeId, Term
+
+_Shared = dict[tuple[int, int], tuple[AppendRequest, Index, int]]
+"""By first index and limit of bytes: a request, its last index and the size of its batches."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,13 +55,16 @@ class Leadership:
         self.cold_reads: dict[NodeId, ColdRead] = {}
         """What followers that are far behind need next. The driver passes it to
         :meth:`RaftCore.feed`."""
+        self.is_changing_members = True
+        """False if the configuration is known to be committed and final, with this node as a
+        voter."""
         self._node_id = node_id
         self._term = term
         self._config = config
         self._log = log
         self._members = members
         self._elected_alone = members.voting == (node_id,)
-        self._reads = Reads(
+        self.reads = Reads(
             now, keep_s=config.election_timeout_s, max_waiting=config.max_waiting_reads
         )
         self._lease_ended = False
@@ -81,15 +87,15 @@ class Leadership:
     @property
     def is_busy(self) -> bool:
         """Whether requests, reads or a transfer are pending."""
-        return self.due or self.is_transferring or self._reads.are_waiting
+        return self.due or self.is_transferring or bool(self.reads.waiting)
 
     @property
     def deadline(self) -> float:
         deadline = self._heartbeat_at if self._peers else inf
         if self.step_down_by is not None:
             deadline = min(deadline, self.step_down_by)
-        if self._commit_notice is not None:
-            deadline = min(deadline, self._commit_notice[0])
+        if self._commit_notice is not None and self._commit_notice[0] < deadline:
+            deadline = self._commit_notice[0]
         if self.transfer is not None:
             deadline = min(deadline, self.transfer.deadline)
         return deadline
@@ -103,6 +109,7 @@ class Leadership:
         (:meth:`final_messages_to_removed`). A member that knows of its removal starts no elections.
         """
         self._members = members
+        self.is_changing_members = True
         before = self._peers
         self._set_peers(now, probing=True)
         self._removed = {peer: before[peer] for peer in before if peer not in self._peers}
@@ -117,7 +124,7 @@ class Leadership:
             self.transfer = None
         if now >= self._heartbeat_at:
             self._heartbeat_at = now + self._config.heartbeat_s
-            self._reads.open_round(now)
+            self.reads.open_round(now)
             self.notify_all()
 
     def notify_commit(self, commit_index: Index, now: float) -> None:
@@ -147,15 +154,17 @@ class Leadership:
         if progress is None:
             return
         progress.last_contact_at = now
-        self._note_round(peer, progress, response.round)
+        if response.round > progress.confirmed_round:
+            self._note_round(peer, progress, response.round)
+        last_index = self._log.last_index
         if response.success:
-            if response.match_index > self._log.last_index:
+            if response.match_index > last_index:
                 raise InvariantViolation(
                     f"{peer} has batch {response.match_index} of term {self._term}, "
-                    f"its leader's log ends at {self._log.last_index}"
+                    f"its leader's log ends at {last_index}"
                 )
             progress.acknowledged(response.match_index)
-            progress.update_caught_up(self._log.last_index, now)
+            progress.update_caught_up(last_index, now)
         elif not progress.is_refusal_stale(response.rejected_index):
             if progress.probing and response.rejected_index == progress.match_index:
                 # The follower refuses the batch that it had acknowledged: it lost power, and its
@@ -167,7 +176,7 @@ class Leadership:
             progress.probe(max(agreement, progress.match_index) + 1)
             if response.rejected_index == self._log.start_index - 1:
                 progress.needs_state = True
-        if progress.notice_due or progress.next_index <= self._log.last_index:
+        if progress.notice_due or progress.next_index <= last_index:
             self.due = True
         transfer = self.transfer
         if transfer is not None and transfer.target == peer:
@@ -177,26 +186,25 @@ class Leadership:
                 self.transfer = None
 
     def _note_round(self, peer: NodeId, progress: Progress, number: int) -> None:
-        if number > self._reads.round:
+        if number > self.reads.round:
             raise InvariantViolation(
                 f"{peer} answers round {number} of term {self._term}, which was never started"
             )
-        if number > progress.confirmed_round:
-            progress.confirmed_round = number
-            progress.confirmed_at = self._reads.opened_at(number)
+        progress.confirmed_round = number
+        progress.confirmed_at = self.reads.opened_at(number)
 
     def read(self, commit_index: Index, now: float) -> int:
         """Confirm with the other members that this node still leads. Returns the number of the
         read; raises Overloaded."""
         # Before the no-op is committed, a leader may not know the commit index (dissertation §6.4).
-        number = self._reads.wait(max(commit_index, self.first_index), now)
+        number = self.reads.wait(max(commit_index, self.first_index), now)
         self.notify_all()
         return number
 
     def take_confirmed_reads(self, commit_index: Index) -> list[tuple[int, Index]]:
         """The reads that a majority has confirmed since the last call: (number, index)."""
-        reads = self._reads
-        if not reads.are_waiting:
+        reads = self.reads
+        if not reads.waiting:
             return []
         peers = self._peers
         confirmed_round = agreed(
@@ -283,13 +291,10 @@ class Leadership:
 
         It is committed only if its batch is of this term (§5.4.2).
         """
-        peers = self._peers
-        return Index(
-            agreed(
-                self._members,
-                lambda voter: durable_index if voter == self._node_id else peers[voter].match_index,
-            )
-        )
+        matches = {self._node_id: durable_index}
+        for peer, progress in self._peers.items():
+            matches[peer] = progress.match_index
+        return agreed(self._members, matches.__getitem__)
 
     def holds_lease(self, now: float) -> bool:
         """Whether no other member can have been elected yet
@@ -323,7 +328,7 @@ class Leadership:
             # again.
             return []
         messages: list[tuple[NodeId, Message]] = []
-        shared: dict[tuple[int, int], AppendRequest] = {}
+        shared: _Shared = {}
         for peer, progress in self._peers.items():
             self._collect_for(peer, progress, commit_index, shared, messages)
         for peer, progress in self._removed.items():
@@ -334,7 +339,7 @@ class Leadership:
             for peer in self.cold_reads.keys() - self._peers.keys():
                 del self.cold_reads[peer]
         if messages:
-            self._reads.sent()
+            self.reads.sent()
             self._drop_notice_if_sent(commit_index)
         transfer = self.transfer
         if (
@@ -342,7 +347,7 @@ class Leadership:
             and transfer.sent_in_round is None
             and self._peers[transfer.target].match_index == self._log.last_index
         ):
-            transfer.sent_in_round = self._reads.round
+            transfer.sent_in_round = self.reads.round
             self._lease_ended = True
             messages.append((transfer.target, TimeoutNow(self._term)))
         return messages
@@ -359,34 +364,40 @@ class Leadership:
         peer: NodeId,
         progress: Progress,
         commit_index: Index,
-        shared: dict[tuple[int, int], AppendRequest],
+        shared: _Shared,
         messages: list[tuple[NodeId, Message]],
     ) -> None:
-        log = self._log
+        log, config = self._log, self._config
         self.cold_reads.pop(peer, None)
         if progress.next_index < log.start_index:
             # The log does not have these batches any more. A probe at its start keeps contact to
             # the follower.
             progress.probe(log.start_index)
         has_sent = False
-        while not progress.probing and progress.next_index <= log.last_index:
-            room_bytes = self._config.max_inflight_bytes - progress.inflight_bytes
-            if room_bytes <= 0 or progress.inflight_messages >= self._config.max_inflight_messages:
+        log_end = log.last_index
+        while not progress.probing and progress.next_index <= log_end:
+            room_bytes = config.max_inflight_bytes - progress.inflight_bytes
+            inflight_messages = len(progress.inflight)
+            if room_bytes <= 0 or inflight_messages >= config.max_inflight_messages:
                 break
             first_index = progress.next_index
-            limit_bytes = min(room_bytes, self._config.max_append_bytes)
-            if first_index < min(log.memory_index, commit_index + 1):
+            limit_bytes = min(room_bytes, config.max_append_bytes)
+            if first_index <= commit_index and first_index < log.memory_index:
                 self.cold_reads[peer] = ColdRead(first_index, limit_bytes)
                 break
-            request = shared.get((first_index, limit_bytes))
-            if request is None:
+            key = first_index, limit_bytes
+            if key not in shared:
                 batches = log.slice(first_index, limit_bytes)
                 request = self._request(first_index, commit_index, batches)
-                shared[first_index, limit_bytes] = request
-            last_index = request.last_index
-            size_bytes = sum([batch.size_bytes for batch in request.batches])
-            if self._should_coalesce(progress, last_index, size_bytes):
-                break
+                shared[key] = request, request.last_index, size_of(batches)
+            request, last_index, size_bytes = shared[key]
+            if (
+                inflight_messages
+                and not progress.notice_due
+                and last_index == log_end
+                and size_bytes < config.coalesce_bytes
+            ):
+                break  # a small request waits for the next response of the follower
             progress.sent(last_index, size_bytes)
             messages.append((peer, request))
             has_sent = True
@@ -410,32 +421,21 @@ class Leadership:
         is_next = first.index <= progress.next_index < first.next_index
         if not is_next or first.index < self._log.start_index:
             return None
-        progress.sent(batches[-1].header.last_index, sum(batch.size_bytes for batch in batches))
+        progress.sent(batches[-1].header.last_index, size_of(batches))
         progress.sent_commit_index = commit_index
         self.due = True
         return self._request(first.index, commit_index, batches)
-
-    def _should_coalesce(self, progress: Progress, last_index: int, size_bytes: int) -> bool:
-        """Whether to hold back a small request until the next response of the follower."""
-        return (
-            progress.inflight_messages > 0
-            and not progress.notice_due
-            and last_index == self._log.last_index
-            and size_bytes < self._config.coalesce_bytes
-        )
 
     def _request(
         self, first_index: int, commit_index: Index, batches: Sequence[Batch]
     ) -> AppendRequest:
         # A GAP may begin before ``first_index``. The follower skips the part that it has.
         prev_index = Index((batches[0].header.index if batches else first_index) - 1)
+        # From its no-op on, the log of a leader has only batches of its own term.
+        is_own = prev_index >= self.first_index
+        prev_term = self._term if is_own else self._log.term_at(prev_index)
         return AppendRequest(
-            self._term,
-            prev_index,
-            self._log.term_at(prev_index),
-            commit_index,
-            tuple(batches),
-            self._reads.round,
+            self._term, prev_index, prev_term, commit_index, tuple(batches), self.reads.round
         )
 
     def _set_peers(self, now: float, *, probing: bool) -> None:

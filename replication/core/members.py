@@ -143,12 +143,9 @@ class Configurations:
 
     def __init__(self, initial: Members, entries: Sequence[tuple[Index, Members]]) -> None:
         self._entries: list[tuple[Index, Members]] = [(Index(0), initial)]
+        self.current = initial
         for index, members in entries:
             self.append(index, members)
-
-    @property
-    def current(self) -> Members:
-        return self._entries[-1][1]
 
     @property
     def current_index(self) -> Index:
@@ -165,6 +162,7 @@ class Configurations:
         if index <= self.current_index:
             raise InvariantViolation(f"configuration {index} follows that of {self.current_index}")
         self._entries.append((index, members))
+        self.current = members
 
     def truncate(self, from_index: int) -> None:
         """Remove the configurations at ``from_index`` and above."""
@@ -172,6 +170,7 @@ class Configurations:
             if len(self._entries) == 1:
                 raise InvariantViolation(f"no configuration is left below index {from_index}")
             self._entries.pop()
+            self.current = self._entries[-1][1]
 
     def committed(self, commit_index: int) -> None:
         """Remove the configurations that can never apply again, because ``commit_index`` is

@@ -58,7 +58,10 @@ class AppendRequest:
     @property
     def last_index(self) -> Index:
         """The last index that the request covers. A GAP batch covers several."""
-        return self.batches[-1].header.last_index if self.batches else self.prev_index
+        if not self.batches:
+            return self.prev_index
+        last = self.batches[-1].header
+        return Index(last.index + last.index_count - 1)
 
 
 @fast_dataclass(frozen=True, slots=True)

@@ -24,11 +24,11 @@ from quorumlog.types import Index, NodeId
 class Progress:
     __slots__ = (
         "_ended_at",
-        "_inflight",
         "_last_index",
         "caught_up_at",
         "confirmed_at",
         "confirmed_round",
+        "inflight",
         "inflight_bytes",
         "last_contact_at",
         "match_index",
@@ -64,15 +64,12 @@ class Progress:
         that time."""
         self.sent_commit_index = 0
         self.inflight_bytes = 0
-        self._inflight: deque[tuple[int, int]] = deque()
-
-    @property
-    def inflight_messages(self) -> int:
-        return len(self._inflight)
+        self.inflight: deque[tuple[int, int]] = deque()
+        """The last index and the size of each request that is not acknowledged."""
 
     def sent(self, last_index: int, size_bytes: int) -> None:
         """Batches through ``last_index`` were sent."""
-        self._inflight.append((last_index, size_bytes))
+        self.inflight.append((last_index, size_bytes))
         self.inflight_bytes += size_bytes
         self.next_index = Index(last_index + 1)
 
@@ -86,7 +83,7 @@ class Progress:
         self.match_index = match_index
         if match_index >= self.next_index:
             self.next_index = Index(match_index + 1)
-        inflight = self._inflight
+        inflight = self.inflight
         while inflight and inflight[0][0] <= match_index:
             self.inflight_bytes -= inflight.popleft()[1]
 
@@ -130,7 +127,7 @@ class Progress:
             self.notice_due = True
         self.probing = True
         self.next_index = Index(next_index)
-        self._inflight.clear()
+        self.inflight.clear()
         self.inflight_bytes = 0
 
 

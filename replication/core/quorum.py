@@ -9,9 +9,9 @@ from enum import Enum
 from typing import TypeVar
 
 from quorumlog.replication.core.members import Members
-from quorumlog.types import NodeId
+from quorumlog.types import Index, NodeId
 
-Value = TypeVar("Value", int, float)
+Value = TypeVar("Value", Index, int, float)
 
 
 class Tally(Enum):
@@ -40,8 +40,7 @@ def tally(members: Members, votes: Mapping[NodeId, bool]) -> Tally:
 
 
 def _reached(voters: tuple[NodeId, ...], value_of: Callable[[NodeId], Value]) -> Value:
-    values = sorted([value_of(voter) for voter in voters], reverse=True)
-    return values[len(values) // 2]
+    return sorted(map(value_of, voters))[(len(voters) - 1) // 2]
 
 
 def _count(voters: tuple[NodeId, ...], votes: Mapping[NodeId, bool]) -> Tally:

@@ -106,7 +106,8 @@ class RaftCore:
         self._configurations = Configurations(members, config_entries)
         self._configurations.committed(self.commit_index)
         self._durable_index = log.last_index
-        self._leadership: Leadership | None = None
+        self.leadership: Leadership | None = None
+        """The leader's view of its followers, read-only; None if this member does not lead."""
         self._pre_votes: dict[NodeId, bool] = {}
         self._votes: dict[NodeId, bool] = {}
         """The votes for this member in ``term``, if it was a candidate in it. They count as long as
@@ -176,18 +177,13 @@ class RaftCore:
         return self._configurations.current_index
 
     @property
-    def leadership(self) -> Leadership | None:
-        """The leader's view of its followers, read-only; None if this member does not lead."""
-        return self._leadership
-
-    @property
     def deadline(self) -> float:
         """When :meth:`tick` has to be called next. Every input may change it, also to an earlier
         time."""
         if self.quiesced:
             return inf
-        if self._leadership is not None:
-            return self._leadership.deadline
+        if self.leadership is not None:
+            return self.leadership.deadline
         return self._election_at + self._slack_factor * self.timeout_slack_s
 
     # -- inputs --------------------------------------------------------------------------------
@@ -198,7 +194,7 @@ class RaftCore:
         Raises:
             InvariantViolation: no correct group can cause this. Stop this member.
         """
-        if self.is_unquiesced_by(message):
+        if self.quiesced and self.is_unquiesced_by(message):
             self.unquiesce(now)
         if isinstance(message, AppendResponse):
             self._receive_append_response(sender, message, now)
@@ -215,7 +211,7 @@ class RaftCore:
         """Do what is due at ``now``. Does nothing before :attr:`deadline`."""
         if now < self.deadline:
             return
-        leadership = self._leadership
+        leadership = self.leadership
         if leadership is None:
             self._election_timed_out(now)
         elif not leadership.has_quorum_contact(now - self.timeout_slack_s):
@@ -236,12 +232,13 @@ class RaftCore:
         Raises:
             NotLeader: this member does not lead, or is transferring leadership.
         """
-        leadership = self._leadership
+        leadership = self.leadership
         if leadership is None:
             raise NotLeader()
         if leadership.is_transferring:
             raise NotLeader("leadership is being transferred")
-        self.unquiesce(now)
+        if self.quiesced:
+            self.unquiesce(now)
         leadership.due = True
         return self._append_own(drafts, timestamp_ms)
 
@@ -259,7 +256,7 @@ class RaftCore:
             Unavailable: the previous change or the first batch of this term is not committed yet,
                 or a new voter has not caught up.
         """
-        leadership = self._leadership
+        leadership = self.leadership
         if leadership is None:
             raise NotLeader()
         if leadership.is_transferring:
@@ -279,7 +276,7 @@ class RaftCore:
 
         None if another leader may have been elected: :meth:`read` asks the other members.
         """
-        leadership = self._leadership
+        leadership = self.leadership
         if (
             leadership is None
             or self.quiesced
@@ -298,7 +295,7 @@ class RaftCore:
         Raises:
             NotLeader, Overloaded.
         """
-        leadership = self._leadership
+        leadership = self.leadership
         if leadership is None:
             raise NotLeader()
         self.unquiesce(now)
@@ -313,16 +310,18 @@ class RaftCore:
         follows. The caller must not report a batch that was truncated since, even if it was
         appended again.
         """
-        if not self._durable_index < last_index <= self._log.last_index:
+        log_end = self._log.last_index
+        if not self._durable_index < last_index <= log_end:
             return
         if self._log.term_at(last_index) != last_term:
             return
-        leadership = self._leadership
+        leadership = self.leadership
         if leadership is not None and self._durable_index < leadership.first_index <= last_index:
             leadership.due = True
         self._durable_index = Index(last_index)
-        self._response_due_since = None if last_index == self._log.last_index else now
-        self._advance_commit(now)
+        self._response_due_since = None if last_index == log_end else now
+        if leadership is not None:
+            self._advance_commit(now)
 
     def campaign(self, now: float) -> None:
         """Start an election at once, without a pre-vote.
@@ -353,8 +352,8 @@ class RaftCore:
         They were read for ``leadership.cold_reads``. Does nothing if the follower needs other
         batches by now.
         """
-        if self._leadership is not None:
-            request = self._leadership.feed(peer, batches, self.commit_index)
+        if self.leadership is not None:
+            request = self.leadership.feed(peer, batches, self.commit_index)
             if request is not None:
                 self._outbox.messages.append((peer, request))
 
@@ -370,28 +369,36 @@ class RaftCore:
             NotLeader.
             InvalidArgument: ``target`` is not a voter.
         """
-        if self._leadership is None:
+        if self.leadership is None:
             raise NotLeader()
         if target not in self.members.voters:
             raise InvalidArgument(f"{target} is not one of the voters {self.members.voters}")
         if target != self._node_id:
             self.unquiesce(now)
             slack_s = self.timeout_slack_s + 2 * self.disk_delay_s
-            self._leadership.start_transfer(target, now + slack_s)
+            self.leadership.start_transfer(target, now + slack_s)
 
     # -- outputs -------------------------------------------------------------------------------
 
     @property
     def has_ready(self) -> bool:
         """Whether :meth:`take_ready` would return anything. Cheap."""
-        leadership = self._leadership
+        leadership = self.leadership
         if leadership is not None and leadership.due:
             return True
-        return self._outbox.has_ready(self.commit_index)
+        outbox = self._outbox
+        return bool(
+            outbox.durable_messages
+            or outbox.taken_commit_index != self.commit_index
+            or outbox.messages
+            or outbox.hard_state_messages
+            or outbox.events
+            or outbox.hard_state_changed
+        )
 
     def take_ready(self) -> Ready:
         """Everything that is new since the last call."""
-        leadership = self._leadership
+        leadership = self.leadership
         if leadership is not None and leadership.due:
             self._outbox.messages += leadership.collect(self.commit_index, self._durable_index)
         return self._outbox.take(self.term, self.vote, self.commit_index)
@@ -411,8 +418,8 @@ class RaftCore:
 
     def _become_follower(self, term: Term, leader: NodeId | None, now: float) -> None:
         """Become a follower of ``leader`` in ``term``, which is the present term or a later one."""
-        if self._leadership is not None:
-            self._leadership = None
+        if self.leadership is not None:
+            self.leadership = None
             self._outbox.events.append(SteppedDown(self.term))
         if self.role is not Role.FOLLOWER:
             self._become(Role.FOLLOWER)
@@ -623,7 +630,7 @@ class RaftCore:
     # -- the log (§5.3) ------------------------------------------------------------------------
 
     def _start_leading(self, now: float) -> None:
-        self._leadership = Leadership(
+        self.leadership = Leadership(
             node_id=self._node_id,
             term=self.term,
             config=self._config,
@@ -631,7 +638,7 @@ class RaftCore:
             members=self.members,
             now=now,
         )
-        self._leadership.due = True
+        self.leadership.due = True
         self._outbox.events.append(BecameLeader(self.term))
         self._set_leader(self._node_id)
         # Batches of earlier terms are not committed by counting (§5.4.2), so each term begins with
@@ -658,11 +665,12 @@ class RaftCore:
             self._outbox.hard_state_messages.append((sender, AppendResponse(self.term, False)))
             return
         self._follow(sender, request.term, now)
-        before = self.members
-        accepted = accept(self._log, self._configurations, self.commit_index, request)
+        configurations = self._configurations
+        before = configurations.current
+        accepted = accept(self._log, configurations, self.commit_index, request)
         if accepted.truncated_from is not None:
             self._durable_index = min(self._durable_index, Index(accepted.truncated_from - 1))
-        if self.members is not before and self.members != before:
+        if configurations.current is not before and configurations.current != before:
             self._outbox.events.append(MembersChanged(self.members))
         response = accepted.response
         if response.success:
@@ -704,15 +712,16 @@ class RaftCore:
     ) -> None:
         if response.term > self.term:
             self._become_follower(response.term, None, now)
-        elif response.term == self.term and self._leadership is not None:
-            leadership = self._leadership
+        elif response.term == self.term and self.leadership is not None:
+            leadership = self.leadership
             leadership.handle_response(sender, response, now)
-            self._confirm_reads(leadership)
+            if leadership.reads.waiting:
+                self._confirm_reads(leadership)
             if response.match_index > self.commit_index:
                 self._advance_commit(now)
 
     def _advance_commit(self, now: float) -> None:
-        leadership = self._leadership
+        leadership = self.leadership
         if leadership is None:
             return
         index = leadership.quorum_match(self._durable_index)
@@ -720,8 +729,10 @@ class RaftCore:
         if index > self.commit_index and index >= leadership.first_index:
             self._set_commit_index(index)
             leadership.commit_advanced(index, now)
-            self._confirm_reads(leadership)
-            self._continue_members_change(leadership, now)
+            if leadership.reads.waiting:
+                self._confirm_reads(leadership)
+            if leadership.is_changing_members:
+                self._continue_members_change(leadership, now)
 
     def _confirm_reads(self, leadership: Leadership) -> None:
         for number, index in leadership.take_confirmed_reads(self.commit_index):
@@ -733,8 +744,8 @@ class RaftCore:
         (batch,) = self._append_own([Draft.of(members.encode(), kind=Kind.CONFIG)], timestamp_ms)
         self._configurations.append(batch.header.index, members)
         self._outbox.events.append(MembersChanged(members))
-        if self._leadership is not None:
-            self._leadership.set_members(members, now)
+        if self.leadership is not None:
+            self.leadership.set_members(members, now)
         return batch
 
     def _continue_members_change(self, leadership: Leadership, now: float) -> None:
@@ -753,6 +764,8 @@ class RaftCore:
             leadership.schedule_step_down(now + 2 * self.disk_delay_s)
             if self.commit_index == self._log.last_index:
                 self._resign(leadership, now)
+        else:
+            leadership.is_changing_members = False
 
     def _resign(self, leadership: Leadership, now: float) -> None:
         """Send the commit index to all members, let another one be elected, and step down.
@@ -798,7 +811,7 @@ class RaftCore:
         Returns:
             The members that quiesce with it; None if it stays active.
         """
-        leadership, log, members = self._leadership, self._log, self.members
+        leadership, log, members = self.leadership, self._log, self.members
         last_index = log.last_index
         if (
             self.quiesced
@@ -884,7 +897,7 @@ class RaftCore:
             return
         self.quiesced = False
         self._outbox.events.append(Unquiesced())
-        if self._leadership is None:
+        if self.leadership is None:
             since = now if last_contact_at is None else min(last_contact_at, now)
             timeout_s = self._config.election_timeout_s
             self._promised_until = max(self._promised_until, since + timeout_s)
@@ -893,7 +906,7 @@ class RaftCore:
             return
         self._unquiesced_at = now
         for peer in self._quiesced_with:
-            progress = self._leadership.progress_of(peer)
+            progress = self.leadership.progress_of(peer)
             if progress is not None:
                 progress.last_contact_at = progress.caught_up_at = now
-        self._leadership.notify_all()
+        self.leadership.notify_all()

@@ -47,7 +47,7 @@ class Reads:
         self._max_waiting = max_waiting
         self._opened_at: deque[float] = deque([now])
         self._is_round_sent = False
-        self._waiting: deque[_Read] = deque()
+        self.waiting: deque[_Read] = deque()
         self._reads = 0
 
     def open_round(self, now: float) -> None:
@@ -79,25 +79,21 @@ class Reads:
         Raises:
             Overloaded: too many reads are waiting.
         """
-        if len(self._waiting) >= self._max_waiting:
+        if len(self.waiting) >= self._max_waiting:
             raise Overloaded(
                 f"{self._max_waiting} reads are already waiting for this leader to be confirmed: "
                 "try again in a moment"
             )
         self.open_round(now)
         self._reads += 1
-        self._waiting.append(_Read(self._reads, self.round, index))
+        self.waiting.append(_Read(self._reads, self.round, index))
         return self._reads
-
-    @property
-    def are_waiting(self) -> bool:
-        return bool(self._waiting)
 
     def take_confirmed(self, confirmed_round: int, commit_index: Index) -> list[tuple[int, Index]]:
         """(number, index) of the confirmed reads, in order. Each may be answered once ``index`` is
         applied."""
         confirmed: list[tuple[int, Index]] = []
-        waiting = self._waiting
+        waiting = self.waiting
         # Rounds and indexes never decrease from one read to the next.
         while waiting and waiting[0].round <= confirmed_round and waiting[0].index <= commit_index:
             read = waiting.popleft()

@@ -103,17 +103,7 @@ class Outbox:
         """Sent once the log is durable, too."""
         self.events: list[Event] = []
         self.hard_state_changed = False
-        self._taken_commit_index = commit_index
-
-    def has_ready(self, commit_index: Index) -> bool:
-        return bool(
-            self.messages
-            or self.hard_state_messages
-            or self.durable_messages
-            or self.events
-            or self.hard_state_changed
-            or commit_index != self._taken_commit_index
-        )
+        self.taken_commit_index = commit_index
 
     def take(self, term: Term, vote: NodeId | None, commit_index: Index) -> Ready:
         ready = Ready(
@@ -129,5 +119,5 @@ class Outbox:
         self.durable_messages.clear()
         self.events.clear()
         self.hard_state_changed = False
-        self._taken_commit_index = commit_index
+        self.taken_commit_index = commit_index
         return ready

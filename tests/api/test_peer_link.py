@@ -146,3 +146,63 @@ def test_a_small_message_does_not_keep_its_large_frame_in_memory() -> None:
     kept = [payload.obj for _, payload in split_frame(frame)]
     assert [obj is frame for obj in kept] == [False, True, False]
     assert [len(obj) for obj in kept] == [10, len(frame), 20]
+
+
+class TcpStream(Stream):
+    """Takes frames without waiting, unless it is full."""
+
+    uses_tcp = True
+    is_full = False
+
+    def send_now(self, frame: bytes) -> bool:
+        if not self.is_full:
+            self.written.append(frame)
+        return not self.is_full
+
+    def frames(self) -> list[list[bytes]]:
+        return [[bytes(payload) for _, payload in split_frame(each)] for each in self.written]
+
+
+async def test_a_message_after_each_received_frame_leaves_at_once_and_wakes_no_task() -> None:
+    link, stream = PeerLink(PEER), TcpStream()
+    run = stream.run(link, [])
+    await settle()
+    waiter = link._wakeup._waiter
+    for count in (1, 2, 3):
+        link.send(GroupId(1), b"request")
+        assert stream.frames() == [[b"request"]] * count
+        stream.incoming.put_nowait(frame_head(GroupId(1), b"response") + b"response")
+        await settle()
+    assert not waiter.done()
+    run.cancel()
+    await asyncio.wait([run])
+
+
+async def test_further_messages_share_a_frame_and_need_no_response() -> None:
+    link, stream = PeerLink(PEER), TcpStream()
+    run = stream.run(link, [])
+    for _ in range(2):
+        await settle()
+        for payload in (b"a", b"b", b"c"):
+            link.send(GroupId(1), payload)
+    await settle()
+    assert stream.frames() == [[b"a"], [b"b", b"c"]] * 2
+    run.cancel()
+    await asyncio.wait([run])
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_a_response_does_not_pass_a_queued_message(is_full: bool) -> None:
+    link, stream = PeerLink(PEER), TcpStream()
+    run = asyncio.create_task(link.run("process", stream, lambda *_: link.send(GroupId(1), b"c")))
+    await settle()
+    # So the frame is read before the task that writes has its turn.
+    stream.incoming.put_nowait(frame_head(GroupId(1), b"request") + b"request")
+    stream.is_full = is_full
+    link.send(GroupId(1), b"a")
+    link.send(GroupId(1), b"b")
+    stream.is_full = False
+    await settle()
+    assert [payload for frame in stream.frames() for payload in frame] == [b"a", b"b", b"c"]
+    run.cancel()
+    await asyncio.wait([run])

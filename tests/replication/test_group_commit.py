@@ -1,14 +1,19 @@
-"""Proposals in the same turn of the event loop share one request per follower and one flush."""
+"""Proposals in the same turn of the event loop share one request per follower and one flush. A
+commit waits for no further turn."""
 
 import asyncio
 
+import pytest
+
+from quorumlog.errors import OutcomeUnknown
 from quorumlog.log.flusher import Flushed
 from quorumlog.log.log import Log
 from quorumlog.replication.config import ReplicationConfig
-from quorumlog.replication.core.messages import AppendRequest
+from quorumlog.replication.core.messages import AppendRequest, AppendResponse
+from quorumlog.replication.replica import Replica
 from quorumlog.replication.wire import decode
 from quorumlog.types import GroupId, NodeId
-from support.replica_cluster import GROUP, Cluster, draft
+from support.replica_cluster import GROUP, Cluster, draft, machine_of
 from support.virtual_time import simulated
 
 COUNT = 64
@@ -61,4 +66,56 @@ async def test_proposals_of_one_turn_share_a_flush_and_a_request_to_each_followe
 
     assert requests == [[COUNT]] * 2
     assert flushes == [[leader.log.last_index]] * 3
+    await cluster.close()
+
+
+async def leader_with_watched_responses(cluster: Cluster) -> tuple[Replica, list[int]]:
+    """The list gets the number of committed batches that are not applied, after each response."""
+    await cluster.open()
+    leader = await cluster.leader()
+    await asyncio.sleep(0.1)
+    unapplied: list[int] = []
+    node = cluster.node_of(leader)
+    cluster.slow_down(node, 0.00001)
+    deliver = cluster.wire.handlers[node]
+
+    def tap(sender: NodeId, group: GroupId, payload: memoryview) -> None:
+        deliver(sender, group, payload)
+        if group == GROUP and isinstance(decode(payload), AppendResponse):
+            unapplied.append(leader.core.commit_index - leader.applied_index)
+
+    cluster.wire.handlers[node] = tap
+    return leader, unapplied
+
+
+@simulated
+async def test_a_leader_without_further_requests_applies_in_the_turn_of_the_response() -> None:
+    cluster = Cluster(3)
+    leader, unapplied = await leader_with_watched_responses(cluster)
+    assert [await leader.propose(draft(b"%d" % number)) for number in range(5)] == [0, 1, 2, 3, 4]
+    assert set(unapplied) == {0}
+    await cluster.close()
+
+
+@simulated
+async def test_a_leader_with_further_requests_waits_for_the_other_inputs_of_the_turn() -> None:
+    cluster = Cluster(3)
+    leader, unapplied = await leader_with_watched_responses(cluster)
+    first = leader.propose(draft(b"first"))
+    await asyncio.sleep(cluster.wire.delay_s)
+    assert await asyncio.gather(first, leader.propose(draft(b"second"))) == [0, 1]
+    assert 1 in unapplied
+    await cluster.close()
+
+
+@simulated
+async def test_a_failure_in_the_turn_of_a_response_fences_the_replica_and_not_the_stream() -> None:
+    cluster = Cluster(3)
+    leader, unapplied = await leader_with_watched_responses(cluster)
+    machine_of(leader).apply = lambda batch: 1 // 0
+    with pytest.raises(OutcomeUnknown):
+        await leader.propose(draft(b"first"))
+    assert isinstance(leader.failure, ZeroDivisionError)
+    assert not leader.takes_part
+    assert 1 in unapplied
     await cluster.close()

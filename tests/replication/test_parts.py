@@ -236,4 +236,4 @@ def test_progress_never_forgets_a_match_and_counts_what_is_in_flight(
         assert progress.match_index >= before
         assert progress.next_index > progress.match_index
         assert progress.inflight_bytes == sum(size for _, size in inflight)
-        assert progress.inflight_messages == len(inflight)
+        assert len(progress.inflight) == len(inflight)

@@ -28,7 +28,7 @@ def check_bounds(
             raft.max_inflight_bytes,
             largest_batch_bytes,
         )
-        _within(name, f"messages to {peer}", progress.inflight_messages, raft.max_inflight_messages)
+        _within(name, f"messages to {peer}", len(progress.inflight), raft.max_inflight_messages)
     pending_bytes = replica._proposals.pending_bytes
     _within(
         name, "pending bytes", pending_bytes, config.max_pending_bytes, MAX_BODY_BYTES + HEADER_SIZE

@@ -145,7 +145,7 @@ def _votes_twice(receive: Any) -> Any:
 
 def _commits_old_terms(advance: Any) -> Any:
     def mutant(self: RaftCore, now: float) -> None:
-        leadership = self._leadership
+        leadership = self.leadership
         if leadership is not None:
             index = leadership.quorum_match(self._durable_index)
             if index > self.commit_index:

@@ -131,7 +131,7 @@ class RecordedGroup(Lockstep):
         leadership = node.core.leadership
         if leadership is None:
             raise AssertionError(f"{node.node_id} asks and does not lead")
-        newest = leadership._reads.round
+        newest = leadership.reads.round
         self._rounds_wanted.setdefault(node.core.term, {})[number] = newest
         self._add("ask", node.node_id, number=number, round=newest)
         return number

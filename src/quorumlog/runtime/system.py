@@ -90,24 +90,21 @@ class SystemFile:
         return b"".join(parts)
 
     def write_at(self, position: int, buffers: Sequence[Buffer]) -> None:
-        if len(buffers) <= _MAX_BUFFERS:
-            self._write_some(position, buffers)
+        if len(buffers) > _MAX_BUFFERS:
+            for begin in range(0, len(buffers), _MAX_BUFFERS):
+                some = buffers[begin : begin + _MAX_BUFFERS]
+                self.write_at(position, some)
+                position += sum(map(len, some))
             return
-        for begin in range(0, len(buffers), _MAX_BUFFERS):
-            position = self._write_some(position, buffers[begin : begin + _MAX_BUFFERS])
-
-    def _write_some(self, position: int, buffers: Sequence[Buffer]) -> int:
-        """Write at most ``_MAX_BUFFERS`` buffers. Returns the position after them."""
         end = position + sum(map(len, buffers))
         position += os.pwritev(self._descriptor, buffers, position)
         if position == end:
-            return end
+            return
         rest = memoryview(b"".join(buffers))[position - end :]
         while rest:
             written = os.pwrite(self._descriptor, rest, position)
             position += written
             rest = rest[written:]
-        return end
 
     def allocate(self, size_bytes: int) -> None:
         current = os.fstat(self._descriptor).st_size

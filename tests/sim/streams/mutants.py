@@ -60,7 +60,7 @@ def _overtakes_the_queue(right: Function) -> Function:
     def send(self: PeerLink, group: Any, payload: Any) -> None:
         idle = self._idle_stream
         right(self, group, payload)
-        self._idle_stream = idle
+        self._idle_stream, self._awaits_frame = idle, False
 
     return send
 

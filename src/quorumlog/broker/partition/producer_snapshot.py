@@ -46,13 +46,15 @@ class AppliedBatch(NamedTuple):
     timestamp_ms: int
 
 
-def with_batch(entry: bytes, producer_id: int, epoch: int, batch: AppliedBatch) -> bytes:
-    """The entry of a producer after ``batch``.
+def with_batch(
+    entry: bytes, producer_id: int, epoch: int, batch: tuple[int, int, int, int]
+) -> bytes:
+    """The entry of a producer after ``batch``, which has the fields of :class:`AppliedBatch`.
 
     ``entry`` contains the previous batches of the same epoch; it is empty if there are none.
     """
     kept = entry[_PRODUCER.size :][-_KEPT_BYTES:]
-    next_sequence = batch.sequence + batch.record_count
+    next_sequence = batch[0] + batch[1]
     count = len(kept) // _BATCH.size + 1
     head = _PRODUCER.pack(producer_id, next_sequence, epoch, count)
     return head + kept + _BATCH.pack(*batch)

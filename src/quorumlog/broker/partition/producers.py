@@ -12,7 +12,6 @@ from itertools import takewhile
 from typing import Final
 
 from quorumlog.broker.partition.producer_snapshot import (
-    AppliedBatch,
     batches_of,
     epoch_and_next_sequence,
     join_entries,
@@ -79,9 +78,7 @@ class ProducerTable:
         entry = self._producers.get(header.producer_id, b"")
         if entry and epoch_and_next_sequence(entry)[0] != header.producer_epoch:
             entry = b""
-        batch = AppliedBatch(
-            header.sequence, header.record_count, header.base_offset, header.timestamp_ms
-        )
+        batch = header.sequence, header.record_count, header.base_offset, header.timestamp_ms
         self._producers[header.producer_id] = with_batch(
             entry, header.producer_id, header.producer_epoch, batch
         )
@@ -132,6 +129,8 @@ class ProducerTable:
             _check_next(0, sequence)
             return None
         known_epoch, next_sequence = epoch_and_next_sequence(entry)
+        if epoch == known_epoch and sequence == next_sequence:
+            return None
         _check_epoch(producer_id, known_epoch, epoch)
         if epoch > known_epoch:
             next_sequence = 0
