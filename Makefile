@@ -181,7 +181,7 @@ mutants: setup ## Put known bugs back: the simulators, the tests of the log and 
 	$(BIN)/python -m pytest -q -n $(JOBS) tests/log/test_storage_mutants.py tests/discovery/test_gossip_mutants.py
 
 .PHONY: bench
-bench: setup ## Measure, and write docs/benchmarks.md: ONLY=storage, eventstore, directory, replay, objects, subscriptions, eventsourcing, replicated, client, tls, permissions, quotas, coordination, groups, partitions, consumers, discovery, metrics, kafka or peers
+bench: setup ## Measure, and write docs/benchmarks.md: ONLY=storage, eventstore, directory, replay, objects, subscriptions, eventsourcing, replicated, client, tls, permissions, quotas, coordination, groups, partitions, workers, consumers, discovery, metrics, kafka or peers
 	@# What cannot be installed is skipped, with a message.
 	-$(if $(filter peers eventsourcing,$(or $(ONLY),peers)),$(BIN)/python -m pip install --quiet --group bench)
 	$(BIN)/python -m bench $(ONLY) $(if $(ROUNDS),--rounds $(ROUNDS))

@@ -19,6 +19,7 @@ from quorumlog.api.convert import (
     settings_of,
     topic_message,
 )
+from quorumlog.api.machine_status import by_machine, without_repetitions
 from quorumlog.api.usage_messages import TopicUsage, fill_node_usage
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.access.gate import Gate
@@ -214,7 +215,7 @@ class AdminService:
             cluster_id=view.cluster_id,
             node_id=self._broker.node_id,
             version=this_node.version if this_node is not None else "",
-            nodes=nodes,
+            nodes=by_machine(nodes),
             leader=view.leader or "",
             term=view.term,
             commit_index=view.commit_index,
@@ -223,7 +224,7 @@ class AdminService:
             others=others_of(view),
             has_majority=view.leader is not None,
             permissions=metadata.policy.is_on,
-            problems=[each for found in problems.values() for each in found],
+            problems=without_repetitions(problems),
             reporting_nodes=problems,
             restored=_restore_message(metadata.restored),
         )

@@ -64,6 +64,8 @@ _CONNECT_TIMEOUT_S = 1.0
 _PROPOSE_TIMEOUT_S = 12.0
 _READ_TIMEOUT_S = 1.0
 _SURVEY_TIMEOUT_S = 1.5
+_SCRAPE_TIMEOUT_S = 7.0
+"""The time limit of Prometheus is 10 s by default."""
 _IDENTIFY_TIMEOUT_S = 2.0
 """Includes the time to connect, which takes three round trips."""
 
@@ -176,6 +178,12 @@ class GrpcPeerCalls:
             return [quorumlog_pb2.Problem.FromString(each) for each in reply.problems]
         except DecodeError as error:
             raise ProtocolError(f"a problem of {peer} cannot be decoded: {error}") from error
+
+    async def metrics(self, peer: NodeId) -> bytes:
+        """Return the scrape of ``peer``, another worker of this machine."""
+        request = peer_pb2.MetricsRequest()
+        reply = await self.call(self._address_of(peer), "Metrics", request, _SCRAPE_TIMEOUT_S)
+        return bytes(reply.text)
 
     def _address_of(self, peer: NodeId) -> str:
         address = self._resolve(peer)

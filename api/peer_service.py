@@ -68,6 +68,9 @@ class PeerPort(Protocol):
     @property
     def problems(self) -> Callable[[], Awaitable[Sequence[quorumlog_pb2.Problem]]]: ...
 
+    @property
+    def metrics(self) -> Callable[[], Awaitable[bytes]]: ...
+
 
 class PeerService:
     def __init__(self, port: PeerPort) -> None:
@@ -143,6 +146,11 @@ class PeerService:
     ) -> peer_pb2.ProblemsReply:
         problems = await self._port.problems()
         return peer_pb2.ProblemsReply(problems=[each.SerializeToString() for each in problems])
+
+    async def Metrics(
+        self, request: peer_pb2.MetricsRequest, caller: Caller
+    ) -> peer_pb2.MetricsReply:
+        return peer_pb2.MetricsReply(text=await self._port.metrics())
 
     async def Backlogs(
         self, request: peer_pb2.BacklogsRequest, caller: Caller

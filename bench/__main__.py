@@ -32,6 +32,7 @@ from bench.report import Report, publish, render
 from bench.storage import measure_storage
 from bench.subscriptions import measure_subscriptions
 from bench.tls import measure_tls
+from bench.workers import measure_workers
 
 DIRECTORY: Final = Path(".run/bench")
 
@@ -59,6 +60,7 @@ PARTS: Final[dict[str, Callable[[Path, Scale], Report]]] = {
     "coordination": _table_of(measure_coordination),
     "groups": _table_of(measure_groups),
     "partitions": _table_of(measure_partitions),
+    "workers": _table_of(measure_workers),
     "consumers": _table_of(measure_consumers),
     "filters": _table_of(measure_filters),
     "discovery": _table_of(measure_discovery),

@@ -7,6 +7,7 @@ from typing import Final
 
 from quorumlog.errors import ProtocolError
 from quorumlog.ports import Clock, ClockReading
+from quorumlog.protocol.workers import machine_of
 from quorumlog.replication.clocks import (
     CLOCK_GROUP,
     ClockMessage,
@@ -53,6 +54,7 @@ class ClockExchange:
     def __init__(
         self,
         *,
+        node_id: NodeId,
         clock: Clock,
         interval_s: float,
         tolerance_s: float,
@@ -70,6 +72,7 @@ class ClockExchange:
             neighbours: returns the nodes that share groups with this one.
             has_contact: whether a node sends heartbeats.
         """
+        self._machine = machine_of(node_id)
         self._own = clock
         self._interval_s = interval_s
         self._tolerance_s = tolerance_s
@@ -110,7 +113,7 @@ class ClockExchange:
         """How this node's wall clock compares with those of other nodes."""
         trust = self._offsets.trust(self._own.monotonic_s(), self._own.wall_ms())
         if trust is ClockTrust.UNKNOWN:
-            neighbours = self._neighbours()
+            neighbours = [it for it in self._neighbours() if machine_of(it) != self._machine]
             if not neighbours or any(map(self._lacks_clock_messages, neighbours)):
                 return ClockTrust.ALONE
         return trust
@@ -149,7 +152,9 @@ class ClockExchange:
         now_s, asked_s = own.known_s, message.token / 1e6
         if asked_s <= now_s + 1e-6:
             self._unanswered[sender] = 0
-            self._offsets.measured(sender, message.wall_ms, min(asked_s, now_s), now_s)
+            # The workers of a machine share one clock, which must not count several times.
+            if (machine := machine_of(sender)) != self._machine:
+                self._offsets.measured(machine, message.wall_ms, min(asked_s, now_s), now_s)
 
     def _exchange(self) -> None:
         now_s, wall_ms = self._own.monotonic_s(), self._own.wall_ms()

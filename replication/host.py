@@ -112,6 +112,7 @@ class GroupHost:
             send=transport.send,
         )
         self._clocks = ClockExchange(
+            node_id=node_id,
             clock=clock,
             interval_s=self._config.clock_interval_s,
             tolerance_s=self._config.clock_tolerance_s,

@@ -166,6 +166,7 @@ async def test_nodes_of_release_0_1_do_not_count_as_clocks() -> None:
         sent.append(peer)
 
     exchange = ClockExchange(
+        node_id="own",
         clock=SimClock(asyncio.get_running_loop(), offset_s=random.Random(1).random()),
         interval_s=10,
         tolerance_s=5,
@@ -198,6 +199,7 @@ async def test_neighbours_that_answer_are_asked_once_an_interval() -> None:
         asyncio.get_running_loop().call_later(0.01, exchange.receive, peer, memoryview(answer))
 
     exchange = ClockExchange(
+        node_id="own",
         clock=SimClock(asyncio.get_running_loop(), offset_s=random.Random(1).random()),
         interval_s=10,
         tolerance_s=5,

@@ -118,6 +118,7 @@ class MetadataChecker:
         if first is not None:
             before = members_at(history, first, len(history.committed) - 1)
             after = self._committed_members(history)
+            _check_machines(history.group, after.voters)
             if set(before.voters) not in (set(after.voters), set(after.outgoing)):
                 raise Violation(f"group {history.group} goes from {before} to {after} at once")
 
@@ -130,6 +131,7 @@ class MetadataChecker:
             self._first.setdefault(change.partition.group, change.partition.replicas)
         if isinstance(change, PartitionAdded | PartitionChanged):
             partition = change.partition
+            _check_machines(partition.group, partition.target)
             self._unassigned |= {
                 (node, partition.group) for node in self._nodes if node not in partition.holders
             }
@@ -164,6 +166,16 @@ class MetadataChecker:
         members = members_at(history, self._first[partition.group], moved.settled_index)
         if set(members.voters) != set(moved.replicas) or members.outgoing:
             raise Violation(f"{report} is reported, but {members} is committed")
+
+
+def machine_name(node: str) -> str:
+    """Not the function of the nodes, which a mutant may replace."""
+    return node.split("+", maxsplit=1)[0]
+
+
+def _check_machines(group: int, voters: Sequence[NodeId]) -> None:
+    if len(set(map(machine_name, voters))) < len(voters):
+        raise Violation(f"group {group} has two voters on one machine: {voters}")
 
 
 def members_at(history: GroupHistory, first: tuple[NodeId, ...], index: int) -> Members:

@@ -51,6 +51,7 @@ from sim.swarm import NEVER_S, REPLACED_AFTER_S, Swarm, rng_for
 from sim.tiering import Tiering, has_tiering, with_tiering
 from sim.topic_recreation import TopicRecreation
 from sim.trace import Trace
+from sim.workers import Workers, has_workers, with_workers
 from sim.workload import TOPIC, Workload
 
 START_S: Final = 60.0
@@ -118,6 +119,8 @@ def swarm_of(seed: int) -> Swarm:
 
 def _workloads_of(seed: int) -> Swarm:
     swarm = with_real_transport(Swarm.drawn(seed))
+    if has_workers(seed):
+        return with_workers(swarm)
     if has_kafka(seed):
         return with_kafka(swarm)
     if has_operations(seed):
@@ -256,6 +259,7 @@ class Simulation:
         self.operations = Operations(
             swarm, self.loop, self._world.fabric, self.machines, self.trace
         )
+        self.workers = Workers(swarm, self.loop, self._world.fabric, self.machines, self.trace)
         self.tenant = Tenant(
             swarm,
             self.loop,
@@ -264,7 +268,7 @@ class Simulation:
             lambda topic: len(self.checker.history(self._group_of(0, topic)).leaders),
         )
         # If replicas can be lost permanently, each partition needs three of them.
-        may_lose = "corruption" in swarm.faults or swarm.churns
+        may_lose = "corruption" in swarm.faults or swarm.churns or swarm.has_workers
         self.operator = Operator(
             self.loop,
             self._world.fabric,
@@ -310,6 +314,7 @@ class Simulation:
                 *self.recreation.names,
                 *self.operations.names,
                 *self.tenant.names,
+                *self.workers.names,
             ],
             rng_for(swarm.seed, "faults"),
             self.trace,
@@ -358,6 +363,7 @@ class Simulation:
         self.loop.end_s = START_S
         for node in self.nodes.values():
             node.start()
+        self.workers.join()
         while not all(self._knows_all(node) for node in self.nodes.values()):
             await asyncio.sleep(0.05)
         for topic, config in self._topics():
@@ -393,6 +399,7 @@ class Simulation:
         self.recreation.start()
         self.operations.start()
         self.tenant.start()
+        self.workers.start()
         if self.swarm.moves:
             self.operator.start()
         if self.swarm.churns:
@@ -406,6 +413,7 @@ class Simulation:
         self.tiering.bucket.is_faulty = False
         self.loop.end_s = self.loop.time() + LIVENESS_S
         self.slow_disks.heal()
+        self.workers.calm()
         self.nemesis.heal()
         self.groups.calm()
         self.kafka.is_calm = True
@@ -415,6 +423,7 @@ class Simulation:
         await self.operations.stop()
         await self.tenant.finish()
         await self.churn.finish()
+        await self.workers.wait_for_counts()
         await self.operator.finish()
         await self.workload.finished()
         await self.survey.finish()
@@ -426,6 +435,7 @@ class Simulation:
         await self.kafka.finish()
         await self.recreation.finish()
         await self.operations.wait_until_balanced()
+        await self.workers.wait_until_balanced()
         while not (
             self.checker.converged()
             and self.checker.moved()
@@ -466,7 +476,7 @@ class Simulation:
             await asyncio.sleep(0.05)
 
     async def _lose_a_leader_at_rest(self) -> None:
-        """Kill the leader of quiesced groups, and start it again.
+        """Kill the machine of a leader of quiesced groups, and start it again.
 
         Its groups must elect another leader, and return to the preferred one afterwards.
         """
@@ -477,12 +487,15 @@ class Simulation:
         while not self.checker.led() or may_quiesce > self.checker.all_quiesced():
             await asyncio.sleep(0.05)
         victim = next(node for node in self.machines.members if node.leads())
-        victim.crash(power=False)
+        victims = self.workers.of_machine(victim.node_id)
+        for each in victims:
+            each.crash(power=False)
         while not self.checker.led():
             await asyncio.sleep(0.05)
-        victim.start()
+        for each in victims:
+            each.start()
         while not (
-            victim.ready
+            all(each.ready for each in victims)
             and self.checker.converged()
             and self.checker.led()
             and self.checker.preferred_lead()

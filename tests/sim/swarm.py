@@ -139,6 +139,8 @@ class Swarm:
     """Old records move to a bucket (:mod:`sim.tiering`)."""
     quotas: bool = False
     """All topics have rates, and a tenant reaches its limits (:mod:`sim.quotas`)."""
+    has_workers: bool = False
+    """Machines have several workers, and crash with all of them (:mod:`sim.workers`)."""
     disk_bytes: int = 0
     """The size of each disk (:mod:`sim.machine_faults`). 0: no limit."""
     wrong_clocks: bool = False

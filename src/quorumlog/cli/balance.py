@@ -8,6 +8,7 @@ import click
 
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import byte_size, plural, print_json, print_table
+from quorumlog.client.member_views import workers_of
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
@@ -30,7 +31,7 @@ def balance(context: CliContext) -> None:
     if context.json:
         print_json(dataclasses.asdict(plan))
         return
-    names = {node.id: node.name or node.id for node in status.nodes}
+    names = {node.id: node.name or node.id for node in workers_of(status)}
 
     def named(nodes: Iterable[str]) -> str:
         return ",".join(names.get(node, node) for node in nodes)

@@ -4,6 +4,7 @@
 import asyncio
 import dataclasses
 import sys
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -16,7 +17,7 @@ from quorumlog.cli.output import byte_size, local_time, plural, print_json, prin
 from quorumlog.cli.recover import recover
 from quorumlog.cli.usage import RATE_HEADERS, rate_cells
 from quorumlog.client.documents import members_document
-from quorumlog.client.member_views import difference, explanation
+from quorumlog.client.member_views import difference, explanation, workers_of
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
@@ -47,9 +48,10 @@ for each in (add, remove, drain, move, balance, raise_level, recover, clients):
 
 
 @cluster.command()
+@click.option("--workers", is_flag=True, help="Show a row for each worker instead of each node.")
 @client_options
 @pass_context
-def status(context: CliContext) -> None:
+def status(context: CliContext, workers: bool) -> None:
     """Show the nodes of the cluster, and all problems that have an alert.
 
     The exit code is 1 if no node has a leader of the cluster's metadata. A majority of its voters
@@ -65,13 +67,13 @@ def status(context: CliContext) -> None:
     if context.json:
         print_json(dataclasses.asdict(info))
     else:
-        _print_status(info, connections)
+        _print_status(info, connections, workers)
     if not info.has_majority:
         sys.stdout.flush()
         raise _no_majority(info)
 
 
-def _print_status(info: "ClusterInfo", connections: int | None) -> None:
+def _print_status(info: "ClusterInfo", connections: int | None, by_worker: bool) -> None:
     leader = next((node.name for node in info.nodes if node.id == info.leader), info.leader)
     level = f", feature level {info.feature_level}" if info.feature_level else ""
     print(
@@ -97,7 +99,7 @@ def _print_status(info: "ClusterInfo", connections: int | None) -> None:
     print(", ".join(counts))
     if connections is not None:
         print(plural(connections, "client connection"))
-    _print_nodes(info)
+    _print_nodes(workers_of(info) if by_worker else info.nodes)
     for node in info.nodes:
         if node.absent_since_ms:
             since = local_time(node.absent_since_ms)
@@ -144,7 +146,7 @@ def _no_majority(info: "ClusterInfo") -> Exception:
 
     voters = [node for node in info.nodes if node.role == "voter"]
     down = [f"{node.name or node.id} {node.state}" for node in voters if node.state != "alive"]
-    seen = next((node.name for node in info.nodes if node.id == info.node_id), info.node_id)
+    seen = next((node.name for node in workers_of(info) if node.id == info.node_id), info.node_id)
     details = (
         f"of {plural(len(voters), 'voter')}: {', '.join(down)}" if down else "all voters are alive"
     )
@@ -342,12 +344,13 @@ async def _transfer(
 ) -> tuple[str, str, bool]:
     """Transfer the leadership. Returns the id and name of the new leader, and whether it is the
     preferred one."""
-    nodes = (await client.cluster_status()).nodes
+    info = await client.cluster_status()
+    nodes = [*info.nodes, *workers_of(info)]
     if target is not None:
         name = target
         target = next((node.id for node in nodes if name in (node.id, node.name)), None)
         if target is None:
-            known = ", ".join(node.name or node.id for node in nodes)
+            known = ", ".join(node.name or node.id for node in info.nodes)
             raise click.UsageError(f"there is no node {name!r}: the nodes are {known}")
     leader = await client.transfer_leadership(topic, partition, target)
     name = next((node.name for node in nodes if node.id == leader), "") or leader
@@ -388,12 +391,19 @@ def _replacement(name: str, found: "ReplacementInfo") -> str:
     return f"{line} and cannot be replaced, with {left} on it: {found.reason}"
 
 
-def _print_nodes(info: "ClusterInfo") -> None:
-    racks = ["RACK"] if any(node.rack for node in info.nodes) else []
-    tls = ["TLS"] if any(node.tls_mode for node in info.nodes) else []
+def _workers_alive(node: "NodeInfo") -> str:
+    workers = node.workers or (node,)
+    return f"{sum(each.state == 'alive' for each in workers)}/{len(workers)}"
+
+
+def _print_nodes(nodes: "Sequence[NodeInfo]") -> None:
+    workers = ["WORKERS"] if any(node.workers for node in nodes) else []
+    racks = ["RACK"] if any(node.rack for node in nodes) else []
+    tls = ["TLS"] if any(node.tls_mode for node in nodes) else []
     print_table(
         [
             *("NODE", "ADDRESS", "ROLE", "STATE", "STANDING"),
+            *workers,
             *racks,
             *tls,
             *("LEADS", "REPLICAS", "IN SYNC", "STORED", "DISK FREE"),
@@ -406,6 +416,7 @@ def _print_nodes(info: "ClusterInfo") -> None:
                 node.role,
                 node.state,
                 node.standing or None,
+                *(_workers_alive(node) for _ in workers),
                 *(node.rack or None for _ in racks),
                 *(node.tls_mode or None for _ in tls),
                 node.leads,
@@ -417,6 +428,6 @@ def _print_nodes(info: "ClusterInfo") -> None:
                 node.version,
                 node.id,
             ]
-            for node in info.nodes
+            for node in nodes
         ],
     )

@@ -10,6 +10,7 @@ import click
 
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import plural, print_json, print_note
+from quorumlog.client.member_views import workers_of
 from quorumlog.errors import NodeTooOld
 
 if TYPE_CHECKING:
@@ -114,12 +115,12 @@ def remove(
 
     async def work(client: "AsyncClient") -> int:
         before = await client.cluster_status()
-        found = {each.id for each in before.nodes if node in (each.id, each.name)}
+        found = _ids_of(before, node)
         moving = await client.remove_node(node, replacement)
         await _wait(
             client,
             wait_s,
-            lambda info: not found & {n.id for n in info.nodes if n.standing != "removed"},
+            lambda info: not found & {n.id for n in workers_of(info) if n.standing != "removed"},
         )
         return moving
 
@@ -139,9 +140,11 @@ async def _lost_without(client: "AsyncClient", node: str) -> list[str]:
         deleted = await client.list_topics(deleted=True)
     except NodeTooOld:
         return []  # such a cluster keeps none
-    nodes = (await client.cluster_status()).nodes if deleted else ()
-    staying = {each.id for each in nodes if each.standing not in ("leaving", "removed")}
-    leaving = {each.id for each in nodes if node in (each.id, each.name)}
+    if not deleted:
+        return []
+    info = await client.cluster_status()
+    staying = {each.id for each in workers_of(info) if each.standing not in ("leaving", "removed")}
+    leaving = _ids_of(info, node)
 
     def survives(topic: "TopicInfo", left: set[str]) -> bool:
         sets = (it for each in topic.partitions for it in (each.replicas, each.wanted) if it)
@@ -236,14 +239,19 @@ def move(
 
 async def _only_on(client: "AsyncClient", node: str) -> list[str]:
     """Return the partitions whose only replica is on ``node``, which no other node can lead."""
-    nodes = (await client.cluster_status()).nodes
-    drained = {each.id for each in nodes if node in (each.id, each.name)}
+    drained = _ids_of(await client.cluster_status(), node)
     return [
         f"{topic.name}/{each.partition}"
         for topic in await client.list_topics()
         for each in topic.partitions
         if set(each.replicas) <= drained
     ]
+
+
+def _ids_of(info: "ClusterInfo", node: str) -> set[str]:
+    """Return the ids of all workers of ``node``, which may also be one worker."""
+    named = (it for it in (*info.nodes, *workers_of(info)) if node in (it.id, it.name))
+    return {each.id for it in named for each in it.workers or (it,)}
 
 
 def _votes(info: "ClusterInfo", node: str) -> bool:

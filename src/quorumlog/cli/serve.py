@@ -4,7 +4,7 @@ import os
 
 import click
 
-from quorumlog.runtime.system import require_posix
+from quorumlog.runtime.system import SystemDisk, require_posix
 
 
 @click.command()
@@ -110,6 +110,13 @@ from quorumlog.runtime.system import require_posix
     metavar="FILE",
     help="Append administrative calls and refusals to FILE. [default: the log of the node]",
 )
+@click.option(
+    "--workers",
+    metavar="N",
+    type=int,
+    help="Run N processes, to use N cores. Each further one adds 2 to every port except that of "
+    "HTTP. [default: as many as the data directory has, at first 1]",
+)
 @click.option("--name", help="Show this name for the node. [default: made from its id]")
 @click.option("--rack", help="Name the rack or zone of this node.")
 @click.option(
@@ -161,8 +168,14 @@ def serve(config: str | None, stop_at_eof: bool, **flags: object) -> int:
     from quorumlog.node.config import load_config
     from quorumlog.node.log_output import print_in_background
     from quorumlog.node.main import run
+    from quorumlog.node.workers.directories import has_workers
 
     # Before any output, so that the process ends after a wrong setting even if its output is
     # blocked.
     print_in_background()
-    return run(load_config(flags, os.environ, config), stop_at_eof=stop_at_eof)
+    settings = load_config(flags, os.environ, config)
+    if has_workers(SystemDisk(), settings):
+        from quorumlog.node.workers.supervisor import supervise
+
+        return supervise(settings, stop_at_eof=stop_at_eof)
+    return run(settings, stop_at_eof=stop_at_eof)

@@ -19,6 +19,7 @@ from quorumlog.cli.connect import (
 from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
 from quorumlog.cli.usage import RATE_HEADERS, print_consumers, print_usage, rate_cells, size_cell
 from quorumlog.client.exact_offsets import with_exact_offsets
+from quorumlog.client.member_views import workers_of
 from quorumlog.errors import PermissionDenied
 from quorumlog.protocol.names import is_internal_table
 
@@ -334,7 +335,9 @@ async def _describe(
     described = await client.describe_topic(name, usage=True)
     names = {}
     with suppress(PermissionDenied):  # the owner of a topic need not be an operator
-        names = {node.id: node.name for node in (await client.cluster_status()).nodes if node.name}
+        names = {
+            node.id: node.name for node in workers_of(await client.cluster_status()) if node.name
+        }
     described, consumers = await asyncio.gather(
         with_exact_offsets(client, described), consumers_of(client, name, described.id)
     )

@@ -9,6 +9,11 @@ _ABSENT = ("failed", "left")
 _RUNNING = ("alive", "suspect")
 
 
+def workers_of(info: "ClusterInfo") -> "list[NodeInfo]":
+    """Return all processes of the cluster: the workers, and the nodes that have only one."""
+    return [each for node in info.nodes for each in node.workers or (node,)]
+
+
 def difference(node: "NodeInfo", info: "ClusterInfo") -> str | None:
     """Describe the differences between gossip and metadata for ``node``. None: there are none."""
     found = [

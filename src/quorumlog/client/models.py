@@ -239,6 +239,8 @@ class NodeInfo:
     - ``stored_bytes``: the size of its replicas. ``disk_bytes``, ``free_bytes``: the size and the
       free space of its file system. ``rates``: its traffic. None if it does not report them.
     - ``http_address``: that of its HTTP port according to gossip, or empty.
+    - ``workers``: those of a node that has several. Its counts, sizes and rates are then their
+      sums, and the rest is that of worker 0. Partitions name workers as their replicas.
     """
 
     id: str
@@ -271,6 +273,7 @@ class NodeInfo:
     free_bytes: int | None = field(default=None, kw_only=True)
     rates: RatesInfo | None = field(default=None, kw_only=True)
     http_address: str = field(default="", kw_only=True)
+    workers: "tuple[NodeInfo, ...]" = field(default=(), kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -467,6 +470,42 @@ def rates_info(message: pb.Rates) -> RatesInfo | None:
     return RatesInfo(message.interval_s, *(tuple(round(it, 1) for it in each) for each in series))
 
 
+def _node_info(node: pb.Node) -> NodeInfo:
+    return NodeInfo(
+        node.id,
+        node.name,
+        node.address,
+        node.role,
+        node.state,
+        node.version,
+        node.leads,
+        node.replicas,
+        node.gossip_address,
+        node.standing,
+        _replacement_info(node.replacement) if node.HasField("replacement") else None,
+        node.rack,
+        node.presence,
+        node.absent_since_ms,
+        tuple(node.claimed_by),
+        node.gossip_name,
+        node.replicas_in_sync if node.HasField("replicas_in_sync") else None,
+        node.lag_records,
+        node.lag_bytes,
+        node.clock,
+        node.clock_ahead_ms if node.HasField("clock_ahead_ms") else None,
+        node.unreachable,
+        node.tls_mode,
+        node.exposed,
+        node.unauthenticated,
+        stored_bytes=node.stored_bytes if node.HasField("stored_bytes") else None,
+        disk_bytes=node.disk_bytes if node.HasField("disk_bytes") else None,
+        free_bytes=node.free_bytes if node.HasField("free_bytes") else None,
+        rates=rates_info(node.rates),
+        http_address=node.http_address,
+        workers=tuple(map(_node_info, node.workers)),
+    )
+
+
 def cluster_info(message: pb.ClusterStatus) -> ClusterInfo:
     return ClusterInfo(
         message.cluster_id,
@@ -478,41 +517,7 @@ def cluster_info(message: pb.ClusterStatus) -> ClusterInfo:
         message.topics,
         message.partitions,
         message.partitions_without_leader,
-        tuple(
-            NodeInfo(
-                node.id,
-                node.name,
-                node.address,
-                node.role,
-                node.state,
-                node.version,
-                node.leads,
-                node.replicas,
-                node.gossip_address,
-                node.standing,
-                _replacement_info(node.replacement) if node.HasField("replacement") else None,
-                node.rack,
-                node.presence,
-                node.absent_since_ms,
-                tuple(node.claimed_by),
-                node.gossip_name,
-                node.replicas_in_sync if node.HasField("replicas_in_sync") else None,
-                node.lag_records,
-                node.lag_bytes,
-                node.clock,
-                node.clock_ahead_ms if node.HasField("clock_ahead_ms") else None,
-                node.unreachable,
-                node.tls_mode,
-                node.exposed,
-                node.unauthenticated,
-                stored_bytes=node.stored_bytes if node.HasField("stored_bytes") else None,
-                disk_bytes=node.disk_bytes if node.HasField("disk_bytes") else None,
-                free_bytes=node.free_bytes if node.HasField("free_bytes") else None,
-                rates=rates_info(node.rates),
-                http_address=node.http_address,
-            )
-            for node in message.nodes
-        ),
+        tuple(map(_node_info, message.nodes)),
         message.partitions_moving,
         cluster_settings(message.settings),
         tuple(_gossip_member_info(each) for each in message.others),

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from quorumlog.client.member_views import workers_of
 from quorumlog.client.models import ClusterInfo, NodeInfo, ProblemInfo, cluster_info
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.releases import release_of
@@ -87,7 +88,12 @@ def _under_replicated(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_
 
 
 def _node_down(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    for machine in info.nodes:
+        if any(each.state in _RUNNING for each in machine.workers):
+            yield from _workers_down(machine, status)
     for node in _without_report(info, status):
+        if any(each.state in _RUNNING for each in node.workers):
+            continue
         if node.state not in _RUNNING:
             state = f"has {node.state}" if node.state in ("failed", "left") else "is not in gossip"
             remove = f", or run `quorumlog cluster remove {_name(node)}` if it will not return"
@@ -102,6 +108,18 @@ def _node_down(info: ClusterInfo, status: pb.ClusterStatus) -> Iterator[_Finding
                 "problems are unknown",
                 f"Check that it runs, and that other nodes can connect to {node.address}.",
                 node.id,
+            )
+
+
+def _workers_down(machine: NodeInfo, status: pb.ClusterStatus) -> Iterator[_Finding]:
+    for each in machine.workers:
+        if each.id not in status.reporting_nodes:
+            remove = f" If its directory is lost, run `quorumlog cluster remove {each.id}`."
+            yield _Finding(
+                f"worker {each.name} does not respond",
+                "Its node starts it again: see the log of the node for the reason."
+                + remove * (each.id != machine.id),
+                machine.id,
             )
 
 
@@ -164,7 +182,9 @@ def _name(node: NodeInfo) -> str:
 
 
 def _name_of(info: ClusterInfo, node_id: str) -> str:
-    return next((_name(node) for node in info.nodes if node.id == node_id), node_id)
+    return next(
+        (_name(node) for node in (*info.nodes, *workers_of(info)) if node.id == node_id), node_id
+    )
 
 
 CONDITIONS: Final[

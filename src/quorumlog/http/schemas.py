@@ -61,8 +61,12 @@ def enum(*words: str) -> Schema:
     return STRING | {"enum": list(words)}
 
 
-def schema_of(kind: Any) -> Schema:
-    """Return the schema of the JSON form of a type. A named tuple is an object."""
+def schema_of(kind: Any, outer: Any = None) -> Schema:
+    """Return the schema of the JSON form of a type. A named tuple is an object.
+
+    ``outer`` is the class that has a field of this type, and may contain itself."""
+    if outer is not None and kind is outer:
+        return {"$ref": f"#/components/schemas/{kind.__name__}"}
     origin, arguments = get_origin(kind), get_args(kind)
     if origin is UnionType:
         (inner,) = (each for each in arguments if each is not NoneType)
@@ -70,7 +74,7 @@ def schema_of(kind: Any) -> Schema:
     if origin is Literal:
         return enum(*arguments)
     if origin in (tuple, list):
-        return array_of(schema_of(arguments[0]))
+        return array_of(schema_of(arguments[0], outer))
     if origin in (dict, Mapping):
         return map_of(schema_of(arguments[1]))
     if not (is_dataclass(kind) or hasattr(kind, "_fields")):
@@ -79,7 +83,7 @@ def schema_of(kind: Any) -> Schema:
     members = {
         name: WIDE_INTEGER
         if each is int and name in TopicConfig.__dataclass_fields__
-        else schema_of(each)
+        else schema_of(each, kind)
         for name, each in get_type_hints(kind).items()
     }
     return object_of(kind.__name__, **members)

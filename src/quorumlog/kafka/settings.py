@@ -10,7 +10,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS
+from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS, count_machines
 from quorumlog.errors import InvalidArgument
 from quorumlog.kafka.call import KafkaNode
 from quorumlog.kafka.cluster import broker_id
@@ -166,7 +166,7 @@ def default_partitions(node: KafkaNode) -> int:
 
 
 def default_replicas(node: KafkaNode) -> int:
-    return max(1, min(DEFAULT_REPLICAS, len(node.broker.metadata.nodes())))
+    return max(1, min(DEFAULT_REPLICAS, count_machines(node.broker.metadata.nodes())))
 
 
 def policy_of(config: TopicConfig) -> frozenset[str]:

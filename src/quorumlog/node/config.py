@@ -195,6 +195,10 @@ class NodeConfig:
     object_cache_bytes: int = field(default=128 * 1024 * 1024, kw_only=True)
     """Memory for records that were read from ``object_storage``. A replay uses about 16 MiB of it
     to read ahead. 8 MiB to 64 GiB."""
+    workers: int | None = field(default=None, kw_only=True)
+    """Number of processes of ``quorumlog serve``, each with its own partitions: see
+    docs/operations/workers.md. 1 to 256, and at most one for each core. Not set: as many as
+    ``data_dir`` has, and 1 for a new one."""
 
     def __post_init__(self) -> None:
         convert_fields(self)
@@ -226,6 +230,8 @@ class NodeConfig:
             parse_seed(seed)
         if self.bootstrap_expect is not None:
             _within("bootstrap_expect", self.bootstrap_expect, 0, 9)
+        if self.workers is not None:
+            _within("workers", self.workers, 1, 256)
         if self.stream_port is not None:
             _within("stream_port", self.stream_port, 0, 65_535)
         _within("metrics_max_names", self.metrics_max_names, 0, 100_000)

@@ -5,9 +5,9 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 import structlog
 
@@ -51,14 +51,36 @@ def run(
     - 2: a setting is invalid.
     - 78: the node was removed from its cluster, or its data directory belongs to another cluster.
     """
+    prepare_process(config)
+
+    async def serve_node() -> int:
+        stop = stop_event(stop_at_eof)
+        return await serve(SupervisedNode(with_http(config), os.environ), stop, on_start)
+
+    return run_to_end(serve_node, loop_factory())
+
+
+def with_http(config: NodeConfig) -> NodeConfig:
+    """A node that has its own process has an HTTP port by default."""
+    return replace(config, http=config.http or HTTP_AUTO)
+
+
+def prepare_process(config: NodeConfig) -> None:
     print_in_background()
     configure_logging(config.log_level, config.log_format)
     for variable in unknown_variables(os.environ):
         _log.warning("unknown_variable", variable=variable)
     raise_descriptor_limit()
-    with asyncio.Runner(loop_factory=loop_factory()) as runner:
+
+
+def run_to_end(
+    work: Callable[[], Coroutine[Any, Any, int]],
+    loop_factory: "type[asyncio.AbstractEventLoop] | None",
+) -> int:
+    """Return the exit code of ``work``, or print its error and return the code for that."""
+    with asyncio.Runner(loop_factory=loop_factory) as runner:
         try:
-            return runner.run(_serve(config, stop_at_eof, on_start))
+            return runner.run(work())
         except QuorumlogError as error:
             print(f"quorumlog: {error}", file=sys.stderr)
             return exit_code_of(error)
@@ -81,7 +103,8 @@ def loop_factory() -> "type[asyncio.AbstractEventLoop] | None":
     return uvloop.Loop
 
 
-async def _serve(config: NodeConfig, stop_at_eof: bool, on_start: Callable[[Node], None]) -> int:
+def stop_event(stop_at_eof: bool = False) -> asyncio.Event:
+    """Return an event that SIGTERM and SIGINT set, and with ``stop_at_eof`` the end of stdin."""
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -89,7 +112,13 @@ async def _serve(config: NodeConfig, stop_at_eof: bool, on_start: Callable[[Node
     loop.add_signal_handler(signal.SIGHUP, _note_hangup)
     if stop_at_eof:
         loop.add_reader(_STDIN, _read_input, loop, stop)
-    node = SupervisedNode(replace(config, http=config.http or HTTP_AUTO), os.environ)
+    return stop
+
+
+async def serve(
+    node: Node, stop: asyncio.Event, on_start: Callable[[Node], None] = lambda node: None
+) -> int:
+    """Run ``node`` until ``stop`` is set. Raises its failure."""
     await node.start()
     tune_garbage_collector()
     on_start(node)
@@ -122,10 +151,11 @@ def _note_hangup() -> None:
     _log.warning("hangup_ignored", hint="SIGTERM stops the node; it reads its settings at start")
 
 
-def configure_logging(level: str, form: str) -> None:
+def configure_logging(level: str, form: str, **fields: object) -> None:
     """Print log events on stderr. The arguments are ``NodeConfig.log_level`` and ``log_format``.
 
-    Warnings and errors of other libraries are printed in the same format.
+    Warnings and errors of other libraries are printed in the same format. Each line gets
+    ``fields``.
     """
     is_terminal = sys.stderr.isatty()
     renderer: structlog.typing.Processor = structlog.processors.JSONRenderer(default=text_of)
@@ -135,7 +165,7 @@ def configure_logging(level: str, form: str) -> None:
             _EVENT_WIDTH, is_terminal, exception_formatter=structlog.dev.plain_traceback
         )
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(_LineFormatter(renderer))
+    handler.setFormatter(_LineFormatter(renderer, fields))
     logging.basicConfig(handlers=[handler], force=True)
     set_level(level or DEFAULT_LEVEL)
 
@@ -143,15 +173,16 @@ def configure_logging(level: str, form: str) -> None:
 class _LineFormatter(logging.Formatter):
     """Formats a log record as one line."""
 
-    def __init__(self, renderer: structlog.typing.Processor) -> None:
+    def __init__(self, renderer: structlog.typing.Processor, fields: dict[str, object]) -> None:
         super().__init__()
+        self._fields = fields
         self._renderer = renderer
         self._stamp = structlog.processors.TimeStamper(fmt="iso", utc=True)
 
     def format(self, record: logging.LogRecord) -> str:
         level = record.levelname.lower()
         event = getattr(record, "event", None) or record.getMessage()
-        line = {**getattr(record, "values", {}), "event": event, "level": level}
+        line = {**self._fields, **getattr(record, "values", {}), "event": event, "level": level}
         line = dict(self._stamp(None, level, line))
         if record.exc_text:
             line["exception"] = record.exc_text

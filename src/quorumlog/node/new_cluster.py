@@ -12,7 +12,7 @@ from typing import Final
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.capacity import PartitionCapacity, descriptors_of
-from quorumlog.broker.metadata.growth import with_target
+from quorumlog.broker.metadata.growth import count_machines, with_target
 from quorumlog.broker.metadata.levels import NEWEST
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.log.config import LogConfig
@@ -96,7 +96,7 @@ class NewCluster:
         index = Index(end.start_index - 1)
 
         def owned(topic: Topic) -> Topic:
-            return self._owned(with_target(topic, len(metadata.nodes)))
+            return self._owned(with_target(topic, count_machines(metadata.nodes)))
 
         contents = replace(
             metadata,

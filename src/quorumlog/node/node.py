@@ -65,7 +65,8 @@ from quorumlog.node.lifecycle import Lifecycle
 from quorumlog.node.metrics.node_metrics import NodeMetrics
 from quorumlog.node.peer_port import NodePeerPort
 from quorumlog.node.server import Health, bind_server, load_certificates
-from quorumlog.node.storage import hold_directory, unusable
+from quorumlog.node.storage import DataDirectory, hold_directory, unusable
+from quorumlog.node.workers.directories import has_workers
 from quorumlog.ports import Disk, Member, Worker
 from quorumlog.protocol._pb import peer_pb2
 from quorumlog.protocol.releases import level_text
@@ -77,6 +78,7 @@ from quorumlog.runtime.logger import get_logger, set_level
 from quorumlog.runtime.system import (
     SystemClock,
     SystemDisk,
+    ThreadWorker,
     descriptor_limit,
 )
 from quorumlog.scalars import argument
@@ -176,7 +178,7 @@ class Node(KeepsFormerNames):
         await audit.open()
         stack.push_async_callback(audit.close)
         disk = self._new_disk()
-        self._data = await hold_directory(stack, disk, threads, config.data_dir)
+        self._data = await self._hold_directory(stack, disk, threads)
         identity = self._data.identity
         self.node_id = identity.node_id
         self.name = config.name or f"node-{identity.node_id[:8]}"
@@ -285,6 +287,7 @@ class Node(KeepsFormerNames):
             self._calls,
             self._host,
             problems.here,
+            self._metrics.scraper.scrape,
             self._gossip,
         )
         replication = self._peers.rpc_handler()
@@ -305,6 +308,19 @@ class Node(KeepsFormerNames):
         self._console_url = ""
         if http_socket is not None:
             self._serve_http(stack, http_socket, worker)
+
+    async def _hold_directory(
+        self, stack: contextlib.AsyncExitStack, disk: Disk, threads: list[ThreadWorker]
+    ) -> DataDirectory:
+        if await threads[0].run(lambda: has_workers(disk, self.config)):
+            raise ConfigError(
+                f"the node of {self.config.data_dir} has several workers, which need processes of "
+                "their own: run it with `quorumlog serve`"
+            )
+        return await hold_directory(stack, disk, threads, self.config.data_dir)
+
+    async def _scrape(self) -> bytes:
+        return await self._metrics.scraper.scrape()
 
     def _serve_kafka(self, stack: contextlib.AsyncExitStack, listening: socket.socket) -> None:
         from quorumlog.kafka.call import KafkaNode
@@ -375,7 +391,7 @@ class Node(KeepsFormerNames):
                 self._server.services.tenants,
             )
 
-        paths = HttpPaths(metrics.scraper.scrape, self._server.is_serving, access, new_gateway)
+        paths = HttpPaths(self._scrape, self._server.is_serving, access, new_gateway)
         stack.push_async_callback(paths.close)
         metrics.http = HttpServer(listening, paths.respond, limits, context)
         stack.push_async_callback(metrics.http.close)

@@ -34,6 +34,7 @@ class NodePeerPort:
         calls: PeerCalls,
         host: GroupHost,
         problems: Callable[[], Awaitable[Sequence[quorumlog_pb2.Problem]]],
+        metrics: Callable[[], Awaitable[bytes]],
         membership: Membership,
     ) -> None:
         self._peers = peers
@@ -46,6 +47,7 @@ class NodePeerPort:
         self.usage = controller.usage.here
         self.backlogs = partial(backlogs_here, host)
         self.problems = problems
+        self.metrics = metrics
         self.announce = peers.answer
         self.bootstrap_prepare = bootstrap.prepare
         self.bootstrap_decide = bootstrap.decide

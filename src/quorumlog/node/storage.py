@@ -4,6 +4,7 @@
 - ``node.json``: the identity
 - ``groups/<group>/``: the logs
 - ``groups.list``: all groups that the node has ever had
+- ``workers/<number>/``: the same for each further worker
 """
 
 import os
@@ -19,6 +20,7 @@ from quorumlog.log.paths import first_indexes_of, parent_of
 from quorumlog.node.identity import Identity, IdentityFile, random_id
 from quorumlog.ports import Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.protocol.workers import is_further_worker
 from quorumlog.replication.group_list import GroupList, list_path_of
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.logger import get_logger
@@ -47,6 +49,12 @@ class DataDirectory:
             raise UnusableDirectory(
                 f"{path} belongs to node {group_node!r} of a quorumlog.Replicated state machine: "
                 "give this node a directory of its own with --data-dir"
+            )
+        is_own = bool(prefix) and self.identity.node_id.startswith(prefix)
+        if is_further_worker(prefix or self.identity.node_id) and not is_own:
+            raise UnusableDirectory(
+                f"{path} belongs to {self.identity.node_id}, and a worker runs only in its place "
+                "in the data directory of its node: move the directory back"
             )
         if self.identity.cluster_id and not disk.exists(self.groups):
             # The node has voted, and could vote twice in the same term.
@@ -146,7 +154,12 @@ def _shut_out_release_0_1(disk: Disk, path: str, locks: ExitStack) -> None:
 
 
 async def hold_directory(
-    stack: AsyncExitStack, disk: Disk, workers: Sequence[ThreadWorker], path: str, prefix: str = ""
+    stack: AsyncExitStack,
+    disk: Disk,
+    workers: Sequence[ThreadWorker],
+    path: str,
+    prefix: str = "",
+    new_id: Callable[[], str] = random_id,
 ) -> DataDirectory:
     """Open the data directory with the first of ``workers``, and keep it until ``stack`` is closed.
 
@@ -156,7 +169,7 @@ async def hold_directory(
     """
     data = await finish(
         # The real path, because a symbolic link that is changed later must not split the data.
-        workers[0].run(lambda: DataDirectory.open(disk, os.path.realpath(path), prefix)),
+        workers[0].run(lambda: DataDirectory.open(disk, os.path.realpath(path), prefix, new_id)),
         lambda data: stack.callback(data.release),
     )
     for each in workers:

@@ -3,11 +3,12 @@
 import asyncio
 import os
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.node import Node
+from quorumlog.node.server import Health
 from quorumlog.runtime.logger import get_logger
 
 _INTERVAL_S: Final = 0.25
@@ -31,37 +32,39 @@ class SupervisedNode(Node):
 
     def __init__(self, config: NodeConfig, environ: Mapping[str, str]) -> None:
         super().__init__(config)
-        self._notify_socket = environ.get("NOTIFY_SOCKET", "")
-        self._watchdog_s = watchdog_s(environ)
+        self._environ = environ
 
     def _begin(self) -> list[asyncio.Task[None]]:
-        tasks = super()._begin()
-        if self._notify_socket:
-            tasks.append(asyncio.create_task(self._report(Notifier(self._notify_socket))))
-        return tasks
+        # close() cancels this task before it transfers the leaderships.
+        reporting = report_to_systemd(self._environ, self._health)
+        return [*super()._begin(), asyncio.create_task(reporting)]
 
-    async def _report(self, notifier: "Notifier") -> None:
-        loop = asyncio.get_running_loop()
-        # A quarter, so that a lost message or a late turn of the event loop kills no node.
-        ping_interval_s = self._watchdog_s / 4
-        reported, ping_due_s = "", loop.time()
-        try:
-            while True:
-                state = self._state()
-                if state != reported and notifier.send(state):
-                    reported = state
-                if ping_interval_s and loop.time() >= ping_due_s and notifier.send("WATCHDOG=1"):
-                    ping_due_s = loop.time() + ping_interval_s
-                await asyncio.sleep(_INTERVAL_S)
-        finally:  # close() cancels this task before it transfers the leaderships
-            notifier.send(_STOPPING)
-            notifier.close()
 
-    def _state(self) -> str:
-        health = self._health()
-        if not health.startup:
-            return _OPENING
-        return _SERVING if health.readiness else _WAITING
+async def report_to_systemd(environ: Mapping[str, str], health: Callable[[], Health]) -> None:
+    """Report until this is cancelled, and then that the node stops."""
+    if not (address := environ.get("NOTIFY_SOCKET", "")):
+        return
+    notifier, loop = Notifier(address), asyncio.get_running_loop()
+    # A quarter, so that a lost message or a late turn of the event loop kills no node.
+    ping_interval_s = watchdog_s(environ) / 4
+    reported, ping_due_s = "", loop.time()
+    try:
+        while True:
+            state = _state_of(health())
+            if state != reported and notifier.send(state):
+                reported = state
+            if ping_interval_s and loop.time() >= ping_due_s and notifier.send("WATCHDOG=1"):
+                ping_due_s = loop.time() + ping_interval_s
+            await asyncio.sleep(_INTERVAL_S)
+    finally:
+        notifier.send(_STOPPING)
+        notifier.close()
+
+
+def _state_of(health: Health) -> str:
+    if not health.startup:
+        return _OPENING
+    return _SERVING if health.readiness else _WAITING
 
 
 class Notifier:

@@ -3,6 +3,7 @@
 import random
 import socket
 import sys
+from collections.abc import Sequence
 from typing import Final
 
 HOST: Final = "127.0.0.1"
@@ -22,8 +23,8 @@ class _Reservation(socket.socket):
         return HOST, super().getsockname()[1]
 
 
-def reserve_port() -> socket.socket:
-    """Return a socket that reserves its port until it is closed.
+def reserve_port(ports: Sequence[int] = _BELOW_EPHEMERAL) -> socket.socket:
+    """Return a socket that reserves one of ``ports`` until it is closed.
 
     A server can listen on the port meanwhile, if it sets ``SO_REUSEADDR``. No other call of this
     function, in any process, returns the same port.
@@ -32,7 +33,7 @@ def reserve_port() -> socket.socket:
         OSError: many random ports were all in use.
     """
     for _ in range(_ATTEMPTS):
-        port = random.SystemRandom().choice(_BELOW_EPHEMERAL)
+        port = random.SystemRandom().choice(ports)
         reserved = _Reservation()
         try:
             reserved.bind((_RESERVING_HOST, port))

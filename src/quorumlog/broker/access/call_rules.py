@@ -322,6 +322,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
             *("Announce", "Identify", "Join", "Propose", "RequireLevel"),
             *("BootstrapPrepare", "BootstrapDecide", "BootstrapAbort", "BootstrapStatus"),
             *("Replacements", "LedGroups", "ReplicaStates", "Backlogs", "Problems", "Usage"),
+            "Metrics",
         ),
         _NODES,
     ),

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from quorumlog.broker._pb import metadata_pb2
@@ -14,10 +15,13 @@ from quorumlog.broker.metadata.model import (
     ClusterSettings,
     MembershipStatus,
     NodeInfo,
+    PartitionInfo,
 )
 from quorumlog.broker.metadata.placement import (
     Reassignment,
+    apart_from,
     evacuation,
+    load_of,
     replicas_needed,
     within_reach,
 )
@@ -33,6 +37,7 @@ from quorumlog.broker.status.stopping import StopCheck, check_stop
 from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError, UnsafeChange
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.protocol.workers import SEPARATOR, is_further_worker, is_part_of, machines_of
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
@@ -66,16 +71,30 @@ class ClusterAdmin:
         metadata = self._broker.metadata
         partition = metadata.partition(name, number)
         wanted = tuple(known_node(metadata, node).id for node in replicas)
-        if not wanted or len(set(wanted)) != len(wanted):
+        if not wanted or len(machines_of(wanted)) != len(wanted):
             raise InvalidArgument(
                 f"the replicas of {name}/{number} must be at least one node, "
                 f"each named once, not {', '.join(replicas) or 'none'}"
             )
+        wanted = tuple(map(partial(self._worker_for, partition), replicas, wanted))
         self._check_eligible([node for node in wanted if node not in partition.target])
         topic = metadata.topic(name)
         led = await self._broker.led_groups([partition.group])
         check_reassignments(metadata, [(topic, partition, wanted)], self._broker.alive_nodes(), led)
         await self._assign(partition.group, wanted, pin=pin)
+
+    def _worker_for(self, partition: PartitionInfo, name: str, node: NodeId) -> NodeId:
+        """The name of a machine leaves the choice to the cluster: the worker that has the replica,
+        or else the one with the fewest. An id means exactly one worker."""
+        metadata = self._broker.metadata
+        workers = [each.id for each in metadata.parts_of(node)]
+        if name == node or name.endswith(f"{SEPARATOR}0") or len(workers) == 1:
+            return node
+        able = metadata.eligible_nodes(eligible_nodes(self._broker, self._broker.alive_nodes(), 1))
+        load = load_of(metadata.topics()).replicas
+        return min(
+            workers, key=lambda it: (it not in partition.target, it not in able, load.get(it, 0))
+        )
 
     async def _assign(self, group: GroupId, wanted: Sequence[NodeId], *, pin: bool) -> None:
         message = metadata_pb2.AssignReplicas(group=group, wanted=wanted)
@@ -92,6 +111,8 @@ class ClusterAdmin:
             if node.id in voters:
                 await self._name_voter(node.id)
                 return voters
+            if is_further_worker(node.id):
+                raise InvalidArgument(f"{name} is one worker of a node: name the node")
             if node.status is not MembershipStatus.ACTIVE:
                 raise InvalidArgument(f"node {node.name or node.id} is {node.status}")
             wanted = tuple(sorted([*voters, node.id]))
@@ -113,7 +134,7 @@ class ClusterAdmin:
         replacement = None
         if replaced_by:
             replacement = known_node(metadata, replaced_by).id
-            if replacement == node.id:
+            if is_part_of(replacement, node.id):
                 raise InvalidArgument(f"{node.name or node.id} cannot replace itself")
             if replacement not in alive:
                 raise UnsafeChange(f"node {replaced_by} is not up: start it first")
@@ -140,12 +161,18 @@ class ClusterAdmin:
         """Return the number of replicas that move."""
         metadata, alive = self._broker.metadata, self._broker.alive_nodes()
         node = known_node(metadata, name)
-        moves: list[Reassignment] = []
-        if not undo:
-            others = [each for each in alive if each != node.id and metadata.may_lead(each)]
-            if not others:
-                raise UnsafeChange("no other node that can become leader is up: start one first")
-            moves = await self._evacuation(node, alive, None) if replicas else []
+        if is_further_worker(node.id):
+            raise InvalidArgument(
+                f"{name} is one worker of a node: drain the node, or start it with fewer --workers"
+            )
+        if not undo and not any(map(metadata.may_lead, apart_from([node.id], alive))):
+            raise UnsafeChange("no other node that can become leader is up: start one first")
+        return await self.drain(node, undo=undo, replicas=replicas)
+
+    async def drain(self, node: NodeInfo, *, undo: bool = False, replicas: bool = False) -> int:
+        """As :meth:`drain_node`, also for one further worker."""
+        alive = self._broker.alive_nodes()
+        moves = await self._evacuation(node, alive, None) if replicas and not undo else []
         message = metadata_pb2.DrainNode(
             node=node.id,
             undo=undo,
@@ -172,6 +199,8 @@ class ClusterAdmin:
         """Return the new leader of partition ``number`` of the topic ``name``."""
         metadata = self._broker.metadata
         partition = metadata.partition(name, number, topic_id)
+        if target is not None and target not in partition.holders:
+            target = next((it for it in partition.replicas if is_part_of(it, target)), target)
         if target is not None and target not in partition.holders:
             raise InvalidArgument(
                 f"{names_of(metadata, [target])} has no replica of "
@@ -242,8 +271,12 @@ class ClusterAdmin:
 
     def _eligible_for_replicas_of(self, node: NodeInfo, alive: Iterable[NodeId]) -> list[NodeId]:
         """Return the nodes that can receive the replicas of ``node``."""
-        replicas = replicas_needed(self._broker.metadata.groups_of(node.id))
-        return eligible_nodes(self._broker, (each for each in alive if each != node.id), replicas)
+        metadata = self._broker.metadata
+        replicas = max(
+            replicas_needed(metadata.groups_of(it.id)) for it in (node, *metadata.parts_of(node.id))
+        )
+        others = (each for each in alive if not is_part_of(each, node.id))
+        return eligible_nodes(self._broker, others, replicas)
 
     def _check_eligible(self, nodes: Iterable[NodeId]) -> None:
         """Raise UnsafeChange if one of ``nodes`` cannot receive a replica."""
@@ -273,7 +306,7 @@ def eligible_nodes(broker: Broker, alive: Iterable[NodeId], replicas: int) -> li
 
 
 def known_node(metadata: MetadataState, name_or_id: str) -> NodeInfo:
-    """Return the node with this id, or the only one with this name.
+    """Return the node with this id, or the only one with this name. ``NAME+0`` is worker 0.
 
     Raises:
         NotFound: there is none. The error lists the existing nodes.
@@ -282,7 +315,8 @@ def known_node(metadata: MetadataState, name_or_id: str) -> NodeInfo:
     by_id = metadata.node(NodeId(name_or_id))
     if by_id is not None:
         return by_id
-    found = [node for node in metadata.nodes() if node.name == name_or_id]
+    first = name_or_id.removesuffix(f"{SEPARATOR}0")
+    found = [node for node in metadata.nodes() if node.name in (name_or_id, first)]
     if len(found) == 1:
         return found[0]
     if found:

@@ -25,6 +25,7 @@ from quorumlog.errors import InvalidArgument, NotFound, Unavailable
 from quorumlog.protocol.names import LOCKS_TABLE
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, text_of, topic_id_of
+from quorumlog.protocol.workers import machines_of
 
 Settings = Mapping[str, Any]
 """Some fields of ``TopicConfig``, by name."""
@@ -169,11 +170,14 @@ def creation(
         Unavailable: the cluster has enough nodes, but not all of them are up.
     """
     candidates = broker.alive_nodes()
-    known = {*broker.cluster_status().roles, *(node.id for node in broker.metadata.nodes())}
+    up = len(machines_of(candidates))
+    known = machines_of(
+        [*broker.cluster_status().roles, *(it.id for it in broker.metadata.nodes())]
+    )
     replicas = wanted_replicas or max(1, min(DEFAULT_REPLICAS, len(known)))
-    if len(candidates) < replicas <= len(known):
+    if up < replicas <= len(known):
         raise Unavailable(
-            f"{replicas} replicas need {replicas} live nodes, but only {len(candidates)} of "
+            f"{replicas} replicas need {replicas} live nodes, but only {up} of "
             f"{len(known)} are up: try again when the others are up, or ask for fewer replicas"
         )
     command = metadata_pb2.CreateTopic(

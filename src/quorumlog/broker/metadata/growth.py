@@ -6,13 +6,18 @@ from typing import Final
 
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo, PartitionInfo, Topic
 from quorumlog.protocol.names import DEAD_LETTERS, is_internal_table
+from quorumlog.protocol.workers import machines_of
 
 DEFAULT_REPLICAS: Final = 3
 
 
 def count_active(nodes: Iterable[NodeInfo]) -> int:
-    """The nodes that are neither draining nor being removed, whether they are up or not."""
-    return sum(node.status is MembershipStatus.ACTIVE for node in nodes)
+    """The machines that are neither draining nor being removed, whether they are up or not."""
+    return count_machines(node for node in nodes if node.status is MembershipStatus.ACTIVE)
+
+
+def count_machines(nodes: Iterable[NodeInfo]) -> int:
+    return len(machines_of(node.id for node in nodes))
 
 
 def is_implicit(topic: Topic) -> bool:

@@ -20,6 +20,7 @@ from quorumlog.broker.metadata.model import (
 )
 from quorumlog.errors import InvalidArgument, NodeRemoved, NotFound, UnsafeChange
 from quorumlog.protocol.releases import release_of
+from quorumlog.protocol.workers import is_further_worker, is_part_of, machine_of
 from quorumlog.types import GroupId, NodeId
 
 
@@ -61,6 +62,10 @@ class NodeTable:
             raise NodeRemoved(f"node {node_id} was removed from this cluster")
         raise NotFound(f"there is no node {node_id}: see `quorumlog cluster members`")
 
+    def parts_of(self, node_id: NodeId) -> list[NodeInfo]:
+        """The workers of a machine, or one further worker. Sorted by id."""
+        return [node for node in self.all() if is_part_of(node.id, node_id)]
+
     def every_node_runs(self, release: tuple[int, int]) -> bool:
         """Whether each registered node runs ``release`` (major, minor) or a later one."""
         if self._releases is None:
@@ -85,7 +90,7 @@ class NodeTable:
         Raises:
             NodeRemoved: the id belonged to a removed node.
         """
-        if node.id in self.removed:
+        if node.id in self.removed or machine_of(node.id) in self.removed:
             raise NodeRemoved(
                 f"node {node.id} was removed from this cluster and cannot rejoin with its old "
                 "data: start it with an empty data directory, and it joins as a new node"
@@ -93,6 +98,8 @@ class NodeTable:
         before = self._nodes.get(node.id)
         if before is not None:
             node = replace(before, name=node.name, address=node.address, version=node.version)
+        elif (machine := self._nodes.get(machine_of(node.id))) is not None:
+            node = replace(node, status=machine.status)
         if node == before:
             return None
         self._nodes[node.id], self._releases = node, None
@@ -147,6 +154,8 @@ class NodeTable:
         if len(set(voters)) != len(voters):
             raise InvalidArgument(f"the voters must be different nodes, not {', '.join(voters)}")
         for voter in voters:
+            if is_further_worker(voter):
+                raise InvalidArgument(f"only worker 0 of a node can become a voter, not {voter}")
             if self.registered(NodeId(voter)).status is MembershipStatus.LEAVING:
                 raise InvalidArgument(f"node {voter} is being removed and cannot become a voter")
 

@@ -13,6 +13,7 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.releases import Level, level_text
 from quorumlog.protocol.topic_config import SETTINGS_BY_LEVEL
+from quorumlog.protocol.workers import is_further_worker
 
 LEVEL_0_1: Final = (0, 1)
 LEVEL_0_2: Final = (0, 2)
@@ -113,6 +114,9 @@ def check_level(command: metadata_pb2.Command, level: Level) -> None:
         needed = level_of(message, field)
         if needed > level:
             raise too_low(level, field, needed)
+    # Earlier releases would take it for a machine, and give it a second replica of a partition.
+    if level < LEVEL_0_3 and is_further_worker(command.register_node.node.id):
+        raise too_low(level, "a further worker", LEVEL_0_3)
 
 
 def _fields_in(message: Message) -> Iterator[tuple[str, str]]:

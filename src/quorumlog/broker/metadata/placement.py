@@ -4,6 +4,10 @@ A reassignment begins with a command that names the new nodes (``pending_replica
 the partition then changes the members of its group, and reports when the final configuration is
 committed. Another command may replace a reassignment that is not complete. The nodes of the earlier
 one may already be members, so they keep their data until the report (``superseded_replicas``).
+
+No two replicas of a partition are on workers of one machine. During a move between two such
+workers, one is among the old voters and the other among the new ones, so the machine still has one
+vote in each majority.
 """
 
 from collections import Counter
@@ -14,6 +18,7 @@ from typing import Final
 
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.errors import InvalidArgument, InvariantViolation, UnsafeChange
+from quorumlog.protocol.workers import is_part_of, machine_of, machines_of
 from quorumlog.types import NodeId
 
 Racks = Mapping[NodeId, str]
@@ -37,19 +42,33 @@ class Load:
 def within_reach(
     candidates: Sequence[NodeId], unreachable: Container[NodeId], replicas: int
 ) -> list[NodeId]:
-    """The ``candidates`` that clients can reach, or all if these are fewer than ``replicas``."""
+    """The ``candidates`` that clients can reach, or all if these are too few machines."""
     reachable = [node for node in candidates if node not in unreachable]
-    return reachable if len(reachable) >= replicas else list(candidates)
+    return reachable if len(machines_of(reachable)) >= replicas else list(candidates)
+
+
+def apart_from(kept: Iterable[NodeId], candidates: Iterable[NodeId]) -> list[NodeId]:
+    """The ``candidates`` on other machines than ``kept``."""
+    taken = machines_of(kept)
+    return [node for node in candidates if machine_of(node) not in taken]
 
 
 def _spread(
-    kept: Iterable[NodeId], preferred: Sequence[NodeId], count: int, racks: Racks
+    kept: Sequence[NodeId], preferred: Sequence[NodeId], count: int, racks: Racks
 ) -> list[NodeId]:
     """Up to ``count`` nodes to join ``kept``: each time the first of the ``preferred`` ones in a
-    rack with the fewest replicas. Nodes without a rack share one."""
+    rack with the fewest replicas, on another machine. Nodes without a rack share one."""
+    taken, chosen = machines_of(kept), list[NodeId]()
+    left: list[NodeId] = []
+    for node in preferred:
+        if not racks and len(left) == count:
+            break
+        if (machine := machine_of(node)) not in taken:
+            taken.add(machine)
+            left.append(node)
     if not racks:
-        return list(preferred[:count])
-    in_rack, left, chosen = Counter(map(racks.get, kept)), list(preferred), list[NodeId]()
+        return left
+    in_rack = Counter(map(racks.get, kept))
     while left and len(chosen) < count:
         best = min(left, key=lambda node: in_rack[racks.get(node)])
         left.remove(best)
@@ -74,8 +93,8 @@ def place(
     the order of ``candidates``. The cost is partitions x candidates.
     """
     nodes = sorted(set(candidates))
-    if not 1 <= replicas <= len(nodes):
-        raise InvariantViolation(f"{replicas} replicas cannot be placed on {len(nodes)} nodes")
+    if not 1 <= replicas <= (machines := len(machines_of(nodes))):
+        raise InvariantViolation(f"{replicas} replicas cannot be placed on {machines} nodes")
     placed: list[tuple[NodeId, ...]] = []
     for _ in range(partitions):
         leader_at = min(
@@ -99,11 +118,11 @@ def reassigned(partition: PartitionInfo, target: Sequence[NodeId], index: int) -
     """``partition`` after the command at ``index`` assigned its replicas to ``target``.
 
     Raises:
-        InvalidArgument: ``target`` is empty or names a node twice.
+        InvalidArgument: ``target`` is empty, or names a machine twice.
     """
     if not target:
         raise InvalidArgument("a partition must have at least 1 replica, not 0")
-    if len(set(target)) != len(target):
+    if len(machines_of(target)) != len(target):
         raise InvalidArgument(
             f"the replicas of a partition must be on different nodes, not {', '.join(target)}"
         )
@@ -169,26 +188,28 @@ def evacuation(
     replacement: NodeId | None,
     racks: Racks = NO_RACKS,
 ) -> list[Reassignment]:
-    """The reassignments that move all replicas off ``node``.
+    """The reassignments that move all replicas off ``node``: a machine, or one further worker.
 
     A replica moves to ``replacement``, if that is given and has no replica of the partition yet.
-    Otherwise it moves to the eligible node with the fewest replicas, if possible in another rack
-    than the other replicas. These do not move.
+    Otherwise it stays on its machine if it can, or moves to the eligible node with the fewest
+    replicas, if possible in another rack than the other replicas. These do not move.
 
     Raises:
         UnsafeChange: every eligible node already has a replica of a partition.
     """
     load = load_of(topics)
-    candidates = sorted(set(eligible) - {node})
+    candidates = sorted(each for each in set(eligible) if not is_part_of(each, node))
+    preferred = [each for each in candidates if is_part_of(each, replacement or machine_of(node))]
+    if replacement is not None and not preferred:
+        preferred = [replacement]
     found: list[Reassignment] = []
     for topic in topics:
         for partition in topic.partitions:
             target = partition.target
-            if node not in target:
+            kept = [each for each in target if not is_part_of(each, node)]
+            if len(kept) == len(target):
                 continue
-            free = [each for each in candidates if each not in target]
-            if replacement is not None and replacement not in target:
-                free = [replacement]
+            free = apart_from(kept, preferred) or apart_from(kept, candidates)
             if not free:
                 raise UnsafeChange(
                     f"{topic.name}/{partition.partition} has {len(target)} replicas and no other "
@@ -197,8 +218,8 @@ def evacuation(
                     f"{max(1, len(target) - 1)}`"
                 )
             free.sort(key=lambda each: load.replicas.get(each, 0))
-            [successor] = _spread((each for each in target if each != node), free, 1, racks)
-            new_target = tuple(successor if each == node else each for each in target)
+            [successor] = _spread(kept, free, 1, racks)
+            new_target = tuple(each if each in kept else successor for each in target)
             load.replicas[successor] = load.replicas.get(successor, 0) + 1
             found.append((topic, partition, new_target))
     return found

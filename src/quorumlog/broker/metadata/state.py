@@ -80,6 +80,7 @@ from quorumlog.protocol.topic_id import (
     text_of,
     topic_id_of,
 )
+from quorumlog.protocol.workers import is_part_of, machine_of, machines_of
 from quorumlog.types import GroupId, NodeId
 
 
@@ -204,6 +205,10 @@ class MetadataState:
     def nodes(self) -> list[NodeInfo]:
         """Sorted by id."""
         return self._nodes.all()
+
+    def parts_of(self, node_id: NodeId) -> list[NodeInfo]:
+        """The workers of a machine, or one further worker. Sorted by id."""
+        return self._nodes.parts_of(node_id)
 
     @property
     def level(self) -> Level:
@@ -392,14 +397,16 @@ class MetadataState:
     ) -> list[Change]:
         node = self._nodes.registered(NodeId(message.node))
         if message.undo:
+            machine = self._nodes.get(machine_of(node.id)) or node
+            if machine is not node and machine.status is not MembershipStatus.ACTIVE:
+                raise InvalidArgument(f"the node of worker {node.id} is {machine.status}")
             return self._set_status(node.id, MembershipStatus.ACTIVE)
         reassignments: list[Reassignment] = []
         if message.replicas:
             eligible = self._nodes.eligible_nodes(message.candidates)
             reassignments = evacuation(self.topics(), node.id, eligible, None, racks)
-        is_leaving = node.status is MembershipStatus.LEAVING
-        status = MembershipStatus.LEAVING if is_leaving else MembershipStatus.DRAINING
-        return [*self._set_status(node.id, status), *self._reassign(reassignments, index)]
+        changes = self._set_status(node.id, MembershipStatus.DRAINING)
+        return [*changes, *self._reassign(reassignments, index)]
 
     def _remove_node(
         self, message: metadata_pb2.RemoveNode, index: int, racks: Racks
@@ -411,7 +418,7 @@ class MetadataState:
         replacement = NodeId(message.replacement) if message.replacement else None
         if replacement is not None:
             self._nodes.registered(replacement)
-            if replacement == node.id or replacement not in self._nodes.eligible_nodes(
+            if is_part_of(replacement, node.id) or replacement not in self._nodes.eligible_nodes(
                 [replacement]
             ):
                 raise InvalidArgument(
@@ -431,18 +438,27 @@ class MetadataState:
         return changes + (self._set_voters(message.voters, index) if message.voters else [])
 
     def _forget_node(self, message: metadata_pb2.ForgetNode) -> list[Change]:
-        """Refused while the node has replicas or a vote, because these would be lost."""
+        """Refused while the node has replicas or a vote, because these would be lost.
+
+        The workers of a machine are forgotten together."""
         if NodeId(message.node) in self._nodes.removed:
             return []
         node = self._nodes.registered(NodeId(message.node))
         if node.status is not MembershipStatus.LEAVING or node.id in self._nodes.voters:
             raise InvalidArgument(f"node {node.id} is not being removed")
-        if self._partitions.of_node(node.id):
+        parts = self.parts_of(node.id)
+        if any(self._partitions.of_node(each.id) for each in parts):
             raise InvalidArgument(f"node {node.id} still has replicas")
-        return [NodeForgotten(self._nodes.forget(node.id))]
+        return [NodeForgotten(self._nodes.forget(each.id)) for each in parts]
 
     def _set_status(self, node_id: NodeId, status: MembershipStatus) -> list[Change]:
-        return node_change(self._nodes.set_status(node_id, status))
+        """Set the status of all parts of a node. Draining does not end a removal."""
+        return [
+            change
+            for each in self.parts_of(node_id)
+            if (each.status, status) != (MembershipStatus.LEAVING, MembershipStatus.DRAINING)
+            for change in node_change(self._nodes.set_status(each.id, status))
+        ]
 
     def _set_voters(self, voters: Iterable[str], index: int) -> list[Change]:
         self._nodes.set_voters(tuple(voters), index)
@@ -571,7 +587,7 @@ class MetadataState:
         if missing:
             self._check_room(topic, missing)
             nodes = self._nodes.eligible_nodes(candidates)
-            check_replica_count(topic.replicas, len(set(nodes)))
+            check_replica_count(topic.replicas, len(machines_of(nodes)))
             added = [
                 PartitionInfo(len(topic.partitions) + at, GroupId(self.next_group + at), replicas)
                 for at, replicas in enumerate(

@@ -15,6 +15,7 @@ from typing import Final
 from quorumlog.broker.metadata.capacity import descriptors_of
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.reports.usage import Usage
+from quorumlog.protocol.workers import machine_of
 from quorumlog.types import GroupId, NodeId
 
 MAX_MOVES: Final = 1000
@@ -109,12 +110,14 @@ class BalancePlanner:
         self._usage = usage
         self._nodes = sorted(usage)
         self._racks = racks
+        self._machines = {node: machine_of(node) for node in usage}
         self._movable: dict[NodeId, dict[GroupId, _Placed]] = {node: {} for node in usage}
         self._count = Counter[NodeId]()
         self._bytes = Counter[NodeId]()
         self._leads = Counter[NodeId]()
         self._of_topic = Counter[tuple[str, NodeId]]()
-        # What a node gives away is free only later, so it makes no room for other moves.
+        # What a node gives away is free only later, so it makes no room for other moves. By
+        # machine, because its workers share a disk.
         self._taken_bytes = Counter[NodeId]()
         self._descriptors = dict(limits)
         self._heavy_bytes = 0.0
@@ -183,7 +186,7 @@ class BalancePlanner:
         if to not in each.nodes:
             self._note(each, source, -1)
             self._note(each, to, 1)
-            self._taken_bytes[to] += each.size_bytes
+            self._taken_bytes[self._machines[to]] += each.size_bytes
         each.nodes = [{source: to, to: source}.get(node, node) for node in each.nodes]
         self._leads[each.nodes[0]] += 1
         self._moved.setdefault(each.partition.group, (each, reason))
@@ -191,9 +194,12 @@ class BalancePlanner:
     def _may_take(self, each: _Placed, source: NodeId, to: NodeId) -> bool:
         if to in each.nodes:
             return False
+        machine = self._machines[to]
+        if machine != self._machines[source] and machine in map(machine_of, each.nodes):
+            return False
         if self._descriptors.get(to, math.inf) < descriptors_of(each.topic.config):
             return False
-        left = self._free_share(to, -self._taken_bytes[to] - each.size_bytes)
+        left = self._share_left(each, to)
         # Nodes whose disks are equally full can still exchange small replicas.
         if left < min(ROOM, self._free_share(source) - _SAME_SHARE):
             return False
@@ -210,6 +216,9 @@ class BalancePlanner:
         if space is None or not space.total_bytes:
             return 1.0
         return (space.free_bytes + more_bytes) / space.total_bytes
+
+    def _share_left(self, each: _Placed, to: NodeId) -> float:
+        return self._free_share(to, -self._taken_bytes[self._machines[to]] - each.size_bytes)
 
     def _load_of(self, node: NodeId) -> tuple[int, int]:
         return self._count[node], self._bytes[node]
@@ -250,8 +259,7 @@ class BalancePlanner:
             able = [
                 to
                 for to in self._nodes
-                if self._may_take(each, node, to)
-                and self._free_share(to, -self._taken_bytes[to] - each.size_bytes) >= ROOM
+                if self._may_take(each, node, to) and self._share_left(each, to) >= ROOM
             ]
             if able and each.size_bytes:
                 self._move(each, node, min(able, key=self._bytes.__getitem__), Reason.DISK)

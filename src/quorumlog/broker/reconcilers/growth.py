@@ -26,6 +26,7 @@ from quorumlog.broker.status.safety import check_reassignments, names_of
 from quorumlog.broker.status.warnings import Condition
 from quorumlog.errors import UnsafeChange
 from quorumlog.ports import Clock, MemberState
+from quorumlog.protocol.workers import machines_of
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, NodeId
@@ -166,7 +167,7 @@ class GrowthReconciler:
         waiting: dict[str, str] = {}
         for topic, partition in due:
             present, target = partition.replicas, target_of(topic)
-            possible = len(present) + len(new.able(topic, partition))
+            possible = len(present) + len(machines_of(new.able(topic, partition, present)))
             missing = grown_count(target, possible) - len(present)
             name = f"{topic.name}/{partition.partition}"
             if missing <= 0:

@@ -20,6 +20,7 @@ from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.broker.status.safety import check_metadata_voters
 from quorumlog.errors import IdentityError, InvalidArgument, NotFound, UnsafeChange
 from quorumlog.ports import Clock, MemberState
+from quorumlog.protocol.workers import is_further_worker
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId
@@ -222,6 +223,7 @@ class MetadataVoterReconciler:
             for node in healthy
             if node in staying
             or (known[node].status is MembershipStatus.ACTIVE and not self._is_unreachable(node))
+            if not is_further_worker(node)
         ]
         settings = metadata.settings
         voters = choose_voters(

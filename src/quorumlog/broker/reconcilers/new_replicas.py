@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from quorumlog.broker.metadata.capacity import descriptors_of, free_descriptors
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.metadata.placement import load_of
+from quorumlog.broker.metadata.placement import apart_from, load_of
 from quorumlog.types import NodeId
 
 
@@ -26,12 +26,12 @@ class NewReplicas:
         self._free = free_descriptors(topics, limits)
         self._racks = racks
 
-    def able(self, topic: Topic, partition: PartitionInfo) -> list[NodeId]:
-        """The eligible nodes that have capacity for another replica of ``partition``."""
+    def able(self, topic: Topic, partition: PartitionInfo, kept: Sequence[NodeId]) -> list[NodeId]:
+        """The eligible nodes that can get a replica of ``partition``, beside those on ``kept``."""
         needed = descriptors_of(topic.config)
         return [
             node
-            for node in self._eligible
+            for node in apart_from(kept, self._eligible)
             if node not in partition.target and self._free.get(node, math.inf) >= needed
         ]
 
@@ -40,13 +40,13 @@ class NewReplicas:
     ) -> tuple[NodeId, ...]:
         """``count`` of the :meth:`able` nodes, to join the replicas on ``kept``. Racks with fewer
         replicas of the partition come first, then nodes with fewer replicas in all."""
-        able, chosen = self.able(topic, partition), list[NodeId]()
+        able, chosen = self.able(topic, partition, kept), list[NodeId]()
         in_rack = Counter(self._racks.get(node) for node in kept)
         for _ in range(count):
             best = min(
                 able, key=lambda each: (in_rack[self._racks.get(each)], self._replicas[each])
             )
-            able.remove(best)
+            able = apart_from([best], able)
             chosen.append(best)
             in_rack[self._racks.get(best)] += 1
             self._replicas[best] += 1

@@ -16,6 +16,7 @@ from quorumlog.broker.reconcilers.claim_check import ClaimCheck
 from quorumlog.broker.reconcilers.reassignment import has_caught_up, next_members
 from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.ports import MemberState
+from quorumlog.protocol.workers import is_further_worker, machine_of
 from quorumlog.replication.replica import Replica
 from quorumlog.types import NodeId
 
@@ -71,7 +72,7 @@ class RegistrationReconciler:
     def _is_changed(self, node: NodeInfo) -> bool:
         known = self._metadata.node(node.id)
         if known is None:
-            return not self._metadata.is_removed(node.id)
+            return not any(map(self._metadata.is_removed, (node.id, machine_of(node.id))))
         return not known.has_same_identity(node)
 
     def _claimed_nodes(self) -> list[NodeInfo]:
@@ -94,8 +95,14 @@ class RegistrationReconciler:
         Such a node is still a learner of the metadata, so it receives this command.
         """
         core = self._replica().core
-        for node in self._metadata.nodes():
-            if node.status is not MembershipStatus.LEAVING or self._metadata.groups_of(node.id):
+        metadata = self._metadata
+        leaving = {
+            each.id: each for each in metadata.nodes() if each.status is MembershipStatus.LEAVING
+        }
+        for node in leaving.values():
+            if is_further_worker(node.id) and machine_of(node.id) in leaving:
+                continue  # it is forgotten with its machine
+            if any(metadata.groups_of(each.id) for each in metadata.parts_of(node.id)):
                 continue
             if node.id not in core.members.voting and core.commit_index >= core.members_index:
                 message = metadata_pb2.ForgetNode(node=node.id)

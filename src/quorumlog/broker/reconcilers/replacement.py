@@ -34,6 +34,7 @@ from quorumlog.broker.reports.replacements import Replacement, Stage
 from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.errors import IdentityError, InvalidArgument, NotFound, UnsafeChange
 from quorumlog.ports import Clock, MemberState
+from quorumlog.protocol.workers import machine_of
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, NodeId
@@ -75,7 +76,7 @@ class _Begun:
 
 
 class ReplacementReconciler:
-    """Replaces one failed node at a time. It acts only at the metadata's leader."""
+    """Replaces one failed machine at a time. It acts only at the metadata's leader."""
 
     def __init__(
         self,
@@ -180,7 +181,8 @@ class ReplacementReconciler:
         others_down = [
             each
             for each in silent
-            if each != node.id and has_replica_or_vote(metadata, voting, each)
+            if machine_of(each) != machine_of(node.id)
+            and has_replica_or_vote(metadata, voting, each)
         ]
         gossip = self._gossip.states()
         obstacle = find_obstacle(metadata, node, others_down, gossip)

@@ -112,13 +112,13 @@ def find_steps(
         for partition in topic.partitions:
             if node not in partition.target or len(reassignments) == max_reassignments:
                 continue
-            able = new_replicas.able(topic, partition)
+            kept = [each for each in partition.target if each != node]
+            able = new_replicas.able(topic, partition, kept)
             try:
                 _check_movable(metadata, topic, partition, node, able, alive)
             except UnsafeChange as error:
                 refusals.append(str(error))
                 continue
-            kept = [each for each in partition.target if each != node]
             (successor,) = new_replicas.choose(topic, partition, kept, 1)
             target = tuple(successor if each == node else each for each in partition.target)
             reassignments.append((topic, partition, target))

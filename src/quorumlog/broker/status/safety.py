@@ -19,6 +19,7 @@ from quorumlog.broker.metadata.placement import Reassignment
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.led_groups import LedGroup, LedGroups
 from quorumlog.errors import UnsafeChange
+from quorumlog.protocol.workers import is_further_worker, machine_of
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 MAX_NAMED: Final = 5
@@ -105,12 +106,13 @@ def voters_without(
         for each in alive
         if each != node
         and each not in voters
+        and not is_further_worker(each)
         and group.counts(each)
         and (known := metadata.node(each)) is not None
         and known.status is MembershipStatus.ACTIVE
     ]
-    if replacement is not None and replacement not in voters:
-        candidates = [replacement]
+    if replacement is not None and machine_of(replacement) not in voters:
+        candidates = [machine_of(replacement)]
     rest = [voter for voter in voters if voter != node]
     if not rest and not candidates:
         raise UnsafeChange(

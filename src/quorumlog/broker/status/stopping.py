@@ -17,6 +17,7 @@ from quorumlog.broker.reports.replica_states import (
     ReplicaView,
 )
 from quorumlog.broker.status.safety import names_of
+from quorumlog.protocol.workers import is_part_of
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 MAX_LISTED: Final = 100
@@ -54,7 +55,9 @@ class StopCheck:
 def check_stop(
     metadata: MetadataState, states: ReplicaStates, node: NodeId, *, allow_unavailable: bool
 ) -> StopCheck:
-    """Check every group that has a replica on ``node``, according to the metadata or its leader."""
+    """Check every group that has a replica on ``node``, according to the metadata or its leader.
+
+    A machine stops with all its workers."""
     check = StopCheck()
     verdicts: dict[int, tuple[bool, bool]] = {}
     for name, group, nodes in _groups_on(metadata, states, node):
@@ -67,9 +70,10 @@ def check_stop(
             continue
         verdict = verdicts.get(id(view))
         if verdict is None:
-            is_voter = node in view.voters or node in view.outgoing
-            has_quorum = not is_voter or view.has_quorum_without(node)
-            verdict = verdicts[id(view)] = has_quorum, view.can_lose(node)
+            # The old and the new voters have at most one of them each, so each is checked alone.
+            parts = [each for each in (*view.voters, *view.outgoing) if is_part_of(each, node)]
+            has_quorum = all(map(view.has_quorum_without, parts))
+            verdict = verdicts[id(view)] = has_quorum, all(map(view.can_lose, parts))
         has_quorum, can_lose = verdict
         if has_quorum:
             continue
@@ -95,12 +99,12 @@ def _groups_on(
     yield METADATA_NAME, METADATA_GROUP, tuple(each.id for each in metadata.nodes())
     for topic in metadata.topics():
         for partition in topic.partitions:
-            if node in partition.holders:
+            if any(is_part_of(each, node) for each in partition.holders):
                 yield f"{topic.name}/{partition.partition}", partition.group, partition.holders
     for group in states.groups:
         if group != METADATA_GROUP and metadata.group(group) is None:
             view = states.view(group)
-            if view is not None and node in view.voters:
+            if view is not None and any(is_part_of(each, node) for each in view.voters):
                 yield f"group {group}", group, view.voters
 
 
@@ -121,12 +125,12 @@ def _why_not(
 ) -> str:
     voting = tuple(dict.fromkeys([*view.voters, *view.outgoing]))
     if not can_lose:
-        others = names_of(metadata, [each for each in voting if each != node])
+        others = names_of(metadata, [each for each in voting if not is_part_of(each, node)])
         return f"its only other replica is on {others}" if others else "it has no other replica"
     lagging = [
         f"{names_of(metadata, [each.node])} {_state(each)}"
         for each in states.replicas_of(group, voting)
-        if each.node != node and each.state is not ReplicaState.IN_SYNC
+        if not is_part_of(each.node, node) and each.state is not ReplicaState.IN_SYNC
     ]
     return ", ".join(lagging)
 

@@ -30,6 +30,7 @@ from quorumlog.kafka.wire.messages.create_topics import (
 from quorumlog.permissions.rules import DESCRIBE
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_config import TopicConfig
+from quorumlog.protocol.workers import machines_of
 
 _DEFAULT: Final = -1
 _RULE: Final = rule_of(ADMIN_SERVICE + "CreateTopic")
@@ -98,7 +99,7 @@ def _wanted_replicas(call: Call, factor: int) -> int:
             f"the replication factor must be at least 1, or -1 for the default, not {factor}",
         )
     broker = call.node.broker
-    nodes = {*broker.alive_nodes(), *(node.id for node in broker.metadata.nodes())}
+    nodes = machines_of([*broker.alive_nodes(), *(node.id for node in broker.metadata.nodes())])
     try:
         check_replica_count(factor, len(nodes))
     except InvalidArgument as error:

@@ -18,6 +18,7 @@ from quorumlog.log.state_snapshot import (
     snapshot_index_of,
 )
 from quorumlog.node.new_cluster import GROUPS
+from quorumlog.node.workers.directories import directory_of
 from quorumlog.ports import Clock, Disk
 from quorumlog.types import METADATA_GROUP, Offset
 
@@ -31,6 +32,12 @@ def manifest_of(disk: Disk, backup: str) -> dict[str, Any]:
     if manifest.get("kind") != KIND:
         raise UnusableDirectory(f"{backup} is not the backup of a node")
     return manifest
+
+
+def with_workers(disk: Disk, backup: str) -> list[str]:
+    """Return ``backup``, and those of the further workers in it. Raises as :func:`manifest_of`."""
+    further = manifest_of(disk, backup).get("workers", ())
+    return [directory_of(backup, number) for number in (0, *further)]
 
 
 def read_metadata(

@@ -6,10 +6,10 @@ pass, and a restore can go back to that moment (:mod:`.cut`).
 
 Each pass copies the metadata after the partitions. So a partition that the metadata names and the
 backup lacks was not deleted: it is new. A backup has no ``node.json``, so a node cannot start on
-it.
+it. The backup of each further worker is in ``workers/<number>``, as its data is.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -19,7 +19,13 @@ from quorumlog.errors import (
     KeyMissing,
     UnusableDirectory,
 )
-from quorumlog.log.backup.destination import Destination
+from quorumlog.log.backup.destination import (
+    FORMAT,
+    MANIFEST_NAME,
+    Destination,
+    read_manifest,
+    write_manifest,
+)
 from quorumlog.log.backup.log_backup import check_unchanged, describe
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.config import LogConfig
@@ -29,6 +35,7 @@ from quorumlog.log.state_snapshot import (
 from quorumlog.node.backup.contents import KIND, SCRATCH, copy_states, names_in
 from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.node.new_cluster import GROUPS
+from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.replication.catch_up.resync import is_recovering
@@ -83,51 +90,50 @@ def copy_node(disk: Disk, source: str, target: str, clock: Clock) -> NodeBackup:
     """Implement :func:`back_up_node` with the given disk and clock."""
     identity = identity_in(disk, source)
     with Destination(disk, target) as destination:
-        before = destination.manifest
-        if before:
-            _check_replaceable(disk, target, before, identity)
-        started_ms = clock.wall_ms()
-        copies = _Copies(disk, source, destination.path, target, before.get("logs", {}))
-        copies.catch_up()
-        for _ in range(MAX_PASSES - 1):
-            point_ms, begin_s, earlier = clock.wall_ms(), clock.monotonic_s(), dict(copies.logs)
-            copies.catch_up()
-            if clock.monotonic_s() - begin_s < SHORT_PASS_S:
-                break
-        logs, skipped = copies.logs, sorted(copies.skipped)
-        if METADATA_GROUP not in logs:
-            raise UnusableDirectory(
-                f"{source} has no complete copy of the cluster's metadata: wait until the node "
-                "has joined its cluster and recovered"
+        if destination.manifest:
+            _check_is_of(identity, target, destination.manifest)
+        workers = {
+            number: _Copies(
+                disk, *(directory_of(it, number) for it in (source, destination.path, target))
             )
-        disk.sync_directory(f"{destination.path}/{GROUPS}")
-        destination.finish(
-            {
-                "kind": KIND,
-                "source": source,
-                "started_ms": started_ms,
-                "point_ms": point_ms,
-                "created_ms": clock.wall_ms(),
-                "node_id": identity.node_id,
-                "cluster_id": identity.cluster_id,
-                "release": quorumlog.__version__,
-                "partitions": _names_in(disk, destination.path, clock),
-                "skipped": skipped,
-                "logs": {
-                    str(group): describe(copied)
-                    | {"point_index": earlier[group].last_index if group in earlier else 0}
-                    for group, copied in sorted(logs.items())
-                },
-            }
-        )
+            for number in joined_workers_in(disk, source)
+        }
+        times = {"started_ms": clock.wall_ms()}
+        for count in range(MAX_PASSES):
+            times["point_ms"], begin_s = clock.wall_ms(), clock.monotonic_s()
+            earlier = {number: dict(copies.logs) for number, copies in workers.items()}
+            # Each pass covers all workers, because a transaction may span them.
+            for copies in workers.values():
+                copies.catch_up()
+            if count and clock.monotonic_s() - begin_s < SHORT_PASS_S:
+                break
+        times["created_ms"] = clock.wall_ms()
+        first, *further = (workers[it].manifest(earlier[it], clock) | times for it in workers)
+        if further:
+            first["workers"] = list(workers)[1:]
+            for number, manifest in zip(first["workers"], further, strict=True):
+                path = directory_of(destination.path, number)
+                write_manifest(disk, path, {"format": FORMAT, **manifest})
+            disk.sync_directory(f"{destination.path}/{WORKERS}")
+        destination.finish(first)
+        logs = [each for copies in workers.values() for each in copies.logs.items()]
         return NodeBackup(
             identity.node_id,
             identity.cluster_id,
-            len(logs) - 1,
-            tuple(skipped),
-            sum(copied.copied_bytes for copied in logs.values()),
-            sum(copied.reused_bytes for copied in logs.values()),
+            len({group for group, _ in logs}) - 1,
+            tuple(sorted({group for copies in workers.values() for group in copies.skipped})),
+            sum(copied.copied_bytes for _, copied in logs),
+            sum(copied.reused_bytes for _, copied in logs),
         )
+
+
+def joined_workers_in(disk: Disk, data_dir: str) -> list[int]:
+    """The numbers of the workers that can have data, beginning with 0."""
+    further = ((it, directory_of(data_dir, it)) for it in further_workers_in(disk, data_dir))
+    return [
+        0,
+        *(number for number, path in further if disk.exists(f"{path}/{GROUPS}/{METADATA_GROUP}")),
+    ]
 
 
 def _names_in(disk: Disk, backup: str, clock: Clock) -> dict[str, int]:
@@ -156,32 +162,36 @@ def identity_in(disk: Disk, source: str) -> Identity:
     return identity
 
 
-def _check_replaceable(
-    disk: Disk, target: str, manifest: Mapping[str, Any], identity: Identity
-) -> None:
+def _check_is_of(identity: Identity, target: str, manifest: Mapping[str, Any]) -> None:
     if manifest.get("kind") != KIND or manifest.get("node_id") != identity.node_id:
         raise UnusableDirectory(f"{target} is not a backup of this node: name another directory")
-    for name, described in manifest["logs"].items():
-        check_unchanged(disk, f"{target}/{GROUPS}/{name}", described)
 
 
 class _Copies:
-    """The copies of the replicas of a node.
+    """The copies of the replicas of one worker.
 
     Attributes:
         skipped: the groups without a copy, because the node is recovering them.
     """
 
-    def __init__(
-        self, disk: Disk, source: str, target: str, previous: str, previous_logs: Container[str]
-    ) -> None:
+    def __init__(self, disk: Disk, source: str, target: str, previous: str) -> None:
+        """``previous`` may have an earlier backup."""
+        self._identity = identity_in(disk, source)
+        self._directories = source, target
         self.logs: dict[GroupId, CopiedLog] = {}
         self.skipped: set[GroupId] = set()
         self._disk = disk
         self._source = f"{source}/{GROUPS}"
         self._target = f"{target}/{GROUPS}"
         self._previous = f"{previous}/{GROUPS}"
-        self._previous_logs = previous_logs
+        self._previous_logs: Mapping[str, Any] = {}
+        if disk.exists(f"{previous}/{MANIFEST_NAME}"):
+            before = read_manifest(disk, previous)
+            # The number of a worker that was removed may be that of a new one.
+            if before["node_id"] == self._identity.node_id:
+                self._previous_logs = before["logs"]
+        for name, described in self._previous_logs.items():
+            check_unchanged(disk, f"{self._previous}/{name}", described)
         self._copies: dict[GroupId, LogCopy] = {}
         disk.make_directory(self._target)
 
@@ -192,6 +202,30 @@ class _Copies:
             self._update(group)
         for group in sorted({*groups_in(self._disk, self._source)} - {*groups}):
             self._update(group)
+
+    def manifest(self, earlier: Mapping[GroupId, CopiedLog], clock: Clock) -> dict[str, Any]:
+        """Sync the copies, and describe them. ``earlier`` are those before the last pass."""
+        source, target = self._directories
+        if METADATA_GROUP not in self.logs:
+            raise UnusableDirectory(
+                f"{source} has no complete copy of the cluster's metadata: wait until the node "
+                "has joined its cluster and recovered"
+            )
+        self._disk.sync_directory(self._target)
+        return {
+            "kind": KIND,
+            "source": source,
+            "node_id": self._identity.node_id,
+            "cluster_id": self._identity.cluster_id,
+            "release": quorumlog.__version__,
+            "partitions": _names_in(self._disk, target, clock),
+            "skipped": sorted(self.skipped),
+            "logs": {
+                str(group): describe(copied)
+                | {"point_index": earlier[group].last_index if group in earlier else 0}
+                for group, copied in sorted(self.logs.items())
+            },
+        }
 
     def _update(self, group: GroupId) -> None:
         disk, source, target = self._disk, f"{self._source}/{group}", f"{self._target}/{group}"

@@ -7,6 +7,8 @@ This is a restore whose only backup is the stopped node (docs/decisions/0051):
 2. ``node.json`` gets the new identity, marked as in recovery. This is the commit point: no node
    starts on the directory, and a new attempt continues with step 3.
 3. ``groups.recovered`` replaces ``groups``, and the mark is removed.
+
+The new node has one worker, with the partitions of all earlier ones.
 """
 
 import os
@@ -28,7 +30,7 @@ from quorumlog.log.paths import LOCK_NAME as INNER_LOCK_NAME
 from quorumlog.log.paths import first_indexes_of
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.node.backup.contents import read_metadata
-from quorumlog.node.backup.copying import identity_in, is_node
+from quorumlog.node.backup.copying import identity_in, is_node, joined_workers_in
 from quorumlog.node.backup.lost_nodes import check_lost
 from quorumlog.node.backup.restore import RestoredNode, restore_survivor
 from quorumlog.node.backup.selection import Backups
@@ -36,12 +38,14 @@ from quorumlog.node.config import NodeConfig
 from quorumlog.node.identity import Identity, IdentityFile, Seat
 from quorumlog.node.new_cluster import GROUPS
 from quorumlog.node.storage import LOCK_NAME
+from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.protocol.workers import is_part_of
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import groups_in
 from quorumlog.runtime.system import SystemClock, SystemDisk, real_path
-from quorumlog.types import METADATA_GROUP, GroupId
+from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 _SCRATCH: Final = f"{GROUPS}.recovery"
 _RECOVERED: Final = f"{GROUPS}.recovered"
@@ -70,6 +74,14 @@ class Outcome(NamedTuple):
     identity: Identity
     plan: Plan | None
     is_done: bool
+
+
+class _Worker(NamedTuple):
+    path: str
+    node_id: NodeId
+
+    def path_of(self, group: GroupId) -> str:
+        return f"{self.path}/{GROUPS}/{group}"
 
 
 class _End(NamedTuple):
@@ -135,12 +147,16 @@ class Recovery:
             old = identity_in(self._disk, self._path)
             self._discard()
             try:
-                metadata = self._read_metadata(old)
+                paths = (
+                    directory_of(self._path, it) for it in joined_workers_in(self._disk, self._path)
+                )
+                workers = [_Worker(path, identity_in(self._disk, path).node_id) for path in paths]
+                newest, metadata = self._read_metadata(workers)
                 if not (others := _others(old, metadata)):
                     self._discard()
                     return Outcome(old, None, is_done=True)
                 check_lost(old.cluster_id, others)
-                plan, new = self._prepare(old, metadata, others)
+                plan, new = self._prepare(old, workers, newest, metadata, others)
                 if not confirm(plan):
                     self._discard()
                     return Outcome(old, plan, is_done=False)
@@ -156,7 +172,7 @@ class Recovery:
     @contextmanager
     def _locked(self) -> Iterator[None]:
         """Take the locks that a node takes."""
-        disk, lock = self._disk, f"{self._path}/{LOCK_NAME}"
+        disk = self._disk
         if not is_node(disk, self._path):
             raise UnusableDirectory(
                 f"{self._path} is not the data directory of a node: name it with --data-dir or "
@@ -164,9 +180,11 @@ class Recovery:
             )
         with ExitStack() as locks:
             try:
-                locks.callback(disk.lock(lock).release)
-                if disk.exists(inner := f"{lock}/{INNER_LOCK_NAME}"):
-                    locks.callback(disk.lock(inner).release)
+                for number in (0, *further_workers_in(disk, self._path)):
+                    lock = f"{directory_of(self._path, number)}/{LOCK_NAME}"
+                    locks.callback(disk.lock(lock).release)
+                    if disk.exists(inner := f"{lock}/{INNER_LOCK_NAME}"):
+                        locks.callback(disk.lock(inner).release)
             except BlockingIOError as error:
                 raise LogLocked(
                     f"{self._path} is in use by another quorumlog process: stop the node first"
@@ -182,62 +200,86 @@ class Recovery:
                 self._disk.remove_directory(f"{self._path}/{name}")
         self._disk.sync_directory(self._path)
 
-    def _read_metadata(self, old: Identity) -> MetadataState:
-        disk, source = self._disk, f"{self._groups}/{METADATA_GROUP}"
-        if _has_log(disk, source) and not is_recovering(disk, source):
-            with closing(self._open(old, METADATA_GROUP)) as log:
-                state = load_newest(disk, source, log.last_index).snapshot
-                is_complete = (0 if state is None else state.index) >= log.start_index - 1
-            if is_complete:
-                metadata, _ = read_metadata(disk, source, self._scratch, self._config, self._clock)
-                return metadata
+    def _read_metadata(self, workers: Sequence[_Worker]) -> tuple[_Worker, MetadataState]:
+        """Return the newest complete copy, and the worker that has it."""
+        disk, ends = self._disk, dict[_Worker, tuple[int, int]]()
+        for worker in workers:
+            source = worker.path_of(METADATA_GROUP)
+            if _has_log(disk, source) and not is_recovering(disk, source):
+                with closing(self._open(worker, METADATA_GROUP)) as log:
+                    state = load_newest(disk, source, log.last_index).snapshot
+                    if (0 if state is None else state.index) >= log.start_index - 1:
+                        ends[worker] = log.last_term, log.last_index
+        if ends:
+            newest = max(ends, key=ends.__getitem__)
+            source = newest.path_of(METADATA_GROUP)
+            return newest, read_metadata(disk, source, self._scratch, self._config, self._clock)[0]
         raise UnusableDirectory(
             f"{self._path} has no complete copy of the cluster's metadata: recover another node, "
             "or restore a backup"
         )
 
-    def _open(self, old: Identity, group: GroupId) -> Log:
+    def _open(self, worker: _Worker, group: GroupId) -> Log:
         """This completes what a crash has interrupted, as the start of the node would."""
-        directory = f"{self._groups}/{group}"
+        directory = worker.path_of(group)
         way_out = "recover another node, or restore a backup"
         if group != METADATA_GROUP:
             way_out = f"to give up this partition, move {directory} out of {self._path}"
-        if ReplicaOwner(self._disk, directory, group, old.node_id).is_copy():
+        if ReplicaOwner(self._disk, directory, group, worker.node_id).is_copy():
             raise UnusableDirectory(f"{directory} is a copy of another replica: {way_out}")
         try:
             return Log.open(self._disk, directory, self._config, self._clock, is_complete=True)
         except Corrupt as error:
             raise UnusableDirectory(f"{directory} is damaged ({error}): {way_out}") from error
 
-    def _seal(self, old: Identity, group: GroupId) -> _End:
+    def _seal(self, worker: _Worker, group: GroupId) -> _End:
         """Begin a new segment, because only sealed ones can be linked instead of copied."""
-        with closing(self._open(old, group)) as log:
+        with closing(self._open(worker, group)) as log:
             if group != METADATA_GROUP:
                 log.roll()
             return _End(log.last_term, log.last_index, log.end_offset, log.last_timestamp_ms)
 
     def _prepare(
-        self, old: Identity, metadata: MetadataState, others: tuple[Seat, ...]
+        self,
+        old: Identity,
+        workers: Sequence[_Worker],
+        newest: _Worker,
+        metadata: MetadataState,
+        others: tuple[Seat, ...],
     ) -> tuple[Plan, Identity]:
-        disk, ends = self._disk, {METADATA_GROUP: self._seal(old, METADATA_GROUP)}
+        disk, ends = self._disk, {worker: dict[GroupId, _End]() for worker in workers}
+        ends[newest][METADATA_GROUP] = self._seal(newest, METADATA_GROUP)
         offsets: dict[str, int] = {}
         notes: list[str] = []
         for topic in metadata.topics():
             for each in topic.partitions:
-                name, directory = f"{topic.name}/{each.partition}", f"{self._groups}/{each.group}"
-                if _has_log(disk, directory) and (end := self._seal(old, each.group)).last_index:
-                    ends[each.group], offsets[name] = end, end.end_offset
-                    if is_recovering(disk, directory) or old.node_id not in each.replicas:
+                name, group = f"{topic.name}/{each.partition}", each.group
+                for worker in workers:
+                    if (
+                        _has_log(disk, worker.path_of(group))
+                        and (end := self._seal(worker, group)).last_index
+                    ):
+                        ends[worker][group] = end
+                if copies := [(ends[it][group], it) for it in workers if group in ends[it]]:
+                    end, worker = max(copies)
+                    offsets[name] = end.end_offset
+                    if (
+                        is_recovering(disk, worker.path_of(group))
+                        or worker.node_id not in each.replicas
+                    ):
                         notes.append(f"{name}: may be far behind, because it was being copied")
-        last_write_ms = max(end.time_ms for end in ends.values())
-        manifest = {
-            "node_id": old.node_id,
-            "cluster_id": old.cluster_id,
-            "started_ms": last_write_ms,
-            "created_ms": last_write_ms,
-            "logs": {str(group): end._asdict() for group, end in ends.items()},
+        last_write_ms = max(end.time_ms for logs in ends.values() for end in logs.values())
+        manifests = {
+            worker.path: {
+                "node_id": worker.node_id,
+                "cluster_id": old.cluster_id,
+                "started_ms": last_write_ms,
+                "created_ms": last_write_ms,
+                "logs": {str(group): end._asdict() for group, end in logs.items()},
+            }
+            for worker, logs in ends.items()
         }
-        survivor = Backups(disk, [self._path], lambda *_: manifest)
+        survivor = Backups(disk, list(manifests), lambda _, path: manifests[path])
         lost = [each.node_id for each in others]
         result = restore_survivor(disk, survivor, self._scratch, self._clock, self._key_file, lost)
         new = IdentityFile(disk, self._scratch).load()
@@ -258,18 +300,34 @@ class Recovery:
                 disk.sync_directory(self._path)
             disk.rename(self._recovered, self._groups)
         disk.sync_directory(self._path)
-        if disk.exists(unused):
-            for group in groups_in(disk, unused):
-                old = f"{unused}/{group}"
-                if disk.exists(f"{self._groups}/{group}") or not _has_log(disk, old):
-                    disk.remove_directory(old)
+        if disk.exists(f"{self._path}/{WORKERS}"):
+            disk.make_directory(unused)
+            disk.rename(f"{self._path}/{WORKERS}", f"{unused}/{WORKERS}")
             disk.sync_directory(unused)
-            if not disk.list_directory(unused):
+            disk.sync_directory(self._path)
+        if disk.exists(unused):
+            for number in further_workers_in(disk, unused):
+                worker = directory_of(unused, number)
+                if not disk.exists(f"{worker}/{GROUPS}") or self._prune(f"{worker}/{GROUPS}"):
+                    disk.remove_directory(worker)
+            if disk.exists(f"{unused}/{WORKERS}") and not further_workers_in(disk, unused):
+                disk.remove_directory(f"{unused}/{WORKERS}")
+            if self._prune(unused):
                 disk.remove_directory(unused)
                 disk.sync_directory(self._path)
         new = replace(new, in_recovery=False)
         self._file.save(new)
         return new
+
+    def _prune(self, groups: str) -> bool:
+        """Remove the old logs that have a successor. Returns whether nothing is left."""
+        disk = self._disk
+        for group in groups_in(disk, groups):
+            old = f"{groups}/{group}"
+            if disk.exists(f"{self._groups}/{group}") or not _has_log(disk, old):
+                disk.remove_directory(old)
+        disk.sync_directory(groups)
+        return not disk.list_directory(groups)
 
 
 def unused_path(data_dir: str, new: Identity) -> str:
@@ -287,5 +345,5 @@ def _others(identity: Identity, metadata: MetadataState) -> tuple[Seat, ...]:
         each.node_id: each for each in identity.voters if not metadata.is_removed(each.node_id)
     }
     seats |= {each.id: Seat(each.id, each.name, each.address) for each in metadata.nodes()}
-    seats.pop(identity.node_id, None)
-    return tuple(sorted(seats.values(), key=lambda each: (each.name, each.node_id)))
+    others = (each for each in seats.values() if not is_part_of(each.node_id, identity.node_id))
+    return tuple(sorted(others, key=lambda each: (each.name, each.node_id)))

@@ -16,6 +16,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorumlog.broker.groups.rewinding import rewinding_writes
+from quorumlog.broker.metadata.growth import count_machines
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state_commands import SetCheckpoint, client_state_draft
@@ -82,7 +83,8 @@ class Repair:
         self._moment = Moment(
             metadata,
             backups.cluster_id,
-            backups.started_ms - (_CLOCK_DIFFERENCE_MS if len(metadata.nodes()) > 1 else 0),
+            backups.started_ms
+            - (_CLOCK_DIFFERENCE_MS if count_machines(metadata.nodes()) > 1 else 0),
             min((each.point_ms for each in copies if each.point_ms), default=0),
         )
         self._histories: dict[int, History] = {}

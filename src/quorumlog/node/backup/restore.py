@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.deleted import DeletedTopic
-from quorumlog.broker.metadata.growth import with_target
+from quorumlog.broker.metadata.growth import count_machines, with_target
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.embedded.directory import typed_errors
@@ -40,6 +40,7 @@ from quorumlog.node.backup.contents import (
     names_in,
     read_metadata,
     remove_states_after,
+    with_workers,
 )
 from quorumlog.node.backup.repair import Repair
 from quorumlog.node.backup.selection import Backups
@@ -145,19 +146,21 @@ def restore_partition(
         UnusableDirectory, Corrupt, KeyMissing, WrongKey, DiskFull, StorageError
     """
     disk, path = SystemDisk(), real_path("backup", backup)
-    manifest = manifest_of(disk, path)
+    workers = with_workers(disk, path)
     directory, ring = real_path("target", target), key_files(keys)
     with typed_errors(directory), Destination(disk, directory, replaces=False) as destination:
-        names = manifest.get("partitions", {})
-        if ring is not None:
-            check_keys(disk, f"{path}/{GROUPS}/{METADATA_GROUP}", ring)
-            scratch = f"{destination.path}/{SCRATCH}"
-            names = names_in(disk, path, scratch, LogConfig(keys=ring), SystemClock())
-        group = str(names.get(partition, partition))
-        if group not in manifest["logs"] or group == "0":
+        names: dict[str, int] = {}
+        for each in workers:
+            names |= manifest_of(disk, each).get("partitions", {})
+            if ring is not None:
+                check_keys(disk, f"{each}/{GROUPS}/{METADATA_GROUP}", ring)
+                scratch = f"{destination.path}/{SCRATCH}"
+                names |= names_in(disk, each, scratch, LogConfig(keys=ring), SystemClock())
+        copies = Backups(disk, workers).newest.items()
+        sources = {str(group): copy.path for group, copy in copies if group != METADATA_GROUP}
+        if (source := sources.get(str(names.get(partition, partition)))) is None:
             known = ", ".join(names) or "none by name: if the node is encrypted, add --keys"
             raise NotFound(f"{path} has no partition {partition!r}; it has {known}")
-        source = f"{path}/{GROUPS}/{group}"
         copied = LogCopy(disk, source, destination.path).run()
         if ring is not None:
             check_keys(disk, source, ring)
@@ -177,7 +180,8 @@ def restore(
     keep_all: bool = False,
 ) -> RestoredNode:
     """Implement :func:`restore_node` with the given disk and clock."""
-    return _Restore(disk, clock, Backups(disk, backups), keys, allow_missing=allow_missing).run(
+    paths = [path for each in backups for path in with_workers(disk, each)]
+    return _Restore(disk, clock, Backups(disk, paths), keys, allow_missing=allow_missing).run(
         data_dir, keep_all=keep_all
     )
 
@@ -272,7 +276,7 @@ class _Restore:
         disk, topics = self._disk, metadata.topics()
         missing = self._find_missing(topics)
         topic_of = {
-            each.group: with_target(topic, len(metadata.nodes()))
+            each.group: with_target(topic, count_machines(metadata.nodes()))
             for topic in (*topics, *(each.topic for each in deleted))
             for each in topic.partitions
         }

@@ -12,6 +12,11 @@ NODE_INFO = _gauge(
     *("node_id", "name", "rack", "version", "cluster_id"),
 )
 READY = _gauge("quorumlog_node_ready", "1 if /readyz reports that the node is ready.")
+WORKER_UP = _gauge(
+    "quorumlog_worker_up",
+    "1 if the scrape has the series of this worker. Only on a node with several workers.",
+    "worker",
+)
 CPU = _counter("process_cpu_seconds_total", "CPU time of the process.")
 MEMORY = _gauge("process_resident_memory_bytes", "Resident memory of the process. Only on Linux.")
 OPEN_FDS = _gauge("process_open_fds", "Open file descriptors.")

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 import quorumlog
+from quorumlog.broker.metadata.growth import count_machines
 from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.broker.status.backlogs import Backlog, Position
 from quorumlog.broker.status.gossip_view import without_removed
@@ -150,7 +151,7 @@ class NodeMetrics:
             samples.set(f.METADATA_TERM, replica.core.term)
             samples.set(f.METADATA_COMMIT_INDEX, replica.core.commit_index)
         topics = self._controller.metadata.topics()
-        samples.set(f.CLUSTER_NODES, len(self._controller.metadata.nodes()))
+        samples.set(f.CLUSTER_NODES, count_machines(self._controller.metadata.nodes()))
         samples.set(f.CLUSTER_TOPICS, len(topics))
         samples.set(f.CLUSTER_PARTITIONS, sum(len(topic.partitions) for topic in topics))
         if (backup := self._controller.metadata.last_backup) is not None:

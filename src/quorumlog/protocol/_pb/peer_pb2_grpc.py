@@ -109,6 +109,11 @@ class PeerStub(object):
                 request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProblemsRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProblemsReply.FromString,
                 _registered_method=True)
+        self.Metrics = channel.unary_unary(
+                '/quorumlog.peer.v1.Peer/Metrics',
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.MetricsRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.MetricsReply.FromString,
+                _registered_method=True)
 
 
 class PeerServicer(object):
@@ -205,6 +210,12 @@ class PeerServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Metrics(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_PeerServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -282,6 +293,11 @@ def add_PeerServicer_to_server(servicer, server):
                     servicer.Problems,
                     request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProblemsRequest.FromString,
                     response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProblemsReply.SerializeToString,
+            ),
+            'Metrics': grpc.unary_unary_rpc_method_handler(
+                    servicer.Metrics,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.MetricsRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_peer__pb2.MetricsReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -689,6 +705,33 @@ class Peer(object):
             '/quorumlog.peer.v1.Peer/Problems',
             quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProblemsRequest.SerializeToString,
             quorumlog_dot_protocol_dot___pb_dot_peer__pb2.ProblemsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Metrics(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorumlog.peer.v1.Peer/Metrics',
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.MetricsRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_peer__pb2.MetricsReply.FromString,
             options,
             channel_credentials,
             insecure,

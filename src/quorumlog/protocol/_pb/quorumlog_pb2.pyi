@@ -956,7 +956,7 @@ class Replacement(_message.Message):
     def __init__(self, stage: _Optional[str] = ..., silent_s: _Optional[float] = ..., remaining_s: _Optional[float] = ..., partitions: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class Node(_message.Message):
-    __slots__ = ("id", "name", "address", "role", "state", "version", "leads", "replicas", "gossip_address", "standing", "replacement", "rack", "presence", "absent_since_ms", "claimed_by", "gossip_name", "replicas_in_sync", "lag_records", "lag_bytes", "clock", "clock_ahead_ms", "unreachable", "tls_mode", "exposed", "unauthenticated", "stored_bytes", "disk_bytes", "free_bytes", "rates", "http_address")
+    __slots__ = ("id", "name", "address", "role", "state", "version", "leads", "replicas", "gossip_address", "standing", "replacement", "rack", "presence", "absent_since_ms", "claimed_by", "gossip_name", "replicas_in_sync", "lag_records", "lag_bytes", "clock", "clock_ahead_ms", "unreachable", "tls_mode", "exposed", "unauthenticated", "stored_bytes", "disk_bytes", "free_bytes", "rates", "http_address", "workers")
     ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -987,6 +987,7 @@ class Node(_message.Message):
     FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
     RATES_FIELD_NUMBER: _ClassVar[int]
     HTTP_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    WORKERS_FIELD_NUMBER: _ClassVar[int]
     id: str
     name: str
     address: str
@@ -1017,7 +1018,8 @@ class Node(_message.Message):
     free_bytes: int
     rates: Rates
     http_address: str
-    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., role: _Optional[str] = ..., state: _Optional[str] = ..., version: _Optional[str] = ..., leads: _Optional[int] = ..., replicas: _Optional[int] = ..., gossip_address: _Optional[str] = ..., standing: _Optional[str] = ..., replacement: _Optional[_Union[Replacement, _Mapping]] = ..., rack: _Optional[str] = ..., presence: _Optional[str] = ..., absent_since_ms: _Optional[int] = ..., claimed_by: _Optional[_Iterable[str]] = ..., gossip_name: _Optional[str] = ..., replicas_in_sync: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_bytes: _Optional[int] = ..., clock: _Optional[str] = ..., clock_ahead_ms: _Optional[int] = ..., unreachable: _Optional[str] = ..., tls_mode: _Optional[str] = ..., exposed: bool = ..., unauthenticated: bool = ..., stored_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., rates: _Optional[_Union[Rates, _Mapping]] = ..., http_address: _Optional[str] = ...) -> None: ...
+    workers: _containers.RepeatedCompositeFieldContainer[Node]
+    def __init__(self, id: _Optional[str] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., role: _Optional[str] = ..., state: _Optional[str] = ..., version: _Optional[str] = ..., leads: _Optional[int] = ..., replicas: _Optional[int] = ..., gossip_address: _Optional[str] = ..., standing: _Optional[str] = ..., replacement: _Optional[_Union[Replacement, _Mapping]] = ..., rack: _Optional[str] = ..., presence: _Optional[str] = ..., absent_since_ms: _Optional[int] = ..., claimed_by: _Optional[_Iterable[str]] = ..., gossip_name: _Optional[str] = ..., replicas_in_sync: _Optional[int] = ..., lag_records: _Optional[int] = ..., lag_bytes: _Optional[int] = ..., clock: _Optional[str] = ..., clock_ahead_ms: _Optional[int] = ..., unreachable: _Optional[str] = ..., tls_mode: _Optional[str] = ..., exposed: bool = ..., unauthenticated: bool = ..., stored_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., rates: _Optional[_Union[Rates, _Mapping]] = ..., http_address: _Optional[str] = ..., workers: _Optional[_Iterable[_Union[Node, _Mapping]]] = ...) -> None: ...
 
 class MetadataRequest(_message.Message):
     __slots__ = ("topics",)

@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Final
 
 from quorumlog.api.backup_service import origin_message
-from quorumlog.broker.metadata.growth import with_target
+from quorumlog.broker.metadata.growth import count_machines, with_target
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state_commands import is_client_state_command
@@ -62,7 +62,7 @@ async def restore_topic(
         TopicExists, InvalidArgument, Unavailable, Corrupt
     """
     metadata, _ = await point.metadata()
-    topic = with_target(_find(metadata, name, point), len(metadata.nodes()))
+    topic = with_target(_find(metadata, name, point), count_machines(metadata.nodes()))
     await calls.describe()
     request = pb.StageTopicRequest(
         name=new_name,

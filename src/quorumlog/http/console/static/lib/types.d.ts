@@ -37,6 +37,7 @@ export interface ClusterNode {
   disk_bytes: number | null;
   free_bytes: number | null;
   rates: Rates | null;
+  workers: ClusterNode[];
 }
 
 export interface Cluster {

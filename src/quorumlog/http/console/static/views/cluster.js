@@ -90,7 +90,8 @@ function origin({ restored }) {
  * @param {string} id
  */
 export function nodeName(cluster, id) {
-  return cluster?.nodes.find((node) => node.id === id)?.name || id;
+  const workers = cluster?.nodes.flatMap((node) => (node.workers.length ? node.workers : [node]));
+  return workers?.find((node) => node.id === id)?.name || id;
 }
 
 /** @param {Cluster} cluster */
@@ -119,6 +120,7 @@ function nodeColumns(cluster) {
   const states = (node) => [
     badge(node.state, GOSSIP_TONES[node.state]),
     node.standing !== "active" && badge(node.standing || "joining", "warning"),
+    node.workers.length > 0 && workersBadge(node.workers),
   ];
   /** @param {ClusterNode} node */
   const inSync = (node) => (node.replicas_in_sync === null ? "?" : number(node.replicas_in_sync));
@@ -138,6 +140,13 @@ function nodeColumns(cluster) {
     },
     { title: "Lag", kind: "number", cell: (node) => number(node.lag_records) },
   ];
+}
+
+/** @param {ClusterNode[]} workers */
+function workersBadge(workers) {
+  const alive = workers.filter((worker) => worker.state === "alive").length;
+  const tone = GOSSIP_TONES[alive === workers.length ? "alive" : "suspect"];
+  return badge(`${alive} of ${workers.length} workers`, tone);
 }
 
 /** @param {Cluster} cluster */

@@ -1,0 +1,158 @@
+"""One node with one worker and with two, under a load generator that takes little CPU time.
+
+The generator sends the same ready-made message again and again, on one produce stream for each
+worker. Its batches have no producer id, so the node appends each of them.
+"""
+
+import asyncio
+import os
+import shutil
+import statistics
+import time
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Final, NamedTuple
+
+from bench.figures import Figure, Scale, in_turns, median_ratio, percent
+from examples.local_cluster import NodeProcess, free_address
+from quorumlog import AsyncClient
+from quorumlog.client.grpc_transport import GrpcConnector
+from quorumlog.client.member_views import workers_of
+from quorumlog.client.transport import LOG_SERVICE
+from quorumlog.log.batch import Draft
+from quorumlog.log.records import encode_body
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from quorumlog.types import RecordData
+
+_TOPIC: Final = "load"
+_PARTITIONS: Final = 2
+_RECORD_BYTES: Final = 100
+_BATCH_RECORDS: Final = (10, 100)
+_PACKED: Final = 64
+"""Requests in one message, as a client with many producers sends them."""
+_WINDOW: Final = 4 * _PACKED
+"""Unanswered requests of each partition."""
+_WARM_UP_S: Final = 0.5
+_SEND_S: Final = 3.0
+
+
+class _Run(NamedTuple):
+    records_s: float
+    node_cpu_us: float
+    """For each record, of all processes of the node."""
+    generator_cores: float
+
+
+def measure_workers(directory: Path, scale: Scale) -> list[Figure]:
+    rounds = in_turns(scale.repeats, *(partial(_once, directory, it, scale) for it in (1, 2)))
+    figures = []
+    for records in _BATCH_RECORDS:
+        one, two = ([each[records] for each in runs] for runs in rounds)
+        configured = (
+            f"1 node, {_PARTITIONS} partitions, fsync always, {_RECORD_BYTES} B, "
+            f"batches of {records}"
+        )
+        rates = [[each.records_s for each in runs] for runs in (two, one)]
+        costs = [[each.node_cpu_us for each in runs] for runs in (two, one)]
+        generator = statistics.median(each.generator_cores for each in two)
+        figures += [
+            Figure(
+                "Produce, two workers",
+                configured,
+                f"{statistics.median(rates[0]):,.0f} records/s; the generator takes "
+                f"{percent(generator)} of a core",
+                f"{median_ratio(*rates):.2f} x one worker's {statistics.median(rates[1]):,.0f}",
+                "at least 1.6 x",
+            ),
+            Figure(
+                "CPU time of the node, two workers",
+                configured,
+                f"{statistics.median(costs[0]):.2f} µs a record",
+                f"{median_ratio(*costs):.2f} x one worker's {statistics.median(costs[1]):.2f}",
+                "at most 1.1 x",
+            ),
+        ]
+    return figures
+
+
+def _once(directory: Path, workers: int, scale: Scale) -> dict[int, _Run]:
+    place = directory / "node"
+    listen, gossip = free_address(workers), free_address(workers)
+    node = NodeProcess(
+        "node", place, listen=listen, gossip=gossip, arguments=["--workers", str(workers)]
+    )
+    node.start()
+    try:
+        node.wait_serving()
+        return asyncio.run(_measure(node, scale))
+    finally:
+        node.terminate()
+        shutil.rmtree(place)
+
+
+async def _measure(node: NodeProcess, scale: Scale) -> dict[int, _Run]:
+    async with AsyncClient(node.listen) as client:
+        topic = await client.create_topic(_TOPIC, partitions=_PARTITIONS)
+        async with client.producer(_TOPIC) as producer:  # waits for the leaders
+            for number in range(_PARTITIONS):
+                await producer.send(b"", partition=number)
+        addresses = {each.id: each.address for each in workers_of(await client.cluster_status())}
+    leaders = [addresses[each.replicas[0]] for each in topic.partitions]
+    return {it: await _load(node, leaders, it, _SEND_S * scale.factor) for it in _BATCH_RECORDS}
+
+
+async def _load(node: NodeProcess, leaders: list[str], records: int, duration_s: float) -> _Run:
+    rng = Random(0)
+    body = encode_body(RecordData(value=rng.randbytes(_RECORD_BYTES)) for _ in range(records))
+    batch = pb.Batch(body=body, record_count=records, body_crc=Draft.of(body).body_crc)
+    acknowledged = [0] * len(leaders)
+    tasks = [
+        asyncio.create_task(_send(address, number, batch, acknowledged))
+        for number, address in enumerate(leaders)
+    ]
+
+    async def after(delay_s: float) -> tuple[float, ...]:
+        for ended in (await asyncio.wait(tasks, timeout=delay_s, return_when="FIRST_EXCEPTION"))[0]:
+            ended.result()
+        return time.perf_counter(), sum(acknowledged), _cpu_s(node.pid), time.process_time()
+
+    try:
+        before, end = await after(_WARM_UP_S), await after(duration_s)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+    took_s, batches, node_s, own_s = (b - a for a, b in zip(before, end, strict=True))
+    return _Run(batches * records / took_s, 1e6 * node_s / (batches * records), own_s / took_s)
+
+
+async def _send(address: str, partition: int, batch: pb.Batch, acknowledged: list[int]) -> None:
+    request = pb.ProduceRequest(topic=_TOPIC, partition=partition, batch=batch)
+    message = pb.ProduceRequest(more=[request] * (_PACKED - 1), takes_packed=True)
+    message.MergeFrom(request)
+    connection = GrpcConnector().connect(address)
+    stream, sent = connection.stream(LOG_SERVICE + "ProduceStream", pb.ProduceResponse), 0
+    try:
+        while True:
+            while sent - acknowledged[partition] <= _WINDOW - _PACKED:
+                await stream.send(message)
+                sent += _PACKED
+            response = await stream.receive()
+            if response is None:
+                raise RuntimeError(f"{address} has ended the stream")
+            for each in (response, *response.more):
+                if each.HasField("error"):
+                    raise RuntimeError(f"{address} has refused a batch: {each.error}")
+            acknowledged[partition] += 1 + len(response.more)
+    finally:
+        stream.cancel()
+        await connection.close()
+
+
+def _cpu_s(pid: int) -> float:
+    """Of a process and its running children."""
+    fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
+    children = Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="utf-8").split()
+    own_s = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    return own_s + sum(_cpu_s(int(each)) for each in children)

@@ -1,0 +1,1 @@
+"""A node with a process for each core (decision 0060)."""

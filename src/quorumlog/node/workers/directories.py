@@ -1,0 +1,29 @@
+"""The directories of the workers of a node.
+
+Worker 0 has the data directory itself. So a node gets further workers without any conversion.
+"""
+
+from typing import Final
+
+from quorumlog.node.config import NodeConfig
+from quorumlog.ports import Disk
+
+WORKERS: Final = "workers"
+
+
+def directory_of(data_dir: str, number: int) -> str:
+    return f"{data_dir}/{WORKERS}/{number}" if number else data_dir
+
+
+def has_workers(disk: Disk, config: NodeConfig) -> bool:
+    """Whether the node is to get further workers, or still has some."""
+    return (config.workers or 1) > 1 or bool(further_workers_in(disk, config.data_dir))
+
+
+def further_workers_in(disk: Disk, data_dir: str) -> list[int]:
+    """The numbers of the further workers that have a directory, sorted."""
+    try:
+        names = disk.list_directory(f"{data_dir}/{WORKERS}")
+    except OSError:
+        return []
+    return sorted(int(it) for it in names if it.isascii() and it.isdigit() and it[0] != "0")

@@ -1,0 +1,181 @@
+"""The process of one worker. Its argument is the descriptor of its socket to the supervisor."""
+
+import asyncio
+import json
+import os
+import signal
+import socket
+import sys
+from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from quorumlog.broker.admin.worker_count import WorkerCount
+from quorumlog.broker.metadata.levels import LEVEL_0_3
+from quorumlog.errors import NodeRemoved, QuorumlogError
+from quorumlog.node.config import NodeConfig
+from quorumlog.node.identity import random_id
+from quorumlog.node.log_output import print_in_background
+from quorumlog.node.main import (
+    NOT_A_MEMBER,
+    configure_logging,
+    loop_factory,
+    run_to_end,
+    serve,
+    stop_event,
+)
+from quorumlog.node.metrics.workers import merged
+from quorumlog.node.node import Node
+from quorumlog.node.server import Health
+from quorumlog.node.storage import DataDirectory, hold_directory
+from quorumlog.node.workers.messages import REPORT_INTERVAL_S, Assignment, Others, Report, line_of
+from quorumlog.ports import Disk
+from quorumlog.protocol.workers import id_prefix, is_part_of, number_of
+from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.system import SystemClock, ThreadWorker
+from quorumlog.types import NodeId
+
+_PR_SET_PDEATHSIG: Final = 1
+_ID_DIGITS: Final = 12
+"""The gossip tags of a node have 512 bytes."""
+
+_log = get_logger(__name__)
+
+
+class WorkerNode(Node):
+    """A node that reports to the supervisor, and stops when that has ended."""
+
+    def __init__(self, config: NodeConfig, assignment: Assignment, channel: socket.socket) -> None:
+        super().__init__(replace(config, workers=None))
+        self._assignment = assignment
+        self._channel = channel
+        self._others = Others()
+
+    def _begin(self) -> list[asyncio.Task[None]]:
+        return [*super()._begin(), asyncio.create_task(self._talk())]
+
+    async def _talk(self) -> None:
+        # A duplicate, so that the socket stays open until the process ends.
+        reader, writer = await asyncio.open_connection(sock=self._channel.dup())
+        reporting = asyncio.create_task(self._report(writer))
+        try:
+            with suppress(OSError):
+                while (line := await reader.readline()).endswith(b"\n"):
+                    self._others = Others(**json.loads(line))
+            os.kill(os.getpid(), signal.SIGTERM)
+        finally:
+            reporting.cancel()
+            writer.close()
+
+    async def _report(self, writer: asyncio.StreamWriter) -> None:
+        host, port = self._gossip.address
+        seed = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        metadata, own = self._controller.metadata, self.node_id
+        with suppress(OSError):
+            while True:
+                health, level = Node._health(self), metadata.has_level(LEVEL_0_3)
+                gone = () if metadata.is_removed(own) else metadata.removed_nodes
+                removed: list[str] = sorted(each for each in gone if is_part_of(each, own))
+                report = Report(
+                    own, self.name, seed, health.startup, health.readiness, level, removed
+                )
+                writer.write(line_of(report))
+                await writer.drain()
+                await asyncio.sleep(REPORT_INTERVAL_S)
+
+
+class FirstWorker(WorkerNode):
+    """Has the addresses of the node, so its health and its metrics are those of all workers."""
+
+    async def _hold_directory(
+        self, stack: AsyncExitStack, disk: Disk, threads: list[ThreadWorker]
+    ) -> DataDirectory:
+        return await hold_directory(stack, disk, threads, self.config.data_dir)
+
+    def _begin(self) -> list[asyncio.Task[None]]:
+        return [*super()._begin(), asyncio.create_task(self._keep_count())]
+
+    async def _keep_count(self) -> None:
+        await self._ready.wait()
+        try:
+            await WorkerCount(self._broker, self._assignment.count, SystemClock()).run()
+        except Exception as error:  # no caller waits for this task
+            self._fail(error)
+
+    def _health(self) -> Health:
+        own, others = super()._health(), self._others
+        return Health(
+            own.liveness, own.startup and others.startup, own.readiness and others.readiness
+        )
+
+    async def _scrape(self) -> bytes:
+        further = [each.id for each in self._controller.metadata.parts_of(self.node_id)[1:]]
+        own, *texts = await asyncio.gather(super()._scrape(), *map(self._metrics_of, further))
+        by_number = dict.fromkeys(range(self._assignment.count), b"") | {0: own}
+        for worker, text in zip(further, texts, strict=True):
+            # A worker that has lost its directory has a successor with the same number.
+            by_number[number_of(worker)] = text or by_number.get(number_of(worker), b"")
+        return await merged(by_number)
+
+    async def _metrics_of(self, worker: NodeId) -> bytes:
+        try:
+            return await self._calls.metrics(worker)
+        except QuorumlogError:
+            return b""
+
+
+class FurtherWorker(WorkerNode):
+    async def _hold_directory(
+        self, stack: AsyncExitStack, disk: Disk, threads: list[ThreadWorker]
+    ) -> DataDirectory:
+        prefix = id_prefix(self._assignment.machine, self._assignment.number)
+        return await hold_directory(
+            stack, disk, threads, self.config.data_dir, prefix, lambda: random_id()[:_ID_DIGITS]
+        )
+
+    def _fail(self, error: BaseException) -> None:
+        if not isinstance(error, NodeRemoved):
+            super()._fail(error)
+            return
+        # No failure: this is how a node gets fewer workers.
+        self.failure = error
+        self.failed.set()
+
+
+def _end_with(supervisor: int) -> None:
+    """Let Linux kill this process with the supervisor, even if its event loop hangs. Elsewhere it
+    stops at the end of the socket."""
+    if sys.platform == "linux":
+        import ctypes
+
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+    if os.getppid() != supervisor:
+        sys.exit(1)
+
+
+async def _serve(assignment: Assignment, config: NodeConfig, channel: socket.socket) -> int:
+    kind = FurtherWorker if assignment.number else FirstWorker
+    try:
+        return await serve(kind(config, assignment, channel), stop_event())
+    except NodeRemoved:
+        if not assignment.number:
+            raise
+        return NOT_A_MEMBER
+
+
+def main(descriptor: int) -> int:
+    channel = socket.socket(fileno=descriptor)
+    with channel.makefile("rb", buffering=0) as lines:
+        if not (line := lines.readline()).endswith(b"\n"):
+            return 1
+    assignment = Assignment(**json.loads(line))
+    _end_with(assignment.supervisor)
+    config = NodeConfig(**assignment.settings)
+    print_in_background()
+    configure_logging(config.log_level, config.log_format, worker=assignment.number)
+    return run_to_end(partial(_serve, assignment, config, channel), loop_factory())
+
+
+if __name__ == "__main__":
+    sys.exit(main(int(sys.argv[1])))
