@@ -33,8 +33,8 @@ _PACKED: Final = 64
 """Requests in one message, as a client with many producers sends them."""
 _WINDOW: Final = 4 * _PACKED
 """Unanswered requests of each partition."""
-_WARM_UP_S: Final = 0.5
-_SEND_S: Final = 3.0
+_WARM_UP_S: Final = 1.0
+_SEND_S: Final = 2.5
 
 
 class _Run(NamedTuple):

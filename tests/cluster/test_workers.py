@@ -15,6 +15,7 @@ from examples.local_cluster import LocalCluster, NodeProcess, Place, free_addres
 from quorumlog import Client
 from quorumlog.node.backup import back_up_node, restore_node, restore_partition
 from quorumlog.protocol.workers import machine_of, machines_of
+from support.certificates import Issuer, environment_of
 from support.command_line import run, succeed
 from support.scrapes import Scrape
 from support.waiting import wait_for
@@ -23,14 +24,9 @@ PARTITIONS = 4
 VALUES = [b"%d" % number for number in range(40)]
 
 
-def new_node(directory, **environment):
-    listen, gossip = free_address(3), free_address(3)
-    return NodeProcess("a", directory, listen=listen, gossip=gossip, environment=environment)
-
-
 @pytest.fixture
 def machine(tmp_path):
-    node = new_node(tmp_path / "a")
+    node = NodeProcess("a", tmp_path / "a", listen=free_address(2), gossip=free_address(2))
     yield node
     if node.running:
         node.kill()
@@ -103,7 +99,7 @@ def test_two_workers_are_one_node_and_one_that_is_killed_returns(machine, tmp_pa
 
         scrape = Scrape(get(http, "/metrics"))
         assert scrape.by("worker", "worker_up") == {"0": 1, "1": 1}
-        assert scrape("appended_records_total", topic="t", worker="1") == len(VALUES) / 2
+        assert scrape("topic_appended_records_total", topic="t", worker="1") == len(VALUES) / 2
         assert (scrape("node_ready"), scrape("cluster_nodes")) == (1, 1)
 
         for number in (1, 0):
@@ -183,6 +179,32 @@ def test_three_machines_with_two_workers_survive_the_loss_of_one_and_recover_fro
         start(first)
         with Client(first.listen) as client:
             assert has_all_values(client)
+
+
+@pytest.mark.slow
+def test_workers_share_a_certificate_and_a_kafka_address_and_one_that_hangs_is_replaced(
+    machine, tmp_path
+):
+    kafka = pytest.importorskip("confluent_kafka")
+    issuer, address = Issuer(tmp_path / "certificates"), free_address(2)
+    tls = issuer.issue("a", "127.0.0.1")
+    start(machine, 2, **environment_of(tls), QUORUMLOG_KAFKA=address, WATCHDOG_USEC="4000000")
+    files = {
+        "ssl.ca.location": tls.ca,
+        "ssl.certificate.location": tls.cert,
+        "ssl.key.location": tls.key,
+    }
+    producer = kafka.Producer({"bootstrap.servers": address, "security.protocol": "ssl", **files})
+    with Client(machine.listen, tls=tls) as client:
+        client.create_topic("t", partitions=PARTITIONS)
+        for number, value in enumerate(VALUES):
+            producer.produce("t", value, partition=number % PARTITIONS)
+        assert producer.flush(30) == 0
+        assert len(producer.list_topics("t", timeout=30).brokers) == 2
+
+        os.kill(pids(machine)[1], signal.SIGSTOP)
+        wait_for("the watchdog", lambda: events(machine, "worker_hangs"))
+        assert has_all_values(client)
 
 
 @pytest.mark.slow

@@ -214,6 +214,39 @@ async def test_neighbours_that_answer_are_asked_once_an_interval() -> None:
     exchange.close()
 
 
+@pytest.mark.parametrize(
+    ("wrong", "right", "trust"),
+    [
+        (["own+1-x", "own+2-x"], [], ClockTrust.ALONE),
+        (["own+1-x", "own+2-x"], ["b", "c"], ClockTrust.DISPUTED),
+        (["b", "b+1-x", "b+2-x"], ["c", "d"], ClockTrust.DISPUTED),
+    ],
+)
+@simulated
+async def test_the_workers_of_a_machine_count_as_one_clock(wrong, right, trust) -> None:
+    """The ``wrong`` clocks agree with that of this node."""
+
+    def send(peer: NodeId, group: GroupId, payload: bytes) -> None:
+        question = ClockMessage.decode(memoryview(payload))
+        answer = ClockMessage(True, question.token, question.wall_ms + 60_000 * (peer in right))
+        asyncio.get_running_loop().call_soon(exchange.receive, peer, memoryview(answer.encode()))
+
+    exchange = ClockExchange(
+        node_id="own",
+        clock=SimClock(asyncio.get_running_loop(), offset_s=0),
+        interval_s=10,
+        tolerance_s=5,
+        first_interval_s=0.1,
+        neighbours=lambda: (*wrong, *right),
+        has_contact=lambda peer: True,
+        send=send,
+    )
+    exchange.start()
+    await asyncio.sleep(1)
+    assert exchange.trust is trust
+    exchange.close()
+
+
 def test_the_settings_have_bounds() -> None:
     for name in ("clock_interval_s", "clock_tolerance_s"):
         with pytest.raises(ValueError, match=name):

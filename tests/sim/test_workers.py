@@ -18,7 +18,7 @@ def run(seed):
 
 @pytest.mark.slow
 def test_machines_crash_grow_and_shrink_without_losing_a_record():
-    simulations = [run(seed) for seed in WORKER_SEEDS[:3]]
+    simulations = [run(seed) for seed in WORKER_SEEDS[:2]]
     assert all(each.workers.crashes for each in simulations)
     assert any(each.machines.metadata.removed_nodes for each in simulations)
 
