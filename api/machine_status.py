@@ -37,7 +37,7 @@ def _merged(workers: list[pb.Node]) -> pb.Node:
     for name in _SUMS:
         setattr(node, name, sum(getattr(each, name) for each in workers))
     for name in _OPTIONAL_SUMS:
-        if any(each.HasField(name) for each in workers):  # type: ignore[arg-type]
+        if any(each.HasField(name) for each in workers):
             setattr(node, name, sum(getattr(each, name) for each in workers))
     if rates := [each.rates for each in workers if each.rates.interval_s]:
         node.rates.CopyFrom(_sum_of(rates))

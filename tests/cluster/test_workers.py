@@ -134,6 +134,8 @@ def test_a_node_gets_more_workers_and_fewer_without_losing_a_record(machine):
 
         start(machine, 2)
         succeed([machine.listen], "cluster", "move", "t", "0", "--to", "a+1", "--wait", "30")
+        client.assign_replicas("t", 0, ["a"])
+        assert replicas(client)[0] != replicas(client)[1]
         fill(client, "deleted")
         client.delete_topic("deleted")
         assert machine.terminate() == 0

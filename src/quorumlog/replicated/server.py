@@ -65,6 +65,9 @@ class GroupPeerPort:
     async def problems(self) -> Sequence[quorumlog_pb2.Problem]:
         return ()
 
+    async def metrics(self) -> bytes:
+        return b""
+
     async def backlogs(self, positions: Sequence[Position]) -> Mapping[Position, Backlog]:
         """Return nothing: only a cluster has partitions."""
         return {}

@@ -41,6 +41,7 @@ from quorumlog.protocol.workers import SEPARATOR, is_further_worker, is_part_of,
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
+_FIRST_WORKER: Final = f"{SEPARATOR}0"
 _NEWS_TIMEOUT_S: Final = 1.0
 _PREFER_TIMEOUT_S: Final = 2.0
 
@@ -70,7 +71,7 @@ class ClusterAdmin:
         """Move partition ``number`` of the topic ``name`` to these nodes."""
         metadata = self._broker.metadata
         partition = metadata.partition(name, number)
-        wanted = tuple(known_node(metadata, node).id for node in replicas)
+        wanted = tuple(known_node(metadata, it.removesuffix(_FIRST_WORKER)).id for it in replicas)
         if not wanted or len(machines_of(wanted)) != len(wanted):
             raise InvalidArgument(
                 f"the replicas of {name}/{number} must be at least one node, "
@@ -85,10 +86,10 @@ class ClusterAdmin:
 
     def _worker_for(self, partition: PartitionInfo, name: str, node: NodeId) -> NodeId:
         """The name of a machine leaves the choice to the cluster: the worker that has the replica,
-        or else the one with the fewest. An id means exactly one worker."""
+        or else the one with the fewest. ``NAME+0`` and an id mean exactly one worker."""
         metadata = self._broker.metadata
         workers = [each.id for each in metadata.parts_of(node)]
-        if name == node or name.endswith(f"{SEPARATOR}0") or len(workers) == 1:
+        if name == node or name.endswith(_FIRST_WORKER) or len(workers) == 1:
             return node
         able = metadata.eligible_nodes(eligible_nodes(self._broker, self._broker.alive_nodes(), 1))
         load = load_of(metadata.topics()).replicas
@@ -306,7 +307,7 @@ def eligible_nodes(broker: Broker, alive: Iterable[NodeId], replicas: int) -> li
 
 
 def known_node(metadata: MetadataState, name_or_id: str) -> NodeInfo:
-    """Return the node with this id, or the only one with this name. ``NAME+0`` is worker 0.
+    """Return the node with this id, or the only one with this name.
 
     Raises:
         NotFound: there is none. The error lists the existing nodes.
@@ -315,8 +316,7 @@ def known_node(metadata: MetadataState, name_or_id: str) -> NodeInfo:
     by_id = metadata.node(NodeId(name_or_id))
     if by_id is not None:
         return by_id
-    first = name_or_id.removesuffix(f"{SEPARATOR}0")
-    found = [node for node in metadata.nodes() if node.name in (name_or_id, first)]
+    found = [node for node in metadata.nodes() if node.name == name_or_id]
     if len(found) == 1:
         return found[0]
     if found:

@@ -91,6 +91,7 @@ class FirstWorker(WorkerNode):
     async def _hold_directory(
         self, stack: AsyncExitStack, disk: Disk, threads: list[ThreadWorker]
     ) -> DataDirectory:
+        """Unlike a node in a program, it may use a directory that has further workers."""
         return await hold_directory(stack, disk, threads, self.config.data_dir)
 
     def _begin(self) -> list[asyncio.Task[None]]:
