@@ -17,6 +17,7 @@ from quorumlog.broker.metadata.events import (
     VotersChanged,
 )
 from quorumlog.broker.metadata.model import MembershipStatus, PartitionInfo
+from quorumlog.broker.metadata.placement import load_of
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import InvalidArgument, NodeRemoved, NotFound, QuorumlogError, UnsafeChange
 from quorumlog.types import GroupId, NodeId
@@ -359,7 +360,18 @@ def test_no_sequence_of_commands_releases_a_possible_member(
             for partition in topic.partitions:
                 check_partition(state, partition, before.get(partition.group), command)
         assert not {node.id for node in state.nodes()} & state.removed_nodes
+        check_index_by_node(state)
     assert machine.state.snapshot() == copy.snapshot()
+
+
+def check_index_by_node(state):
+    partitions = [(topic, each) for topic in state.topics() for each in topic.partitions]
+    partitions.sort(key=lambda pair: pair[1].group)
+    kept, counted = state._partitions.load(), load_of(state.topics())
+    for node in NODES:
+        assert state.groups_of(node) == [pair for pair in partitions if node in pair[1].holders]
+        assert kept.replicas.get(node, 0) == counted.replicas.get(node, 0)
+        assert kept.leaders.get(node, 0) == counted.leaders.get(node, 0)
 
 
 def check_partition(

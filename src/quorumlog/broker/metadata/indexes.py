@@ -1,5 +1,6 @@
 """The nodes, topics and partitions of the metadata, with their indexes."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
@@ -18,6 +19,7 @@ from quorumlog.broker.metadata.model import (
     PartitionInfo,
     Topic,
 )
+from quorumlog.broker.metadata.placement import Load
 from quorumlog.errors import InvalidArgument, NodeRemoved, NotFound, UnsafeChange
 from quorumlog.protocol.releases import release_of
 from quorumlog.protocol.workers import is_further_worker, is_part_of, machine_of
@@ -164,6 +166,27 @@ class NodeTable:
         self.voters_index = index
 
 
+class _NodeIndex:
+    """The partitions by node. Without it, each node would check all partitions of the cluster
+    after each change."""
+
+    def __init__(self, partitions: Iterable[PartitionInfo]) -> None:
+        self.held: defaultdict[NodeId, set[GroupId]] = defaultdict(set)
+        self.load = Load()
+        for each in partitions:
+            self.add(each)
+
+    def add(self, partition: PartitionInfo) -> None:
+        self.load.add(partition.target)
+        for node in partition.holders:
+            self.held[node].add(partition.group)
+
+    def remove(self, partition: PartitionInfo) -> None:
+        self.load.add(partition.target, -1)
+        for node in partition.holders:
+            self.held[node].remove(partition.group)
+
+
 class PartitionTable:
     """The topics, as a part of :class:`~quorumlog.broker.metadata.state.MetadataState`.
 
@@ -173,6 +196,8 @@ class PartitionTable:
         self.topics: dict[str, Topic] = {topic.name: topic for topic in topics}
         self._groups: dict[GroupId, PartitionInfo] = {}
         self._names: dict[GroupId, str] = {}
+        self._index: _NodeIndex | None = None
+        """Built at its first use: a table for the trial of a command rarely needs it."""
         for topic in self.topics.values():
             self._enter(topic.name, topic.partitions)
 
@@ -192,12 +217,19 @@ class PartitionTable:
         return len(self._groups)
 
     def of_node(self, node_id: NodeId) -> list[tuple[Topic, PartitionInfo]]:
-        """The partitions whose data ``node_id`` must keep, sorted by group. Checks every one."""
-        return [
-            (self.topic_of(group), self._groups[group])
-            for group in sorted(self._groups)
-            if node_id in self._groups[group].holders
-        ]
+        """The partitions whose data ``node_id`` must keep, sorted by group."""
+        groups = self._by_node().held.get(node_id, ())
+        return [(self.topic_of(group), self._groups[group]) for group in sorted(groups)]
+
+    def load(self) -> Load:
+        """A copy of the load of every node after all pending reassignments."""
+        load = self._by_node().load
+        return Load(dict(load.replicas), dict(load.leaders))
+
+    def _by_node(self) -> _NodeIndex:
+        if self._index is None:
+            self._index = _NodeIndex(self._groups.values())
+        return self._index
 
     def grow(self, topic: Topic, added: Iterable[PartitionInfo]) -> list[Change]:
         """Store ``topic`` with the partitions ``added`` after its present ones."""
@@ -210,14 +242,15 @@ class PartitionTable:
     def drop(self, topic: Topic) -> list[Change]:
         del self.topics[topic.name]
         for each in topic.partitions:
-            del self._groups[each.group], self._names[each.group]
+            self._remove(each.group)
         removed: list[Change] = [PartitionRemoved(topic, each) for each in topic.partitions]
         return [*removed, TopicRemoved(topic)]
 
     def replace(self, partitions: Iterable[PartitionInfo]) -> list[Change]:
         """Store the ``partitions`` that have changed. Their groups must exist."""
         new = {each.group: each for each in partitions if self._groups[each.group] != each}
-        self._groups.update(new)
+        for group, each in new.items():
+            self._enter(self._remove(group), [each])
         changes: list[Change] = []
         for name in sorted({self._names[group] for group in new}):
             before = self.topics[name]
@@ -235,3 +268,12 @@ class PartitionTable:
         for each in partitions:
             self._groups[each.group] = each
             self._names[each.group] = name
+            if self._index is not None:
+                self._index.add(each)
+
+    def _remove(self, group: GroupId) -> str:
+        """Returns the name of its topic."""
+        partition = self._groups.pop(group)
+        if self._index is not None:
+            self._index.remove(partition)
+        return self._names.pop(group)

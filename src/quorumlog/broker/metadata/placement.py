@@ -32,11 +32,11 @@ class Load:
     replicas: dict[NodeId, int] = field(default_factory=dict)
     leaders: dict[NodeId, int] = field(default_factory=dict)
 
-    def add(self, replicas: Sequence[NodeId]) -> None:
-        """Count one partition; its first replica is the preferred leader."""
-        self.leaders[replicas[0]] = self.leaders.get(replicas[0], 0) + 1
+    def add(self, replicas: Sequence[NodeId], count: int = 1) -> None:
+        """Count a partition, or with -1 remove it. Its first replica is the preferred leader."""
+        self.leaders[replicas[0]] = self.leaders.get(replicas[0], 0) + count
         for node in replicas:
-            self.replicas[node] = self.replicas.get(node, 0) + 1
+            self.replicas[node] = self.replicas.get(node, 0) + count
 
 
 def within_reach(

@@ -46,7 +46,6 @@ from quorumlog.broker.metadata.placement import (
     Racks,
     Reassignment,
     evacuation,
-    load_of,
     place,
     reassigned,
     resized,
@@ -591,7 +590,7 @@ class MetadataState:
             added = [
                 PartitionInfo(len(topic.partitions) + at, GroupId(self.next_group + at), replicas)
                 for at, replicas in enumerate(
-                    place(missing, topic.replicas, nodes, load_of(self.topics()), racks)
+                    place(missing, topic.replicas, nodes, self._partitions.load(), racks)
                 )
             ]
             self.next_group += missing
