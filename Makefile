@@ -13,6 +13,8 @@ AREA ?= client
 TRACES ?= 50
 SIZES ?= 3,5,10,25,50,100,200
 HOURS ?= 1
+NODES ?= 30
+PARTITIONS ?= 20000
 
 # The tests start hundreds of Python processes. Without bytecode each would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -143,6 +145,10 @@ sim: setup ## Simulate whole clusters: SEEDS=1000 START=0 JOBS=2 MINUTES=inf
 	@# With all objects in huge pages, seeds take 10 to 20 % less time in a virtual machine.
 	PYTHONMALLOC=malloc GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=268435456 \
 	PYTHONPATH=src:tests $(BIN)/python -m sim --seeds $(SEEDS) --start $(START) --jobs $(JOBS) --minutes $(MINUTES)
+
+.PHONY: scale
+scale: setup ## Simulate a large cluster, and measure what its metadata costs: NODES=30 PARTITIONS=20000
+	PYTHONPATH=src:tests $(BIN)/python -m sim.scale --nodes $(NODES) --partitions $(PARTITIONS)
 
 .PHONY: bootstrap
 bootstrap: setup ## Let nodes form clusters while everything breaks: SEEDS=1000 START=0 JOBS=2
