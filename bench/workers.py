@@ -45,7 +45,10 @@ class _Run(NamedTuple):
 
 
 def measure_workers(directory: Path, scale: Scale) -> list[Figure]:
-    rounds = in_turns(scale.repeats, *(partial(_once, directory, it, scale) for it in (1, 2)))
+    # One loop: grpcio reports the end of a cancelled stream later, and to the loop that opened it.
+    with asyncio.Runner() as runner:
+        once = partial(_once, runner, directory, scale)
+        rounds = in_turns(scale.repeats, partial(once, 1), partial(once, 2))
     figures = []
     for records in _BATCH_RECORDS:
         one, two = ([each[records] for each in runs] for runs in rounds)
@@ -76,7 +79,7 @@ def measure_workers(directory: Path, scale: Scale) -> list[Figure]:
     return figures
 
 
-def _once(directory: Path, workers: int, scale: Scale) -> dict[int, _Run]:
+def _once(runner: asyncio.Runner, directory: Path, scale: Scale, workers: int) -> dict[int, _Run]:
     place = directory / "node"
     listen, gossip = free_address(workers), free_address(workers)
     node = NodeProcess(
@@ -85,7 +88,7 @@ def _once(directory: Path, workers: int, scale: Scale) -> dict[int, _Run]:
     node.start()
     try:
         node.wait_serving()
-        return asyncio.run(_measure(node, scale))
+        return runner.run(_measure(node, scale))
     finally:
         node.terminate()
         shutil.rmtree(place)
