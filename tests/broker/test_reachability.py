@@ -237,3 +237,14 @@ async def test_a_node_without_file_descriptors_reports_itself_as_unreachable(nod
     network.full = set()
     await network.run(60)
     assert not any(network.unreachable().values())
+
+
+async def test_a_machine_has_one_vote_and_none_on_its_own_workers() -> None:
+    workers = {"a", *(f"a+{number}-x" for number in range(1, 6))}
+    network = Network({node: f"{node}:7400" for node in (*sorted(workers), "b", "c", "d")})
+    network.blocked = {(other, worker) for other in "bcd" for worker in workers}
+    await network.run(40)
+    assert all(found == workers for found in network.unreachable().values())
+    network.blocked = {(worker, "b") for worker in workers}
+    await network.run(60)
+    assert not any(network.unreachable().values())

@@ -23,6 +23,7 @@ from quorumlog.broker.metadata.capacity import REMEDY
 from quorumlog.broker.peer_calls import Introduction, Unreachable
 from quorumlog.errors import QuorumlogError
 from quorumlog.ports import Clock
+from quorumlog.protocol.workers import machine_of, machines_of
 from quorumlog.runtime.backoff import doubled
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import NodeId
@@ -105,10 +106,15 @@ class _Logged:
 class _Verdict:
     """The results of all nodes about one node."""
 
-    probed_by: int = 0
-    """The number of nodes that have probed it."""
+    probed_by: set[NodeId] = field(default_factory=set)
+    """The nodes that have probed it."""
     failed: dict[NodeId, Unreachable] = field(default_factory=dict)
     """The nodes that cannot reach it."""
+
+    def has_majority(self, node: NodeId) -> bool:
+        """Each other machine has one vote, however many workers it has."""
+        own = {machine_of(node)}
+        return 2 * len(machines_of(self.failed) - own) > len(machines_of(self.probed_by) - own)
 
 
 class Reachability:
@@ -295,7 +301,7 @@ class Reachability:
         found: dict[NodeId, Unreachable] = {}
         for node, address in sorted(addresses.items()):
             verdict = self._verdict(node, address, now)
-            if 2 * len(verdict.failed) > verdict.probed_by:
+            if verdict.has_majority(node):
                 found[node] = next(iter(verdict.failed.values()))
             names = [peers[each].name if each in peers else "this node" for each in verdict.failed]
             self._log_unreachable(
@@ -314,13 +320,13 @@ class Reachability:
         verdict = _Verdict()
         probe = self._probes.get(node)
         if probe is not None and probe.has_result:
-            verdict.probed_by += 1
+            verdict.probed_by.add(self._node_id)
             if probe.is_unreachable:
                 verdict.failed[self._node_id] = Unreachable(address, probe.reason)
         for other, report in sorted(self._reports.items()):
             if other == node or now - report.at > _REPORT_ROUNDS * self._longest_interval_s:
                 continue
-            verdict.probed_by += 1
+            verdict.probed_by.add(other)
             reported = report.unreachable.get(node)
             # A report about another address was made before the node changed its address.
             if reported is not None and reported.address == address:
