@@ -121,10 +121,12 @@ def secrets_of(release: Release, directory: Path) -> dict[str, dict[str, str]]:
 
 @pytest.mark.slow
 @pytest.mark.cluster
+@pytest.mark.parametrize("settings", [{}, {"workers": 2}], ids=["one worker", "two workers"])
 def test_a_secure_release_is_updated_pod_by_pod_and_outlives_its_majority(
-    network: Network, tmp_path: Path
+    network: Network, tmp_path: Path, settings: dict[str, int]
 ) -> None:
-    release = Release(SECURE)
+    values = SECURE | {"settings": settings}
+    release = Release(values)
     kubernetes = Kubernetes(network, secrets_of(release, tmp_path / "certs"))
     pods = [kubernetes.start(release, ordinal, ordinal) for ordinal in range(3)]
     for pod in pods:
@@ -144,7 +146,7 @@ def test_a_secure_release_is_updated_pod_by_pod_and_outlives_its_majority(
     output(client.run(["python", "-c", KAFKA_CLIENT]))
 
     # Each new pod gets another address, which another pod may have had.
-    release, free = Release(SECURE | {"bootstrapExpect": 0}), 3
+    release, free = Release(values | {"bootstrapExpect": 0}), 3
     for ordinal, old in reversed(list(enumerate(pods))):
         assert output(old.run(old.hook)) == f"{old.name} can be stopped\n"
         assert old.stop() == 0

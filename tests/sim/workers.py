@@ -23,7 +23,7 @@ from sim.trace import Trace
 
 WORKER_SEEDS: Final = range(35_000_000, 36_000_000)
 """All of these seeds have workers."""
-_FIRST_SEED: Final = 200_000_000
+_FIRST_SEED: Final = 100_000_000
 """From here on, this share of the seeds has them. Earlier seeds keep their meaning."""
 _SHARE: Final = 0.05
 

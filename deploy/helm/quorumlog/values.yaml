@@ -44,7 +44,8 @@ stopWaitSeconds: 120
 # required: each pod needs a machine of its own. preferred: pods can share one, as in a test cluster.
 antiAffinity: required
 clusterDomain: cluster.local
-# A node uses about one core. A CPU limit pauses it, which causes elections.
+# A node uses about one core, or N with `settings: {workers: N}`. A CPU limit pauses it, which
+# causes elections.
 resources:
   requests: {cpu: "1", memory: 1Gi}
 nodeSelector: {}
