@@ -1,4 +1,5 @@
-"""One node with one worker and with two, under a load generator that takes little CPU time.
+"""One node with one worker and with two, under a load generator that takes little CPU time; and
+what a worker costs without load.
 
 The generator sends the same ready-made message again and again, on one produce stream for each
 worker. Its batches have no producer id, so the node appends each of them.
@@ -10,13 +11,14 @@ import shutil
 import statistics
 import time
 from functools import partial
+from itertools import permutations
 from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
 
 from bench.figures import Figure, Scale, in_turns, median_ratio, percent
-from examples.local_cluster import NodeProcess, free_address
-from quorumlog import AsyncClient
+from examples.local_cluster import LocalCluster, NodeProcess, Place, free_address
+from quorumlog import AsyncClient, Client
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.member_views import workers_of
 from quorumlog.client.transport import LOG_SERVICE
@@ -35,6 +37,12 @@ _WINDOW: Final = 4 * _PACKED
 """Unanswered requests of each partition."""
 _WARM_UP_S: Final = 1.0
 _SEND_S: Final = 2.5
+
+_IDLE_NODES: Final = 3
+_IDLE_WORKERS: Final = (1, 3, 6)
+_IDLE_PARTITIONS: Final = 300
+"""So many that each worker shares one with each worker of the other nodes."""
+_IDLE_S: Final = 15.0
 
 
 class _Run(NamedTuple):
@@ -76,7 +84,30 @@ def measure_workers(directory: Path, scale: Scale) -> list[Figure]:
                 "at most 1.1 x",
             ),
         ]
-    return figures
+    return [*figures, *(_idle(directory / f"idle-{it}", it, scale) for it in _IDLE_WORKERS)]
+
+
+def _idle(directory: Path, workers: int, scale: Scale) -> Figure:
+    places = [Place(free_address(workers), free_address(workers)) for _ in range(_IDLE_NODES)]
+    environment = {"QUORUMLOG_WORKERS": str(workers)}
+    with LocalCluster(directory, environment=environment, places=places) as cluster:
+        with Client(*cluster.servers) as client:
+            topic = client.create_topic(_TOPIC, partitions=_IDLE_PARTITIONS, replicas=_IDLE_NODES)
+            client.offsets(_TOPIC)  # waits for the leaders
+        pids, watched_s = [node.pid for node in cluster.nodes], _IDLE_S * scale.factor
+        time.sleep(watched_s)
+        before_s = sum(map(_cpu_s, pids))
+        time.sleep(watched_s)
+        cores = (sum(map(_cpu_s, pids)) - before_s) / watched_s
+        memory_bytes = sum(map(_memory_bytes, pids))
+    count = _IDLE_NODES * workers
+    pairs = {pair for each in topic.partitions for pair in permutations(each.replicas, 2)}
+    return Figure(
+        f"An idle worker, one of {count}",
+        f"{_IDLE_NODES} nodes, {_IDLE_PARTITIONS} partitions; each worker shares some with "
+        f"{len(pairs) / count:.1f} others",
+        f"{100 * cores / count:.1f} % of a core, {memory_bytes / count / 1e6:.0f} MB",
+    )
 
 
 def _once(runner: asyncio.Runner, directory: Path, scale: Scale, workers: int) -> dict[int, _Run]:
@@ -156,6 +187,16 @@ async def _send(address: str, partition: int, batch: pb.Batch, acknowledged: lis
 def _cpu_s(pid: int) -> float:
     """Of a process and its running children."""
     fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
-    children = Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="utf-8").split()
     own_s = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-    return own_s + sum(_cpu_s(int(each)) for each in children)
+    return own_s + sum(map(_cpu_s, _children(pid)))
+
+
+def _memory_bytes(pid: int) -> int:
+    """Of a process and its children. Pages that processes share are divided among them."""
+    words = Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="utf-8").split()
+    return 1024 * int(words[words.index("Pss:") + 1]) + sum(map(_memory_bytes, _children(pid)))
+
+
+def _children(pid: int) -> list[int]:
+    text = Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="utf-8")
+    return [int(each) for each in text.split()]
