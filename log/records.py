@@ -49,8 +49,6 @@ if TYPE_CHECKING:
     from quorumlog.log._pb.record_pb2 import Record as RecordMessage
     from quorumlog.log._pb.record_pb2 import RecordBatch
 
-_VARINTS: Final = [bytes([number]) for number in range(0x80)]
-_TWO_BYTES: Final = struct.Struct("BB").pack
 _SEVEN_BYTES: Final = struct.Struct("7B").pack
 
 _MAX_FRAMING_BYTES: Final = 16
@@ -58,18 +56,26 @@ _MAX_FRAMING_BYTES: Final = 16
 header."""
 
 
-def _varint(number: int) -> bytes:
-    """Encode ``number``, which must not be negative."""
-    if number < 0x80:
-        return _VARINTS[number]
-    if number < 1 << 14:
-        return _TWO_BYTES(number & 0x7F | 0x80, number >> 7)
-    parts = bytearray()
-    while number > 0x7F:
-        parts.append(number & 0x7F | 0x80)
-        number >>= 7
-    parts.append(number)
-    return bytes(parts)
+_MAX_KNOWN_LENGTH: Final = (1 << 14) - 1
+
+
+class _Varints(dict[int, bytes]):
+    """The encodings of numbers, which must not be negative. Finding one that has at most two bytes
+    runs no Python code after the first time."""
+
+    def __missing__(self, number: int) -> bytes:
+        parts, rest = bytearray(), number
+        while rest > 0x7F:
+            parts.append(rest & 0x7F | 0x80)
+            rest >>= 7
+        parts.append(rest)
+        encoded = bytes(parts)
+        if number <= _MAX_KNOWN_LENGTH:
+            self[number] = encoded
+        return encoded
+
+
+_varint: Final = _Varints().__getitem__
 
 
 def _field(tag: bytes, content: bytes) -> bytes:
@@ -79,7 +85,7 @@ def _field(tag: bytes, content: bytes) -> bytes:
 def _time_field(time_ms: int) -> bytes:
     number = time_ms * 2 if time_ms >= 0 else ~time_ms * 2 + 1
     if not 1 << 35 <= number < 1 << 42:
-        return _VARINTS[TIME_TAG] + _varint(number)
+        return _varint(TIME_TAG) + _varint(number)
     # Nearly all times from 1901 to 2038. The loop of `_varint` takes twice as long.
     high, low = number >> 21, number & 0x1FFFFF
     return _SEVEN_BYTES(
@@ -145,14 +151,14 @@ def encode_fields(
 ) -> bytes:
     """As :func:`encode_record`, without a RecordData, which takes longer to create than a value to
     encode."""
-    if (
-        key is None
-        and headers is None
-        and timestamp is None
-        and type(value) is bytes
-        and (length := len(value)) <= limit_bytes
-    ):
-        return (_VALUE_PREFIXES.get(length) or _value_prefix(length, limit_bytes)) + value
+    if headers is None and timestamp is None and type(value) is bytes:
+        length = len(value)
+        if key is None and length <= limit_bytes:
+            return (_VALUE_PREFIXES.get(length) or _value_prefix(length, limit_bytes)) + value
+        if type(key) is bytes and len(key) + length <= limit_bytes:
+            key_size, size = _varint(len(key)), _varint(length)
+            total = _varint(2 + len(key_size) + len(key) + len(size) + length)
+            return b"".join((b"\x0a", total, b"\x0a", key_size, key, b"\x12", size, value))
     parts: list[bytes] = []
     size_bytes = 0
     try:
@@ -204,8 +210,6 @@ def _header_prefix(name: str, length: int) -> tuple[bytes, int]:
         _HEADER_PREFIXES[name, length] = found
     return found
 
-
-_MAX_KNOWN_LENGTH: Final = (1 << 14) - 1
 
 _VALUE_PREFIXES: Final[dict[int, bytes]] = {}
 """Maps the length of a value to the bytes before it, in a record without key and headers. Only

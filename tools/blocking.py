@@ -114,6 +114,7 @@ DIFFERENT: Final = {
     "Election.run",
     "SyncGroupConsumer.close",
     "SyncProducer.abort",
+    "SyncProducer.produce",
     "SyncProducer.send_many",
     "SyncProducer.submit",
     "SyncQueue.get",

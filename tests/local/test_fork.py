@@ -35,6 +35,11 @@ def use():
 
 def child():
     use()
+    delivered = []
+    for value in (b"a", b"b"):
+        other.produce(value, delivered.append)
+    other.flush()
+    assert [each.offset for each in delivered] == [1, 2]
     in_child(use)
     with queue:
         queue.get(20).accept()
@@ -54,6 +59,10 @@ table, store = client.table("s", codec=quorumlog.JSON), client.event_store("e")
 lock, held = table.lock("free"), table.lock("held")
 consumer, queue = client.consumer("t"), client.queue("t", "g")
 consumer.open()
+client.create_topic("u")
+other = client.producer("u")
+other.produce(b"parent", repr)
+other.flush()
 use()
 held.__enter__()
 producer.submit("in flight")

@@ -154,9 +154,7 @@ class Workload:
                     if number % 3 and value.endswith(b"." * 8):
                         value = value[:-8] + b"@"  # with its time, the record has the same size
                     partition = rng.randrange(swarm.partitions)
-                    sent = await producer.submit(
-                        value, partition=partition, timestamp=event_time_of(value)
-                    )
+                    sent = await _submit(producer, value, partition, with_callback=number % 2 == 1)
                     pending.append(asyncio.ensure_future(self._acknowledge(sent, value)))
                     number += 1
                 await asyncio.sleep(rng.uniform(0, pace_s))
@@ -280,3 +278,18 @@ class Workload:
             == len(self._checker.history(self._group_of(partition)).records)
             for partition in range(self._swarm.partitions)
         )
+
+
+async def _submit(producer, value: bytes, partition: int, *, with_callback: bool):
+    """Returns a future for the outcome of the record. A second callback would fail to set it."""
+    timestamp = event_time_of(value)
+    if not with_callback:
+        return await producer.submit(value, partition=partition, timestamp=timestamp)
+    sent = asyncio.get_running_loop().create_future()
+
+    def on_delivery(outcome) -> None:
+        if not sent.cancelled():
+            (sent.set_exception if isinstance(outcome, Exception) else sent.set_result)(outcome)
+
+    await producer.produce(value, on_delivery, partition=partition, timestamp=timestamp)
+    return sent

@@ -70,9 +70,27 @@ async def test_spans_end_with_the_outcome_of_their_records(spans, async_client, 
     assert errors == ["asyncio.exceptions.CancelledError", failed, failed]
 
 
+def test_the_span_of_a_callback_ends_before_it_with_the_outcome(spans, client, topic):
+    seen = []
+    with client.producer(topic, fencing_token=1) as producer:
+        for _ in range(3):
+            producer.produce(b"v", lambda outcome: seen.append(len(spans.ended())))
+        producer.flush()
+        client.fence(topic, 0, 2)
+        producer.produce(b"v", seen.append)
+        with pytest.raises(quorumlog.StaleFencingToken) as raised:
+            producer.flush()
+    assert seen == [1, 2, 3, raised.value]
+    *sent, failed = spans.ended()
+    assert [messaging(span)["offset"] for span in sent] == [0, 1, 2]
+    assert [id_in(each.headers) for each in stored(client, topic)] == list(map(id_of, sent))
+    assert error_of(failed) == "quorumlog.errors.StaleFencingToken"
+
+
 WAYS = {
     "send": lambda client, producer: producer.send(b"v"),
     "submit": lambda client, producer: producer.submit(b"v").result(),
+    "produce": lambda client, producer: (producer.produce(b"v", repr), producer.flush()),
     "send_many": lambda client, producer: producer.send_many([b"v"]),
     "append_at": lambda client, producer: client.append_at(producer.topic, 0, 0, [b"v"]),
     "append_keyed": lambda client, producer: client.append_keyed(producer.topic, iter([b"v"])),

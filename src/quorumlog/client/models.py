@@ -1,7 +1,7 @@
 """The values that the client's calls return, without protobuf."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Generic, NamedTuple
 
@@ -21,7 +21,7 @@ from quorumlog.types import (
 )
 
 
-@dataclass(frozen=True, slots=True, init=False)
+@dataclass(frozen=True, slots=True)
 class RecordMetadata:
     """The position of an acknowledged record.
 
@@ -33,18 +33,6 @@ class RecordMetadata:
     partition: int
     offset: int | None
     timestamp_ms: int
-
-    def __init__(self, topic: str, partition: int, offset: int | None, timestamp_ms: int) -> None:
-        # One is created for each record, and the generated method takes nearly twice as long.
-        _set_topic(self, topic)
-        _set_partition(self, partition)
-        _set_offset(self, offset)
-        _set_timestamp_ms(self, timestamp_ms)
-
-
-_set_topic, _set_partition, _set_offset, _set_timestamp_ms = (
-    getattr(RecordMetadata, each.name).__set__ for each in fields(RecordMetadata)
-)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,9 @@ from datetime import datetime
 from types import TracebackType
 from typing import Generic, Self, TypeVar
 
+from quorumlog.client.blocking.record_inbox import RecordInbox
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
+from quorumlog.client.producing.callbacks import OnDelivery
 from quorumlog.client.producing.encoding import ValueItem, iterate
 from quorumlog.client.producing.producer import SUBMIT_RECORDS, BulkSend, Producer
 from quorumlog.errors import Closed
@@ -42,6 +44,7 @@ class SyncProducer(Handle, Generic[V]):
     def __init__(self, producer: Producer[V], background: BackgroundLoop) -> None:
         self._producer = producer
         self._background = background
+        self._inbox = RecordInbox(producer, background)
 
     def _reopen(self, fresh: Self) -> None:
         if not self._producer._closed:
@@ -75,7 +78,7 @@ class SyncProducer(Handle, Generic[V]):
         timestamp: datetime | int | None = None,
     ) -> "concurrent.futures.Future[RecordMetadata]":
         """Queue one record, waiting for space in the buffer. Returns a future with its
-        acknowledgement. For many records, :meth:`send_many` is much faster."""
+        acknowledgement. For many records, :meth:`produce` and :meth:`send_many` are much faster."""
 
         async def queue() -> "concurrent.futures.Future[RecordMetadata]":
             submitting = self._producer.submit(
@@ -84,6 +87,32 @@ class SyncProducer(Handle, Generic[V]):
             return _for_threads(await submitting)
 
         return self._background.run(queue())
+
+    def produce(
+        self,
+        value: V | None,
+        on_delivery: OnDelivery,
+        *,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
+        partition: int | None = None,
+        timestamp: datetime | int | None = None,
+    ) -> None:
+        """Queue one record, and call ``on_delivery`` once with its outcome: a ``RecordMetadata``,
+        or an error as :meth:`send` raises it. This is the fastest call for single records.
+
+        This waits for space in the buffer, and the first time for the topic's metadata.
+        ``on_delivery`` runs in the thread of the client, so it must not block or use the client.
+
+        The callbacks of a partition run in the order of its records, before :meth:`flush` returns.
+        An exception of a callback is logged. :meth:`flush` and :meth:`close` raise the first error
+        of a record, even if its callback has got it.
+
+        Raises:
+            RecordTooLarge, InvalidArgument, UnknownTopic, PartitionOutOfRange, Closed: nothing was
+                queued, and ``on_delivery`` is not called.
+        """
+        self._inbox.produce(value, on_delivery, key, headers, partition, timestamp)
 
     def submit_many(
         self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None

@@ -2,16 +2,24 @@
 acknowledgement."""
 
 import asyncio
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import Any, TypeAlias, TypeVar
 
 from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.client.models import RecordMetadata, RunMetadata
+from quorumlog.client.producing.callbacks import Calls, OnDelivery
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.batch import CODEC_NONE, MAX_RECORDS_PER_BATCH
 from quorumlog.log.compression import decompress, shrink
 from quorumlog.log.records import position_of_record
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
+
+Receiver: TypeAlias = "asyncio.Future[RecordMetadata] | OnDelivery"
+"""What gets the outcome of a single record."""
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +36,7 @@ class OpenBatch:
 
     __slots__ = (
         "_limit_bytes",
+        "callbacks",
         "chunk_futures",
         "deadline_s",
         "parts",
@@ -44,14 +53,19 @@ class OpenBatch:
         self.record_count = 0
         self.record_futures: dict[int, asyncio.Future[RecordMetadata]] = {}
         """By the number of the record in the batch."""
+        self.callbacks: dict[int, OnDelivery] = {}
+        """The same, for the records without a future."""
         self.chunk_futures: list[tuple[asyncio.Future[RunMetadata], int, int]] = []
 
-    def add_record(self, encoded: bytes, future: "asyncio.Future[RecordMetadata]") -> bool:
+    def add_record(self, encoded: bytes, receiver: Receiver) -> bool:
         """Add a record if it fits. Returns whether it did."""
         size_bytes, number = self.size_bytes + len(encoded), self.record_count
         if number and (size_bytes > self._limit_bytes or number >= MAX_RECORDS_PER_BATCH):
             return False
-        self.record_futures[number] = future
+        if callable(receiver):
+            self.callbacks[number] = receiver
+        else:
+            self.record_futures[number] = receiver
         self.parts.append(encoded)
         self.size_bytes, self.record_count = size_bytes, number + 1
         return True
@@ -84,6 +98,7 @@ class OpenBatch:
             self.record_count,
             self.deadline_s,
             self.record_futures,
+            self.callbacks,
             self.chunk_futures,
         )
 
@@ -104,6 +119,7 @@ class SealedBatch:
     record_count: int
     deadline_s: float
     record_futures: dict[int, "asyncio.Future[RecordMetadata]"]
+    callbacks: dict[int, OnDelivery]
     chunk_futures: list[tuple["asyncio.Future[RunMetadata]", int, int]]
     identity: ProducerIdentity | None = None
     sequence: int = 0
@@ -126,7 +142,7 @@ class SealedBatch:
     def split(self) -> "list[SealedBatch]":
         """Return two batches with the same records, or this one if all its records were submitted
         together."""
-        starts = [*self.record_futures, *(at for _, at, _ in self.chunk_futures)]
+        starts = [*self.record_futures, *self.callbacks, *(at for _, at, _ in self.chunk_futures)]
         later = [at for at in sorted(starts) if at > 0]
         if not later:
             return [self]
@@ -148,11 +164,8 @@ class SealedBatch:
                     len(part),
                     count,
                     self.deadline_s,
-                    {
-                        at - first: each
-                        for at, each in self.record_futures.items()
-                        if first <= at < end
-                    },
+                    _part_of(self.record_futures, first, end),
+                    _part_of(self.callbacks, first, end),
                     [
                         (each, at - first, records)
                         for each, at, records in self.chunk_futures
@@ -164,19 +177,25 @@ class SealedBatch:
 
     def acknowledge(
         self, topic: str, partition: int, base_offset: int | None, timestamp_ms: int
-    ) -> None:
-        """Complete all futures. ``base_offset`` is None if the log has the batch at an unknown
-        offset."""
-        for at, record_future in self.record_futures.items():
-            if not record_future.done():
-                offset = None if base_offset is None else base_offset + at
-                record_future.set_result(RecordMetadata(topic, partition, offset, timestamp_ms))
+    ) -> Calls | None:
+        """Complete all futures, and return the callbacks that are due. ``base_offset`` is None if
+        the log has the batch at an unknown offset."""
+        if futures := self.record_futures:
+            positions = _positions(futures, topic, partition, base_offset, timestamp_ms)
+            for record_future, position in zip(futures.values(), positions, strict=True):
+                if not record_future.done():
+                    record_future.set_result(position)
         for chunk_future, at, count in self.chunk_futures:
             if not chunk_future.done():
                 offset = None if base_offset is None else base_offset + at
                 chunk_future.set_result(RunMetadata(topic, partition, offset, count, timestamp_ms))
+        if not self.callbacks:
+            return None
+        positions = _positions(self.callbacks, topic, partition, base_offset, timestamp_ms)
+        return zip(self.callbacks.values(), positions, strict=True)
 
-    def fail(self, error: QuorumlogError) -> None:
+    def fail(self, error: QuorumlogError) -> Calls | None:
+        """Fail all futures, and return the callbacks that are due."""
         futures: list[asyncio.Future[RecordMetadata] | asyncio.Future[RunMetadata]] = []
         futures.extend(self.record_futures.values())
         futures.extend(future for future, _, _ in self.chunk_futures)
@@ -186,3 +205,28 @@ class SealedBatch:
                 # Retrieved, so that asyncio does not log it: flush() and close() raise the error if
                 # the program never awaits the future.
                 future.exception()
+        return ((each, error) for each in self.callbacks.values()) if self.callbacks else None
+
+
+class _Unfrozen:
+    """A ``RecordMetadata`` whose fields can still be set."""
+
+    __slots__ = RecordMetadata.__slots__
+
+
+def _positions(
+    numbers: Iterable[int], topic: str, partition: int, base_offset: int | None, timestamp_ms: int
+) -> Iterator[RecordMetadata]:
+    """The constructor of a frozen class would take five times as long for each record."""
+    for number in numbers:
+        position: Any = _Unfrozen()
+        position.topic = topic
+        position.partition = partition
+        position.offset = None if base_offset is None else base_offset + number
+        position.timestamp_ms = timestamp_ms
+        position.__class__ = RecordMetadata
+        yield position
+
+
+def _part_of(by_number: dict[int, T], first: int, end: int) -> dict[int, T]:
+    return {at - first: each for at, each in by_number.items() if first <= at < end}

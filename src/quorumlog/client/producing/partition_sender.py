@@ -12,9 +12,10 @@ from time import perf_counter
 from typing import Final, Protocol
 
 from quorumlog.client.metrics import Recorder
-from quorumlog.client.models import RecordMetadata, RunMetadata
+from quorumlog.client.models import RunMetadata
 from quorumlog.client.producing.accumulator import OpenBatch, ProducerIdentity, SealedBatch
 from quorumlog.client.producing.batch_queue import BatchQueue
+from quorumlog.client.producing.callbacks import DueCallbacks
 from quorumlog.client.producing.link import Answer, ProduceLink, ProduceLinks
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.retry import BACKOFF_S, can_retry
@@ -76,6 +77,9 @@ class SenderOwner(Protocol):
         ...
 
     @property
+    def _callbacks(self) -> DueCallbacks: ...
+
+    @property
     def _batch_bytes(self) -> int:
         """The limit of a new batch."""
         ...
@@ -126,7 +130,7 @@ class PartitionSender:
         self._topic_id = ANY_TOPIC
         """The topic that the waiting batches are for; ``ANY_TOPIC`` before the first lookup."""
         self._is_acknowledged = False
-        self._queue = BatchQueue(compression_level)
+        self.queue = BatchQueue(compression_level)
         self._link: ProduceLink | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._stall_check: asyncio.Task[None] | None = None
@@ -139,84 +143,72 @@ class PartitionSender:
 
     @property
     def empty(self) -> bool:
-        return self._queue.empty
+        return self.queue.empty
 
     @property
     def record_count(self) -> int:
         """The number of records that are not acknowledged."""
-        return self._queue.record_count
-
-    def add_record(self, encoded: bytes) -> "asyncio.Future[RecordMetadata]":
-        future: asyncio.Future[RecordMetadata] = self._loop.create_future()
-        batch = self._queue.open
-        if batch is None or not batch.add_record(encoded, future):
-            self._begin_batch().add_record(encoded, future)
-        if not self._drain_due:
-            self._drain_soon()
-        return future
+        return self.queue.record_count
 
     def add_chunk(self, encoded: bytes, record_count: int) -> "asyncio.Future[RunMetadata]":
         future: asyncio.Future[RunMetadata] = self._loop.create_future()
-        batch = self._queue.open
+        batch = self.queue.open
         if batch is None or not batch.add_chunk(encoded, record_count, future):
-            self._begin_batch().add_chunk(encoded, record_count, future)
-        if not self._drain_due:
-            self._drain_soon()
+            self.begin_batch().add_chunk(encoded, record_count, future)
         return future
 
     def abort(self) -> None:
         """Fail all batches immediately."""
         closed = Closed("the producer was closed before it was acknowledged")
-        self._fail_batches(self._queue.give_up_all(closed))
+        self._fail_batches(self.queue.give_up_all(closed))
         for task in (self._connecting, self._stall_check):
             if task is not None:
                 task.cancel()
         if self._timer is not None:
             self._timer.cancel()
 
-    def _begin_batch(self) -> OpenBatch:
-        """Seal the open batch, if there is one, and return a new one."""
-        queue = self._queue
+    def begin_batch(self) -> OpenBatch:
+        """Seal the open batch, if there is one, and return a new one. The caller must add records
+        to it at once. Further ones can be added to ``queue.open`` without a call of the sender."""
+        queue = self.queue
         if queue.open is not None:
             queue.seal()
             self._owner._sealed(self._partition)
         queue.open = OpenBatch(
             self._loop.time() + self._delivery_timeout_s, self._owner._batch_bytes
         )
+        if not self._drain_due:
+            # Not immediately: records that are added in this turn of the loop share the batch.
+            self._drain_due = True
+            self._loop.call_soon(self._drain)
         return queue.open
-
-    def _drain_soon(self) -> None:
-        # Not immediately: records that the caller adds in the same turn of the event loop share the
-        # batch.
-        self._drain_due = True
-        self._loop.call_soon(self._drain)
 
     def _drain(self) -> None:
         """Send the batches that may be sent now. Without a link, find the leader first."""
         self._drain_due = False
-        if self._queue.empty:
+        if self.queue.empty:
             return
         self._set_timer()
         link = self._link
         if link is None or link.broken is not None:
             self._connect(delay_s=0.0)
             return
-        while self._queue.may_send():
-            if not self._queue.in_flight:
+        while self.queue.may_send():
+            if not self.queue.in_flight:
                 self._progress_s = self._loop.time()
-            sealing = not self._queue.waiting
-            batch = self._queue.take()
+            sealing = not self.queue.waiting
+            batch = self.queue.take()
             if sealing:
                 self._owner._sealed(self._partition)
             self._transmit(link, batch)
 
     def _transmit(self, link: ProduceLink, batch: SealedBatch) -> None:
-        attempt, metrics, sent_s = self._queue.attempt, self._services.metrics, perf_counter()
+        attempt, metrics, sent_s = self.queue.attempt, self._services.metrics, perf_counter()
 
         def on_answer(answer: Answer) -> None:
             if metrics is not None:
                 metrics.request_ended(_METHOD, perf_counter() - sent_s, _reason_of(answer))
-            if attempt == self._queue.attempt:
+            if attempt == self.queue.attempt:
                 self._on_response(batch, answer)
 
         message = batch.message()
@@ -232,7 +224,7 @@ class PartitionSender:
     def _postpone(self, delay_s: float) -> None:
         """Do not count this time against the leader, or against the deadlines of the batches."""
         self._progress_s += delay_s
-        self._queue.postpone(delay_s)
+        self.queue.postpone(delay_s)
 
     def _connect(
         self, delay_s: float, avoid: str | None = None, missing: tuple[str, NotFound] | None = None
@@ -254,7 +246,7 @@ class PartitionSender:
         self, delay_s: float, avoid: str | None, missing: tuple[str, NotFound] | None
     ) -> None:
         services = self._services
-        while not self._queue.empty:
+        while not self.queue.empty:
             if delay_s > 0:
                 await asyncio.sleep(delay_s)
             try:
@@ -269,8 +261,8 @@ class PartitionSender:
                 )
                 self._use_topic(await services.routes.identify(self._topic))
                 # Last, because failed batches reset the identity, also during the search.
-                if self._queue.identity is None:
-                    self._queue.adopt(await services.new_identity())
+                if self.queue.identity is None:
+                    self.queue.adopt(await services.new_identity())
                 self._link = services.links.to(leader)
             except QuorumlogError as failure:
                 self._last_error = failure
@@ -279,7 +271,7 @@ class PartitionSender:
                     topic_id = services.routes.topic_id(self._topic)
                     self._owner._update_layout(topic_id, failure.partitions)
                 if not can_retry(failure):
-                    self._fail_batches(self._queue.give_up_all(failure))
+                    self._fail_batches(self.queue.give_up_all(failure))
                 delay_s = self._backoff.next_s()
             else:
                 self._connecting = None
@@ -293,7 +285,7 @@ class PartitionSender:
         if before not in (ANY_TOPIC, self._topic_id):
             self._is_acknowledged = False
             error = self._services.routes.changed_id(self._topic, before, self._topic_id)
-            self._fail_batches(self._queue.move_to_new_topic(error))
+            self._fail_batches(self.queue.move_to_new_topic(error))
 
     def _on_response(self, batch: SealedBatch, answer: Answer) -> None:
         if isinstance(answer, QuorumlogError):
@@ -304,7 +296,7 @@ class PartitionSender:
             # The response is valid for this attempt. An earlier one may have succeeded.
             batch.in_doubt = batch.in_doubt or not had_no_effect(answer)
         batch.answer = answer
-        in_flight = self._queue.in_flight
+        in_flight = self.queue.in_flight
         while in_flight and (first_answer := in_flight[0].answer) is not None:
             if isinstance(first_answer, pb.ProduceResponse):
                 if first_answer.topic_partitions:
@@ -318,7 +310,7 @@ class PartitionSender:
         self._drain()
 
     def _acknowledge(self, base_offset: int | None, timestamp_ms: int) -> None:
-        batch = self._queue.in_flight.popleft()
+        batch = self.queue.in_flight.popleft()
         self._progress_s = self._loop.time()
         self._backoff.reset()
         self._last_error = None
@@ -329,12 +321,13 @@ class PartitionSender:
         self._owner._released(batch.size_bytes)
         if (metrics := self._services.metrics) is not None:
             metrics.produced(self._topic, batch.record_count, batch.size_bytes)
-        batch.acknowledge(self._topic, self._partition, base_offset, timestamp_ms)
+        if calls := batch.acknowledge(self._topic, self._partition, base_offset, timestamp_ms):
+            self._owner._callbacks.add(calls)
 
     def _handle_failure(self, batch: SealedBatch, error: QuorumlogError) -> None:
         """Decide how to continue after the first unacknowledged batch was refused."""
         address = self._link.address if self._link is not None else ""
-        self._queue.rewind(refused=isinstance(error, TopicRecreated))
+        self.queue.rewind(refused=isinstance(error, TopicRecreated))
         self._last_error = error
         self._services.routes.failed(self._topic, self._partition, address, error)
         if isinstance(error, TopicRecreated):
@@ -347,18 +340,18 @@ class PartitionSender:
             # All batches before it are acknowledged, but the log misses them: it has forgotten this
             # producer. Batches that are certainly not in the log can get a new producer id.
             if batch.in_doubt:
-                self._fail_batches(self._queue.give_up_first(error))
+                self._fail_batches(self.queue.give_up_first(error))
             else:
-                self._queue.reset_producer_id()
+                self.queue.reset_producer_id()
             # Another reason: the topic was created again, and its leader runs release 0.1, which
             # does not check ids.
             self._services.routes.forget(self._topic)
             self._connect(self._backoff.next_s())
-        elif isinstance(error, RecordTooLarge) and self._queue.split_first():
+        elif isinstance(error, RecordTooLarge) and self.queue.split_first():
             # The other records of the batch are sent without the one that is too large.
             self._connect(0.0)
         elif not can_retry(error):
-            self._fail_batches(self._queue.give_up_first(error))
+            self._fail_batches(self.queue.give_up_first(error))
             self._connect(0.0)
         elif isinstance(error, NotLeader) and error.leader and self._backoff.fresh:
             # The first hint is followed at once, later ones with growing delays: two nodes may each
@@ -375,11 +368,12 @@ class PartitionSender:
             self._owner._failed(error)
             if (metrics := self._services.metrics) is not None:
                 metrics.not_produced(self._topic, batch.record_count, error.reason)
-            batch.fail(error)
+            if calls := batch.fail(error):
+                self._owner._callbacks.add(calls)
 
     def _set_timer(self) -> None:
         """Start the timer for deadlines and stalls, if a batch is unacknowledged."""
-        first = self._queue.first
+        first = self.queue.first
         if self._timer is None and first is not None:
             now_s = self._loop.time()
             # At least half of the interval from now: a stall may have been found just now.
@@ -393,15 +387,15 @@ class PartitionSender:
         late_s = now_s - self._due_s
         if late_s > BLOCKED_S:
             self._postpone(late_s)
-        while (first := self._queue.first) is not None and first.deadline_s <= now_s:
-            self._queue.rewind()
+        while (first := self.queue.first) is not None and first.deadline_s <= now_s:
+            self.queue.rewind()
             where = f"partition {self._partition} of topic {self._topic!r}"
             reason = f"{where}: not acknowledged within {self._delivery_timeout_s:g} s"
             if self._last_error is not None:
                 reason = f"{reason}; last: {self._last_error}"
-            self._fail_batches(self._queue.give_up_first(Unavailable(reason)))
+            self._fail_batches(self.queue.give_up_first(Unavailable(reason)))
             self._link = None
-        stalled = bool(self._queue.in_flight) and now_s - self._progress_s >= STALL_CHECK_S
+        stalled = bool(self.queue.in_flight) and now_s - self._progress_s >= STALL_CHECK_S
         if stalled and (self._stall_check is None or self._stall_check.done()):
             self._stall_check = self._services.tasks.start(
                 self._check_stall(), f"stalled-{self._topic}-{self._partition}"
@@ -417,12 +411,12 @@ class PartitionSender:
             await self._services.routes.refresh(self._topic, link.address if link else None)
         except QuorumlogError as error:
             self._last_error = error
-        if link is None or self._link is not link or not self._queue.in_flight:
+        if link is None or self._link is not link or not self.queue.in_flight:
             return
         silent_s = self._loop.time() - self._progress_s
         leader = self._services.routes.known_leader(self._topic, self._partition)
         if leader is not None and leader != link.address and silent_s >= STALL_CHECK_S:
-            self._queue.rewind()
+            self.queue.rewind()
             self._connect(0.0)
         elif silent_s >= self._services.request_timeout_s:
             link.break_off(OutcomeUnknown(f"{link.address} has not answered for {silent_s:.0f} s"))

@@ -8,8 +8,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
+from threading import get_ident
 from types import TracebackType
-from typing import Final, Generic
+from typing import Final, Generic, Protocol
 
 from quorumlog.client.client_state import checked_token
 from quorumlog.client.defaults import (
@@ -18,6 +19,8 @@ from quorumlog.client.defaults import (
     DEFAULT_DELIVERY_TIMEOUT_S,
 )
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
+from quorumlog.client.producing.accumulator import Receiver
+from quorumlog.client.producing.callbacks import DueCallbacks, OnDelivery, not_callable
 from quorumlog.client.producing.encoding import (
     Chunk,
     ValueItem,
@@ -43,6 +46,7 @@ from quorumlog.errors import (
 from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, check_level, require_codec
 from quorumlog.log.records import encode_fields
 from quorumlog.protocol.topic_id import TopicId, is_newer, parse_topic_id
+from quorumlog.runtime.affinity import forks
 from quorumlog.runtime.checks import whole_number
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.runtime.tasks import shielded
@@ -54,6 +58,10 @@ LAYOUT_WAIT_S: Final = 1.0
 
 SUBMIT_RECORDS: Final = 10_000
 """Number of records that ``send_many`` reads from its iterable at a time."""
+
+TURN_BYTES: Final = 128 * 1024
+"""``produce`` lets the event loop run after records of this size. Otherwise a program that awaits
+nothing else would send nothing until the buffer is full."""
 
 _THROTTLED_BATCH_BYTES: Final = 64 * 1024
 _THROTTLED_S: Final = 10.0
@@ -137,6 +145,17 @@ class SubmittedRun:
     acknowledged: "asyncio.Future[RunMetadata]"
 
 
+class Inbox(Protocol):
+    """Records that threads have left for the event loop."""
+
+    @property
+    def record_count(self) -> int: ...
+
+    def empty(self) -> None:
+        """Add them to the batches of the producer."""
+        ...
+
+
 class Producer(KeepsFormerNames, Generic[V]):
     """Appends records to one topic. ``AsyncClient.producer`` creates it. Use it in one event loop.
 
@@ -197,6 +216,12 @@ class Producer(KeepsFormerNames, Generic[V]):
         self._unreported: QuorumlogError | None = None
         self._closed = False
         self._waiting_calls = 0
+        self._callbacks = DueCallbacks()
+        self._loop: asyncio.AbstractEventLoop
+        self._turn_thread = self._turn_forks = 0
+        """The caller that was checked in this turn of the event loop, see ``_begin_turn``."""
+        self._turn_end_bytes = 0
+        self._inbox: Inbox | None = None
         watch(self)
 
     async def __aenter__(self) -> "Producer[V]":
@@ -254,43 +279,58 @@ class Producer(KeepsFormerNames, Generic[V]):
         :meth:`flush` and :meth:`close` raise the first error, even if the program does not await
         the future.
         """
-        # This runs for each record, so it awaits only when it has to wait.
         codec = self._options.codec
         content = value if codec is None else encoded(codec, value)
-        try:
-            record = encode_fields(content, key, headers, MAX_RECORD_BYTES, timestamp)
-        except RecordTooLarge:
-            record = None
+        record = self._ready_record(content, key, headers, partition, timestamp, 0)
+        if self._turn_thread != get_ident() or self._turn_forks != forks():
+            self._begin_turn()
+        future: asyncio.Future[RecordMetadata] = self._loop.create_future()
         if record is None:
-            record = await encode_within_limit(
-                self._services.routes,
-                self.topic,
-                partial(encode_fields, content, key, headers, timestamp=timestamp),
-            )
-        self._services.affinity.check_loop(asyncio.get_running_loop())
-        layout = self._layout
-        if layout is None or self._closed:
-            is_prepared = False
-        elif partition is None:
-            is_prepared = not self._is_stale
+            await self._add_waiting(content, key, headers, partition, timestamp, future)
         else:
-            is_prepared = type(partition) is int and 0 <= partition < layout.partitions
-        if not is_prepared:
-            partition = argument(partition)
-            await self._prepare(partition, has_key=key is not None)
-        if timestamp is not None:
-            self._services.routes.warn_of_event_times(self.topic)
-        buffered_bytes = self._buffered_bytes + len(record)
-        if self._space_waiters or self._closed or buffered_bytes > self._options.buffer_bytes:
-            await self._reserve(len(record))
-        else:
-            self._buffered_bytes = buffered_bytes
-        if partition is None:
-            if key is None:
-                partition = self._sticky.current(self._partitions())
-            else:
-                partition = self._partition_of_key(key, self._partitions())
-        return self._sender(partition).add_record(record)
+            self._buffered_bytes += len(record)
+            self._add(record, key, partition, future)
+        return future
+
+    async def produce(
+        self,
+        value: V | None,
+        on_delivery: OnDelivery,
+        *,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
+        partition: int | None = None,
+        timestamp: datetime | int | None = None,
+    ) -> None:
+        """Queue one record, and call ``on_delivery`` once with its outcome: a ``RecordMetadata``,
+        or an error as :meth:`send` raises it. This is the fastest call for single records.
+
+        This waits as :meth:`submit` does, and at times lets the event loop run. If the call is
+        cancelled, the record may be queued. ``on_delivery`` runs in the event loop, so it must be a
+        plain function that does not block.
+
+        The callbacks of a partition run in the order of its records, before :meth:`flush` returns.
+        An exception of a callback is logged. :meth:`flush` and :meth:`close` raise the first error
+        of a record, even if its callback has got it.
+
+        Raises:
+            RecordTooLarge, InvalidArgument, UnknownTopic, PartitionOutOfRange, Closed: nothing was
+                queued, and ``on_delivery`` is not called.
+        """
+        if not callable(on_delivery):
+            raise not_callable(on_delivery)
+        codec = self._options.codec
+        content = value if codec is None else encoded(codec, value)
+        record = self._ready_record(content, key, headers, partition, timestamp, 0)
+        if record is None:
+            await self._add_waiting(content, key, headers, partition, timestamp, on_delivery)
+            return
+        if self._turn_thread != get_ident() or self._turn_forks != forks():
+            self._begin_turn()
+        self._buffered_bytes += len(record)
+        self._add(record, key, partition, on_delivery)
+        if self._buffered_bytes >= self._turn_end_bytes:
+            await asyncio.sleep(0)
 
     async def submit_many(
         self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None
@@ -357,10 +397,13 @@ class Producer(KeepsFormerNames, Generic[V]):
             QuorumlogError: the first failure since the last flush that no ``send`` has raised.
         """
         self._services.affinity.check_loop(asyncio.get_running_loop())
+        if self._inbox is not None and not self._closed:
+            self._inbox.empty()
         while self._buffered_bytes > 0:
             if self._drained is None:
                 self._drained = asyncio.get_running_loop().create_future()
             await shielded(self._drained)
+        self._callbacks.run()
         error, self._unreported = self._unreported, None
         if error is not None:
             raise error
@@ -412,7 +455,8 @@ class Producer(KeepsFormerNames, Generic[V]):
     def _unacknowledged_records(self) -> int:
         if self._closed or self._waiting_calls or self._services.affinity.was_forked:
             return 0
-        return sum(sender.record_count for sender in self._senders.values())
+        in_inbox = 0 if self._inbox is None else self._inbox.record_count
+        return in_inbox + sum(sender.record_count for sender in self._senders.values())
 
     # ------------------------------------------------------------------------------ SenderOwner
 
@@ -460,7 +504,9 @@ class Producer(KeepsFormerNames, Generic[V]):
     # ------------------------------------------------------------------------------ inside
 
     def _refuse(self) -> None:
-        self._closed = True
+        was_closed, self._closed = self._closed, True
+        if self._inbox is not None and not was_closed:
+            self._inbox.empty()
         for _, future in self._space_waiters:
             if not future.done():
                 future.set_exception(Closed("this producer is closed"))
@@ -468,6 +514,87 @@ class Producer(KeepsFormerNames, Generic[V]):
 
     def _partitions(self) -> int:
         return self._layout.partitions if self._layout is not None else 1
+
+    def _begin_turn(self) -> None:
+        """Raise WrongContext unless the caller runs in the producer's event loop. Until that loop
+        runs something else, so do the thread's next calls. They skip this check, because
+        ``get_running_loop`` makes a system call in Python 3.11."""
+        loop = asyncio.get_running_loop()
+        self._services.affinity.check_loop(loop)
+        self._loop, self._turn_thread, self._turn_forks = loop, get_ident(), forks()
+        self._turn_end_bytes = self._buffered_bytes + TURN_BYTES
+        loop.call_soon(self._end_turn)
+
+    def _end_turn(self) -> None:
+        self._turn_thread = 0
+
+    def _ready_record(
+        self,
+        content: object,
+        key: bytes | str | None,
+        headers: Mapping[str, bytes | str] | None,
+        partition: int | None,
+        timestamp: datetime | int | None,
+        other_bytes: int,
+    ) -> bytes | None:
+        """Return the encoded record if it can be added without waiting, after ``other_bytes`` that
+        the buffer does not count yet. Otherwise use :meth:`_add_waiting`. Any thread may call this.
+        """
+        layout = self._layout
+        if layout is None or self._closed or self._space_waiters:
+            return None
+        if partition is None:
+            if self._is_stale:
+                return None
+        elif type(partition) is not int or not 0 <= partition < layout.partitions:
+            return None
+        try:
+            record = encode_fields(content, key, headers, MAX_RECORD_BYTES, timestamp)
+        except RecordTooLarge:
+            return None
+        if self._buffered_bytes + other_bytes + len(record) > self._options.buffer_bytes:
+            return None
+        if timestamp is not None:
+            self._services.routes.warn_of_event_times(self.topic)
+        return record
+
+    async def _add_waiting(
+        self,
+        content: object,
+        key: bytes | str | None,
+        headers: Mapping[str, bytes | str] | None,
+        partition: int | None,
+        timestamp: datetime | int | None,
+        receiver: Receiver,
+    ) -> None:
+        """Add a record after waiting for the limit of its size, the layout and the buffer."""
+        routes = self._services.routes
+        encode = partial(encode_fields, content, key, headers, timestamp=timestamp)
+        record = await encode_within_limit(routes, self.topic, encode)
+        partition = argument(partition)
+        await self._prepare(partition, has_key=key is not None)
+        if timestamp is not None:
+            routes.warn_of_event_times(self.topic)
+        await self._reserve(len(record))
+        self._add(record, key, partition, receiver)
+
+    def _add(
+        self, record: bytes, key: bytes | str | None, partition: int | None, receiver: Receiver
+    ) -> None:
+        """Add a record that ``_buffered_bytes`` counts already."""
+        if partition is None:
+            count = self._layout.partitions if self._layout is not None else 1
+            if key is None:
+                partition = self._sticky.current(count)
+            else:
+                partition = self._partition_of_key(key, count)
+        try:
+            sender = self._senders[partition]
+        except KeyError:
+            sender = self._sender(partition)
+        batch = sender.queue.open
+        if batch is None or not batch.add_record(record, receiver):
+            sender.begin_batch().add_record(record, receiver)
 
     async def _prepare(self, partition: int | None, has_key: bool = True) -> None:
         """Check that the producer is open and that ``partition`` exists; get the topic's layout."""

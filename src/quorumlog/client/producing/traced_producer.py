@@ -5,14 +5,20 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from quorumlog.client.models import RecordMetadata
+from quorumlog.client.producing.callbacks import OnDelivery, not_callable
 from quorumlog.client.producing.encoding import ValueItem, encoded_items
 from quorumlog.client.producing.partition_sender import SenderServices
 from quorumlog.client.producing.producer import Producer, ProducerOptions, SubmittedRun
+from quorumlog.codec import encoded
+from quorumlog.errors import QuorumlogError
 from quorumlog.tracing import hooks
 from quorumlog.types import RecordLike, V
+
+_TURN_RECORDS: Final = 64
+"""``produce`` lets the event loop run after this number of records, whose spans take some ms."""
 
 
 class TracedProducer(Producer[V]):
@@ -27,6 +33,7 @@ class TracedProducer(Producer[V]):
     ) -> None:
         super().__init__(topic, services, options, on_closed)
         self._tracer = hooks.tracer
+        self._traced_records = 0
 
     async def submit(
         self,
@@ -51,6 +58,38 @@ class TracedProducer(Producer[V]):
             raise
         future.add_done_callback(partial(_end, span))
         return future
+
+    async def produce(
+        self,
+        value: V | None,
+        on_delivery: OnDelivery,
+        *,
+        key: bytes | str | None = None,
+        headers: Mapping[str, bytes | str] | None = None,
+        partition: int | None = None,
+        timestamp: datetime | int | None = None,
+    ) -> None:
+        if not callable(on_delivery):
+            raise not_callable(on_delivery)
+        span = self._tracer.send(self.topic)
+
+        def deliver(outcome: RecordMetadata | QuorumlogError) -> None:
+            _end_with(span, outcome)
+            on_delivery(outcome)
+
+        try:
+            codec = self._options.codec
+            content = value if codec is None else encoded(codec, value)
+            # It raises only before the record is queued, so the span ends exactly once.
+            await self._add_waiting(
+                content, key, span.stamp(headers), partition, timestamp, deliver
+            )
+        except BaseException as error:
+            span.end(error)
+            raise
+        self._traced_records += 1
+        if self._traced_records % _TURN_RECORDS == 0:
+            await asyncio.sleep(0)
 
     async def _submit_runs(
         self, records: Sequence[RecordLike | ValueItem[V]], *, partition: int | None = None
@@ -89,11 +128,15 @@ class _Parts:
 
 
 def _end(span: hooks.Span, future: "asyncio.Future[RecordMetadata]") -> None:
-    error = _error_of(future)
-    if error is None:
-        metadata = future.result()
-        span.set_position(metadata.partition, metadata.offset)
-    span.end(error)
+    _end_with(span, _error_of(future) or future.result())
+
+
+def _end_with(span: hooks.Span, outcome: RecordMetadata | BaseException) -> None:
+    if isinstance(outcome, RecordMetadata):
+        span.set_position(outcome.partition, outcome.offset)
+        span.end()
+    else:
+        span.end(outcome)
 
 
 def _error_of(future: "asyncio.Future[Any]") -> BaseException | None:

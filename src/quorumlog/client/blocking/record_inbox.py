@@ -1,0 +1,134 @@
+"""Passes records from threads to the event loop of their producer, without waiting for it."""
+
+import asyncio
+from collections import deque
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from threading import get_ident
+from typing import Any, Final, Generic
+
+from quorumlog.client.producing.callbacks import OnDelivery, not_callable
+from quorumlog.client.producing.producer import Producer
+from quorumlog.codec import encoded
+from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.scalars import as_bytes
+from quorumlog.types import V
+
+MAX_WAITING_BYTES: Final = 128 * 1024
+"""With more than this in the inbox, a thread waits for the event loop. So the loop gets the GIL."""
+
+
+@dataclass(slots=True)
+class _Visit:
+    """A scheduled call of :meth:`RecordInbox.empty`."""
+
+    is_due: bool
+
+
+class RecordInbox(Generic[V]):
+    """A thread encodes its record, and leaves it here. If it has to wait for anything, it runs the
+    general path in the event loop instead, which also raises the errors.
+
+    There is no lock: a signal handler that flushes the producer would hold it against the loop.
+    """
+
+    def __init__(self, producer: Producer[V], background: BackgroundLoop) -> None:
+        self._producer = producer
+        self._background = background
+        self._check_process = producer._services.affinity.check_process
+        self._records: deque[list[Any]] = deque()
+        """Each with its key, partition and callback. The thread that pops the callback has it."""
+        self._waiting_bytes = 0
+        self._visit = _Visit(is_due=False)
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._loop_thread = 0
+        producer._inbox = self
+
+    @property
+    def record_count(self) -> int:
+        return len(self._records)
+
+    def produce(
+        self,
+        value: V | None,
+        on_delivery: OnDelivery,
+        key: bytes | str | None,
+        headers: Mapping[str, bytes | str] | None,
+        partition: int | None,
+        timestamp: datetime | int | None,
+    ) -> None:
+        """Implement ``SyncProducer.produce``."""
+        producer, loop = self._producer, self._loop
+        if loop is None or get_ident() == self._loop_thread:
+            producing = self._produce(value, on_delivery, key, headers, partition, timestamp)
+            return self._background.run(producing)
+        self._check_process()
+        if not callable(on_delivery):
+            raise not_callable(on_delivery)
+        codec = producer._options.codec
+        content = value if codec is None else encoded(codec, value)
+        if key is not None and type(key) is not bytes:
+            key = as_bytes("a key", key)  # the program may change a bytearray after the call
+        waiting_bytes = self._waiting_bytes
+        record = producer._ready_record(content, key, headers, partition, timestamp, waiting_bytes)
+        if record is not None and waiting_bytes < MAX_WAITING_BYTES:
+            entry = [record, key, partition, on_delivery]
+            self._waiting_bytes += len(record)
+            self._records.append(entry)
+            if not self._visit.is_due:
+                self._schedule_visit(loop)
+            if not producer._closed:
+                return None
+            # The producer may have emptied the inbox for the last time before the record arrived.
+            try:
+                entry.pop(3)
+            except IndexError:
+                return None
+        return self._background.run(
+            producer._add_waiting(content, key, headers, partition, timestamp, on_delivery)
+        )
+
+    def empty(self) -> None:
+        """In the event loop: add the records to the batches of the producer."""
+        self._waiting_bytes = 0
+        producer, take, add = self._producer, self._records.popleft, self._producer._add
+        # Only those that are here now, because threads may add records as fast as this takes them.
+        for _ in range(len(self._records)):
+            entry = take()
+            try:
+                on_delivery = entry.pop(3)
+            except IndexError:
+                continue
+            record, key, partition = entry
+            producer._buffered_bytes += len(record)
+            add(record, key, partition, on_delivery)
+
+    async def _produce(
+        self,
+        value: V | None,
+        on_delivery: OnDelivery,
+        key: bytes | str | None,
+        headers: Mapping[str, bytes | str] | None,
+        partition: int | None,
+        timestamp: datetime | int | None,
+    ) -> None:
+        await self._producer.produce(
+            value, on_delivery, key=key, headers=headers, partition=partition, timestamp=timestamp
+        )
+        if type(self._producer) is Producer:  # otherwise each record needs its span
+            self._loop_thread = get_ident()
+            self._loop = asyncio.get_running_loop()
+
+    def _schedule_visit(self, loop: asyncio.AbstractEventLoop) -> None:
+        visit = _Visit(is_due=True)
+        with suppress(RuntimeError):  # the client is closed, and so is the producer
+            loop.call_soon_threadsafe(self._on_visit, visit)
+        # Only now may other threads rely on it: their next calls must come after it in the loop.
+        self._visit = visit
+
+    def _on_visit(self, visit: _Visit) -> None:
+        visit.is_due = False
+        if not self._producer._closed:
+            self.empty()

@@ -1,0 +1,54 @@
+"""Calls the ``on_delivery`` functions of a program with the outcomes of its records."""
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import TypeAlias
+
+from quorumlog.client.models import RecordMetadata
+from quorumlog.errors import InvalidArgument, QuorumlogError
+
+OnDelivery: TypeAlias = Callable[[RecordMetadata | QuorumlogError], object]
+Calls: TypeAlias = Iterator[tuple[OnDelivery, RecordMetadata | QuorumlogError]]
+
+
+def not_callable(on_delivery: object) -> InvalidArgument:
+    return InvalidArgument(f"on_delivery must be a function, not {type(on_delivery).__name__}")
+
+
+class DueCallbacks:
+    """Runs callbacks in the order in which they were added, each once.
+
+    They run in the next turn of the event loop. A sender must not call them itself, because one
+    that aborts the producer would change the sender's batches in the middle of its work.
+    """
+
+    def __init__(self) -> None:
+        self._due: deque[Calls] = deque()
+
+    def add(self, calls: Calls) -> None:
+        self._due.append(calls)
+        asyncio.get_running_loop().call_soon(self.run)
+
+    def run(self) -> None:
+        """Run all callbacks that are due. A callback may call this too."""
+        while self._due:
+            calls = self._due[0]
+            for callback, outcome in calls:
+                try:
+                    callback(outcome)
+                except BaseException as error:
+                    _report(error)
+            if self._due and self._due[0] is calls:
+                self._due.popleft()
+
+
+def _report(error: BaseException) -> None:
+    # In another thread, these would end the event loop of a client, and not the program.
+    ends_program = isinstance(error, KeyboardInterrupt | SystemExit)
+    if ends_program and threading.current_thread() is threading.main_thread():
+        raise error
+    asyncio.get_running_loop().call_exception_handler(
+        {"message": "on_delivery of a record has raised an exception", "exception": error}
+    )
