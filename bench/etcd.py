@@ -8,7 +8,7 @@ import contextlib
 import shutil
 import subprocess
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -58,7 +58,9 @@ class EtcdCluster:
 
 
 @contextlib.contextmanager
-def etcd_cluster(directory: Path) -> Iterator[EtcdCluster | None]:
+def etcd_cluster(
+    directory: Path, tuning: Mapping[str, object] | None = None
+) -> Iterator[EtcdCluster | None]:
     """Three members with their data in ``directory``, or None where etcd is not installed."""
     program = shutil.which("etcd")
     if program is None:
@@ -77,6 +79,7 @@ def etcd_cluster(directory: Path) -> Iterator[EtcdCluster | None]:
                 "listen-peer-urls": f"http://{peer}",
                 "initial-advertise-peer-urls": f"http://{peer}",
                 "initial-cluster": everybody,
+                **(tuning or {}),
             }
             flags = [f"--{name}={value}" for name, value in arguments.items()]
             servers.start(_name(number), program, *flags)

@@ -27,6 +27,8 @@ class Report:
     """SVG."""
     goals: str = ""
     """For the terminal only: users of the page have no use for the goals of developers."""
+    summary: str = ""
+    """Markdown for the README."""
 
 
 def render(figures: Sequence[Figure], scale: Scale) -> Report:
@@ -87,18 +89,29 @@ def _row(cells: Sequence[str]) -> str:
 def publish(part: str, report: Report, page: Path = PAGE) -> None:
     """Put ``report`` in the place of the one of ``part`` in ``page``.
 
-    Its plot is written beside the page, as ``PART.svg``.
+    Its plot is written beside the page, as ``PART.svg``, and its summary into the README in the
+    directory above.
 
     Raises:
-        ValueError: the markers of the place are missing. Nothing was written.
+        ValueError: the markers of a place are missing. Nothing was written.
     """
+    texts = {}
+    text = report.text
+    if report.plot:
+        texts[page.with_name(f"{part}.svg")] = report.plot
+        text += f"\n![The figures of the table as bars]({part}.svg)\n"
+    texts[page] = _with_part(page, part, text)
+    if report.summary:
+        readme = page.parent.with_name("README.md")
+        texts[readme] = _with_part(readme, part, report.summary)
+    for path, content in texts.items():
+        path.write_text(content, encoding="utf-8")
+
+
+def _with_part(page: Path, part: str, text: str) -> str:
     begin, end = f"<!-- {part} -->\n", f"<!-- end of {part} -->"
     before, found_begin, rest = page.read_text(encoding="utf-8").partition(begin)
     _, found_end, after = rest.partition(end)
     if not (found_begin and found_end):
         raise ValueError(f"{page} lacks the markers {begin.strip()} and {end}")
-    text = report.text
-    if report.plot:
-        page.with_name(f"{part}.svg").write_text(report.plot, encoding="utf-8")
-        text += f"\n![The figures of the table as bars]({part}.svg)\n"
-    page.write_text(f"{before}{begin}{text}{end}{after}", encoding="utf-8")
+    return f"{before}{begin}{text}{end}{after}"

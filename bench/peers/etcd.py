@@ -1,4 +1,4 @@
-"""etcd with its defaults. A record is a value under a key of its own, in the order of the keys.
+"""etcd. A record is a value under a key of its own, in the order of the keys.
 
 The client is made of the gRPC stubs of the Python package ``aetcd``, connected to the leader.
 """
@@ -7,21 +7,48 @@ import asyncio
 import contextlib
 import itertools
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import grpc
 
 from bench.etcd import EtcdCluster, etcd_cluster, etcd_version
-from bench.peers.system import ANSWER_LIMIT_S, Missing, repeat_until_done
-from quorumlog.net.channels import CLIENT_OPTIONS, open_channel
+from bench.peers.system import (
+    ANSWER_LIMIT_S,
+    DEFAULTS,
+    TUNED,
+    Client,
+    Cluster,
+    Missing,
+    System,
+    Variant,
+    repeat_until_done,
+    settings_text,
+    timed,
+)
+from quorumlog.net.channels import CLIENT_OPTIONS, open_blocking_channel, open_channel
 
-IN_FLIGHT: Final = 128
-TRANSACTION_PUTS: Final = 128
-"""The default of etcd's ``--max-txn-ops``."""
+_DEFAULT: Final = Variant("etcd")
+_TUNED: Final = Variant("etcd", settings=TUNED)
 
-KEYS_PER_READ: Final = 1_000
+_TUNED_FLAGS: Final = {
+    "max-txn-ops": 10_000,
+    "max-request-bytes": 10 * 2**20,
+    "quota-backend-bytes": 8 * 2**30,
+    # These delay only the commit of the database. The write-ahead log is synced as before.
+    "backend-batch-interval": "500ms",
+    "backend-batch-limit": 100_000,
+    "log-level": "error",
+}
+_SHORT_TIMEOUTS: Final = {"heartbeat-interval": 50, "election-timeout": 300}
+"""Those of quorumlog."""
+
+_PUTS_IN_FLIGHT: Final = 128
+_CALLS_IN_FLIGHT: Final = 4
+_KEYS_PER_READ: Final = 1_000
 
 
 def version() -> str:
@@ -32,96 +59,163 @@ def version() -> str:
 
 
 @contextlib.asynccontextmanager
-async def run(directory: Path) -> AsyncIterator["EtcdSession"]:
-    with etcd_cluster(directory) as cluster:
-        if cluster is None:
+async def run(
+    flags: Mapping[str, object], directory: Path, answer_limit_s: float = ANSWER_LIMIT_S
+) -> AsyncIterator[Cluster]:
+    with etcd_cluster(directory, flags) as members:
+        if members is None:
             raise Missing("there is no program etcd in PATH")
-        session = EtcdSession(cluster)
-        try:
-            yield session
-        finally:
-            await session.close()
+        async with contextlib.aclosing(_Etcd(members, answer_limit_s)) as cluster:
+            yield cluster
 
 
-class EtcdSession:
-    def __init__(self, cluster: EtcdCluster) -> None:
+SYSTEM: Final = System(
+    "etcd",
+    packages=["aetcd"],
+    version=version,
+    clusters=[(partial(run, {}), [_DEFAULT]), (partial(run, _TUNED_FLAGS), [_TUNED])],
+    # A put is lost with a leader that dies, so the outage is a multiple of the client's limit.
+    failovers={
+        _DEFAULT: partial(run, {}, answer_limit_s=0.1),
+        _TUNED: partial(run, _SHORT_TIMEOUTS, answer_limit_s=0.05),
+    },
+    notes=[
+        "etcd is not a log. A record is a put with a key of its own, and is on two of three disks. "
+        "The client is connected to the leader, which saves it a hop.",
+        f"Tuned servers: {settings_text(_TUNED_FLAGS)}. Where the leader is killed, they have "
+        f"quorumlog's timeouts: {settings_text(_SHORT_TIMEOUTS)}.",
+    ],
+)
+
+
+class _Etcd(Cluster):
+    def __init__(self, members: EtcdCluster, answer_limit_s: float) -> None:
         from aetcd import rpc
 
         self._rpc: Any = rpc
-        self._cluster = cluster
-        leader = cluster.leader()
-        others = [address for address in cluster.addresses if address != leader]
+        self._members = members
+        self._answer_limit_s = answer_limit_s
+        leader = members.leader()
+        others = [address for address in members.addresses if address != leader]
         self._channels = [open_channel(each, CLIENT_OPTIONS) for each in (leader, *others)]
         self._stubs = itertools.cycle([rpc.KVStub(channel) for channel in self._channels])
         self._stub = next(self._stubs)
-        self._keys: dict[str, Iterator[bytes]] = {}
+        self._blocking_channel = open_blocking_channel(leader)
+        self._blocking_stub = rpc.KVStub(self._blocking_channel)
+        self._taken: Counter[str] = Counter()
 
-    async def create(self, topic: str) -> None:
-        self._keys[topic] = (b"%s/%012d" % (topic.encode(), n) for n in itertools.count())
-
-    async def send(self, topic: str, value: bytes) -> None:
-        put = self._rpc.PutRequest(key=next(self._keys[topic]), value=value)
-
-        async def attempt() -> None:
-            try:
-                await self._stub.Put(put, timeout=ANSWER_LIMIT_S)
-            except grpc.RpcError:
-                self._stub = next(self._stubs)
-                raise
-
-        await repeat_until_done(attempt, grpc.RpcError)
-
-    async def send_many(self, topic: str, value: bytes, count: int) -> None:
-        puts = (
-            self._rpc.PutRequest(key=key, value=value)
-            for key in itertools.islice(self._keys[topic], count)
+    def client(self, variant: Variant) -> Client:
+        if variant.settings == DEFAULTS:
+            puts = {f"{_PUTS_IN_FLIGHT} puts in flight": timed(self._put_each)}
+            read = timed(partial(self._read, _KEYS_PER_READ, 1))
+            ranges = {f"ranges of {_KEYS_PER_READ:,} keys": read}
+            return Client(
+                send_many=puts,
+                send_each=puts,
+                send_one={"": self._send_one},
+                read=ranges,
+                read_each=ranges,
+            )
+        calls = f"{_CALLS_IN_FLIGHT} in flight"
+        ranges = {
+            f"ranges of {keys:,} keys, {calls}": timed(partial(self._read, keys, _CALLS_IN_FLIGHT))
+            for keys in (500, 2_000)
+        }
+        return Client(
+            send_many={
+                f"transactions of {puts:,} puts, {calls}": timed(partial(self._put_many, puts))
+                for puts in (128, 1_000, 4_000)
+            },
+            send_one={"asynchronous calls": self._send_one, "blocking calls": self._send_blocking},
+            read=ranges,
+            read_each=ranges,
         )
-        await self._call_all(self._stub.Put, puts)
 
-    async def read(self, topic: str, count: int) -> int:
-        start, end = topic.encode() + b"/", topic.encode() + b"0"
-        values: list[bytes] = []
-        while True:
-            request = self._rpc.RangeRequest(key=start, range_end=end, limit=KEYS_PER_READ)
-            answer = await self._stub.Range(request)
-            values += [pair.value for pair in answer.kvs]
-            if not answer.more:
-                return len(values)
-            start = answer.kvs[-1].key + b"\0"
+    async def create(self, topic: str, variant: Variant) -> None:
+        """A topic is a prefix of keys."""
 
-    # Each put has its own answer, and each pair that is read its own object.
-    send_each = send_many
-    read_each = read
+    async def stored(self, topic: str) -> int:
+        request = self._rpc.RangeRequest(
+            key=f"{topic}/".encode(), range_end=f"{topic}0".encode(), count_only=True
+        )
+        return int((await self._stub.Range(request, timeout=30)).count)
 
     async def leader(self, topic: str) -> Callable[[], None]:
-        address = self._cluster.leader()
-        return lambda: self._cluster.kill(address)
+        return partial(self._members.kill, self._members.leader())
 
-    async def other_rates(self, topic: str, value: bytes, count: int) -> Mapping[str, float]:
-        transactions = [
-            self._rpc.TxnRequest(
-                success=[
-                    self._rpc.RequestOp(
-                        request_put=self._rpc.PutRequest(key=key, value=value),
-                    )
-                    for key in itertools.islice(self._keys[topic], TRANSACTION_PUTS)
-                ]
-            )
-            for _ in range(count // TRANSACTION_PUTS + 1)
-        ]
-        started = time.perf_counter()
-        await self._call_all(self._stub.Txn, iter(transactions))
-        elapsed_s = time.perf_counter() - started
-        way = f"etcd with transactions of {TRANSACTION_PUTS} puts"
-        return {way: len(transactions) * TRANSACTION_PUTS / elapsed_s}
-
-    async def close(self) -> None:
+    async def aclose(self) -> None:
+        self._blocking_channel.close()
         for channel in self._channels:
             await channel.close()
 
-    async def _call_all(self, call: Callable[[Any], Any], requests: Iterator[Any]) -> None:
-        async def work() -> None:
-            for request in requests:
-                await call(request)
+    def _next_key(self, topic: str) -> bytes:
+        self._taken[topic] += 1
+        return _key(topic, self._taken[topic] - 1)
 
-        await asyncio.gather(*(work() for _ in range(IN_FLIGHT)))
+    async def _send_one(self, topic: str, value: bytes) -> float:
+        put = self._rpc.PutRequest(key=self._next_key(topic), value=value)
+
+        async def attempt() -> None:
+            try:
+                await self._stub.Put(put, timeout=self._answer_limit_s)
+            except grpc.RpcError as error:
+                if error.code() == grpc.StatusCode.UNAVAILABLE:
+                    self._stub = next(self._stubs)
+                raise
+
+        await repeat_until_done(attempt, grpc.RpcError)
+        return time.perf_counter()
+
+    async def _send_blocking(self, topic: str, value: bytes) -> float:
+        put = self._rpc.PutRequest(key=self._next_key(topic), value=value)
+        self._blocking_stub.Put(put, timeout=10)
+        return time.perf_counter()
+
+    async def _put_each(self, topic: str, value: bytes, count: int) -> int:
+        async def put(first: int, end: int) -> int:
+            await self._stub.Put(self._rpc.PutRequest(key=self._next_key(topic), value=value))
+            return 1
+
+        return await _in_parts(put, count, 1, _PUTS_IN_FLIGHT)
+
+    async def _put_many(self, puts: int, topic: str, value: bytes, count: int) -> int:
+        start = self._taken[topic]
+        self._taken[topic] += count
+
+        async def transact(first: int, end: int) -> int:
+            request = self._rpc.TxnRequest()
+            add = request.success.add
+            for number in range(start + first, start + end):
+                put = add().request_put
+                put.key, put.value = _key(topic, number), value
+            return len((await self._stub.Txn(request)).responses)
+
+        return await _in_parts(transact, count, puts, _CALLS_IN_FLIGHT)
+
+    async def _read(self, keys: int, in_flight: int, topic: str, value: bytes, count: int) -> int:
+        start = self._taken[topic] - count
+
+        async def read(first: int, end: int) -> int:
+            # With a limit instead of an end, etcd would count all further keys in each call.
+            request = self._rpc.RangeRequest(
+                key=_key(topic, start + first), range_end=_key(topic, start + end)
+            )
+            return len([pair.value for pair in (await self._stub.Range(request)).kvs])
+
+        return await _in_parts(read, count, keys, in_flight)
+
+
+def _key(topic: str, number: int) -> bytes:
+    return b"%s/%012d" % (topic.encode(), number)
+
+
+async def _in_parts(
+    call: Callable[[int, int], Awaitable[int]], count: int, size: int, in_flight: int
+) -> int:
+    """The sum of ``call(first, end)`` over the parts of ``range(count)``."""
+    firsts = iter(range(0, count, size))
+
+    async def work() -> int:
+        return sum([await call(first, min(first + size, count)) for first in firsts])
+
+    return sum(await asyncio.gather(*(work() for _ in range(in_flight))))

@@ -7,20 +7,45 @@ import re
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator, Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from bench.peers.system import (
     ANSWER_LIMIT_S,
+    DEFAULTS,
     NODES,
+    PYTHON,
     START_LIMIT_S,
+    TUNED,
+    Client,
+    Cluster,
+    Done,
     Missing,
+    System,
+    Variant,
     repeat_until_done,
+    timed,
 )
 from bench.servers import Servers, free_port
 
-_READ_LIMIT_S: Final = 120.0
+_NAME: Final = "JetStream"
+_GO: Final = "Go"
+
+_GO_PUBLISHERS: Final = (
+    "pub async --batch=4000",
+    "pub fast --batch=1000 --max-outstanding-acks=8",
+    "pub atomic --batch=1000",
+)
+_GO_CONSUMERS: Final = ("ordered --batch=2000", "ordered --batch=20000")
+
+_FLOW: Final = 1_000
+"""A fast batch is acknowledged after this number of records."""
+
+_UNACKNOWLEDGED: Final = 8 * _FLOW
+_PULL: Final = 5_000
 
 
 def version() -> str:
@@ -41,17 +66,17 @@ def load_generator_rate(output: str) -> float:
 
 
 def _program() -> str:
-    # pip puts it beside the interpreter, whose directory need not be in PATH.
-    program = shutil.which("nats-server", path=str(Path(sys.executable).parent))
-    program = program or shutil.which("nats-server")
+    # pip puts one beside the interpreter. One in PATH comes first, because it can be newer.
+    program = shutil.which("nats-server")
+    program = program or shutil.which("nats-server", path=str(Path(sys.executable).parent))
     if program is None:
         raise Missing("there is no program nats-server: pip install --group bench")
     return program
 
 
 @contextlib.asynccontextmanager
-async def run(directory: Path, *, synced: bool) -> AsyncIterator["JetStreamSession"]:
-    """``synced``: the nodes call fsync for every message instead of every two minutes."""
+async def run(directory: Path, *, synced: bool) -> AsyncIterator[Cluster]:
+    """``synced``: the nodes call fsync before they acknowledge, instead of every two minutes."""
     names = [f"n{number}" for number in range(NODES)]
     clients = {name: f"127.0.0.1:{free_port()}" for name in names}
     routes = {name: f"127.0.0.1:{free_port()}" for name in names}
@@ -73,110 +98,214 @@ async def run(directory: Path, *, synced: bool) -> AsyncIterator["JetStreamSessi
             path = directory / f"{name}.conf"
             path.write_text(json.dumps(settings), encoding="utf-8")
             servers.start(name, _program(), "--config", str(path))
-        session = JetStreamSession(servers, clients)
-        try:
-            yield session
-        finally:
-            await session.close()
+        async with contextlib.aclosing(_JetStream(servers, clients)) as cluster:
+            yield cluster
 
 
-class JetStreamSession:
+def _variants(on_disk: bool) -> list[Variant]:
+    variant = partial(Variant, _NAME, on_disk)
+    return [variant(DEFAULTS), variant(TUNED), variant(TUNED, _GO)]
+
+
+SYSTEM: Final = System(
+    _NAME,
+    packages=["nats-py"],
+    version=version,
+    clusters=[(partial(run, synced=on_disk), _variants(on_disk)) for on_disk in (True, False)],
+    failovers={Variant(_NAME): partial(run, synced=True)},
+    notes=[
+        "On disk: `sync_interval: always`, at two of three nodes. In memory is its default. A "
+        "retry may store a record twice. The client is connected to the leader, which saves it a "
+        "hop.",
+        "Only clients and streams are tuned. The timeouts of elections are not configurable.",
+    ],
+)
+
+
+class _JetStream(Cluster):
     def __init__(self, servers: Servers, clients: Mapping[str, str]) -> None:
         """``clients``: the address for clients of each server."""
         self._servers = servers
         self._clients = clients
-        self._connections: list[Any] = []
+        self._connections: dict[str, Any] = {}
         self._streams: dict[str, Any] = {}
 
-    async def create(self, topic: str) -> None:
+    def client(self, variant: Variant) -> Client:
+        if variant.language != PYTHON:
+            if shutil.which("nats") is None:
+                raise Missing("there is no program nats in PATH")
+            return Client(
+                send_many={f"`nats bench js {it}`": partial(self._go, it) for it in _GO_PUBLISHERS},
+                read={f"`nats bench js {it}`": partial(self._go, it) for it in _GO_CONSUMERS},
+            )
+        if variant.settings == DEFAULTS:
+            publish = {"`publish_async`": timed(self._publish_async)}
+            ordered = {"an ordered consumer": self._read_ordered}
+            return Client(
+                send_many=publish,
+                send_each=publish,
+                send_one={"": self._send_one},
+                read=ordered,
+                read_each=ordered,
+            )
+        fast = {f"fast batches, acknowledged every {_FLOW:,}": timed(self._publish_fast)}
+        pull = {f"pulls of {_PULL:,} without acknowledgements": self._pull}
+        return Client(
+            send_many=fast, send_spread=fast if variant.on_disk else {}, read=pull, read_each=pull
+        )
+
+    async def create(self, topic: str, variant: Variant) -> None:
         """Create the stream, and connect to its leader."""
         from nats.errors import Error
 
+        allowed = ("allow_batched", "allow_atomic", "allow_direct")
+        settings = dict.fromkeys(allowed if variant.settings == TUNED else (), True)
+
         async def attempt() -> None:
             self._servers.check_running()
-            connection = await self._connect(*self._clients)
-            try:
-                await connection.jetstream().add_stream(
-                    name=topic, subjects=[topic], num_replicas=NODES
-                )
-            finally:
-                await connection.close()
+            await self._connect(topic, *self._clients)
+            # A request that is sent before the servers have elected a leader gets no response.
+            streams = self._connections[topic].jetstream(timeout=1)
+            await streams.add_stream(name=topic, subjects=[topic], num_replicas=NODES, **settings)
+            leader = await self._leader(topic)
+            await self._connect(topic, leader, *(it for it in self._clients if it != leader))
 
-        await repeat_until_done(attempt, Error, OSError, limit_s=START_LIMIT_S)
-        connection = await self._connect(*self._clients)
-        self._streams[topic] = connection.jetstream()
-        leader = await self._leader(topic)
-        await connection.close()
-        others = [name for name in self._clients if name != leader]
-        connection = await self._connect(leader, *others)
-        self._connections.append(connection)
-        self._streams[topic] = connection.jetstream()
+        await repeat_until_done(attempt, Error, OSError, KeyError, limit_s=START_LIMIT_S)
 
-    async def send(self, topic: str, value: bytes) -> None:
+    async def stored(self, topic: str) -> int:
+        return int((await self._streams[topic].stream_info(topic)).state.messages)
+
+    async def leader(self, topic: str) -> Callable[[], None]:
+        return partial(self._servers.kill, await self._leader(topic))
+
+    async def aclose(self) -> None:
+        for connection in self._connections.values():
+            await connection.close()
+
+    async def _send_one(self, topic: str, value: bytes) -> float:
         from nats.errors import Error
 
         stream = self._streams[topic]
         await repeat_until_done(lambda: stream.publish(topic, value, timeout=ANSWER_LIMIT_S), Error)
+        return time.perf_counter()
 
-    async def send_many(self, topic: str, value: bytes, count: int) -> None:
+    async def _publish_async(self, topic: str, value: bytes, count: int) -> int:
         stream = self._streams[topic]
         for _ in range(count):
             await stream.publish_async(topic, value)
         await stream.publish_async_completed()
+        return count
 
-    async def read(self, topic: str, count: int) -> int:
-        values: list[bytes] = []
-        finished = asyncio.get_running_loop().create_future()
+    async def _publish_fast(self, topic: str, value: bytes, count: int) -> int:
+        """One batch of JetStream's fast ingest, for which nats-py has no call.
+
+        The reply subject of a message is ``INBOX.BATCH.FLOW.GAPS.NUMBER.OPERATION.$FI``.
+        """
+        connection = self._connections[topic]
+        inbox = connection.new_inbox()
+        replies = await connection.subscribe(f"{inbox}.>")
+
+        async def next_reply() -> Any:
+            reply = json.loads((await replies.next_msg(timeout=None)).data)
+            if "error" in reply or reply.get("type") == "gap":
+                raise RuntimeError(f"JetStream has refused a fast batch: {reply}")
+            return reply
+
+        prefix, acknowledged = f"{inbox}.{_FLOW}.fail", 0
+        start, append, commit = range(3)
+        await connection.publish(topic, value, f"{prefix}.1.{start}.$FI")
+        await next_reply()
+        for number in range(2, count):
+            await connection.publish(topic, value, f"{prefix}.{number}.{append}.$FI")
+            if number % _FLOW == 0:
+                await asyncio.sleep(0)
+                while number - acknowledged >= _UNACKNOWLEDGED:
+                    acknowledged = (await next_reply())["seq"]
+        await connection.publish(topic, value, f"{prefix}.{count}.{commit}.$FI")
+        while "count" not in (reply := await next_reply()):
+            pass
+        await replies.unsubscribe()
+        return int(reply["count"])
+
+    async def _read_ordered(self, topic: str, value: bytes, count: int) -> Done:
+        from nats.js.api import ConsumerConfig
+
+        seen = 0
+        finished = asyncio.Event()
 
         async def receive(message: Any) -> None:
-            values.append(message.data)
-            if len(values) == count:
-                finished.set_result(None)
+            nonlocal seen
+            seen += bool(message.data)
+            if seen == count:
+                finished.set()
 
+        config = ConsumerConfig(**await self._newest(topic, count))
         subscription = await self._streams[topic].subscribe(
-            topic, cb=receive, ordered_consumer=True
+            topic, cb=receive, config=config, ordered_consumer=True
         )
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(finished, _READ_LIMIT_S)
+        started = time.perf_counter()
+        await finished.wait()
+        done = Done(seen, time.perf_counter() - started)
         await subscription.unsubscribe()
-        return len(values)
+        return done
 
-    # The client has only these ways.
-    send_each = send_many
-    read_each = read
-
-    async def leader(self, topic: str) -> Callable[[], None]:
-        name = await self._leader(topic)
-        return lambda: self._servers.kill(name)
-
-    async def other_rates(self, topic: str, value: bytes, count: int) -> Mapping[str, float]:
-        """Of NATS's own load generator, which is a program of its own, if it is installed."""
-        program = shutil.which("nats")
-        if program is None:
-            return {}
-        leader = self._clients[await self._leader(topic)]
-        arguments = {
-            "--server": leader,
-            "--stream": topic,
-            "--msgs": str(count),
-            "--size": str(len(value)),
-        }
-        words = [word for pair in arguments.items() for word in pair]
-        command = [program, "--no-context", "bench", "js", "pub", "async", topic, *words]
-        done = await asyncio.to_thread(
-            subprocess.run, [*command, "--no-progress"], capture_output=True, text=True, check=True
+    async def _pull(self, topic: str, value: bytes, count: int) -> Done:
+        """With a plain subscription and two pulls in flight: ``fetch`` of nats-py costs more."""
+        consumer = await self._streams[topic].add_consumer(
+            topic,
+            ack_policy="none",
+            mem_storage=True,
+            num_replicas=1,
+            **await self._newest(topic, count),
         )
-        return {"JetStream's nats bench (Go)": load_generator_rate(done.stdout)}
+        subject = f"$JS.API.CONSUMER.MSG.NEXT.{topic}.{consumer.name}"
+        seen = 0
+        finished = asyncio.Event()
 
-    async def close(self) -> None:
-        for connection in self._connections:
-            await connection.close()
+        async def receive(message: Any) -> None:
+            nonlocal seen
+            seen += bool(message.data)
+            if seen == count or not message.data:
+                finished.set()
+            elif seen % _PULL == 0:
+                await connection.publish(subject, b"%d" % _PULL, inbox)
+
+        async with await self._open(consumer.cluster.leader) as connection:
+            inbox = connection.new_inbox()
+            await connection.subscribe(inbox, cb=receive)
+            started = time.perf_counter()
+            await connection.publish(subject, b"%d" % (2 * _PULL), inbox)
+            await finished.wait()
+            return Done(seen, time.perf_counter() - started)
+
+    async def _newest(self, topic: str, count: int) -> dict[str, Any]:
+        """The settings of a consumer of the newest records. The server removes it after use."""
+        first = await self.stored(topic) - count + 1
+        return {"deliver_policy": "by_start_sequence", "opt_start_seq": first}
+
+    async def _go(self, command: str, topic: str, value: bytes, count: int) -> Done:
+        """With NATS's own load generator, which measures the time itself."""
+        words = [
+            *("nats", "--no-context", f"--server={self._clients[await self._leader(topic)]}"),
+            *("bench", "js", *command.split(), *([topic] if command.startswith("pub") else [])),
+            *(f"--stream={topic}", f"--msgs={count}", f"--size={len(value)}", "--no-progress"),
+        ]
+        done = await asyncio.to_thread(
+            subprocess.run, words, capture_output=True, text=True, timeout=25
+        )
+        return Done(count, count / load_generator_rate(done.stdout + done.stderr))
 
     async def _leader(self, topic: str) -> str:
         info = await self._streams[topic].stream_info(topic)
         return str(info.cluster.leader)
 
-    async def _connect(self, *names: str) -> Any:
+    async def _connect(self, topic: str, *names: str) -> None:
+        if topic in self._connections:
+            await self._connections.pop(topic).close()
+        self._connections[topic] = await self._open(*names)
+        self._streams[topic] = self._connections[topic].jetstream()
+
+    async def _open(self, *names: str) -> Any:
         import nats
 
         async def ignore(error: Exception) -> None:
@@ -186,4 +315,5 @@ class JetStreamSession:
             [f"nats://{self._clients[name]}" for name in names],
             dont_randomize=True,
             error_cb=ignore,
+            reconnect_time_wait=0.2,
         )

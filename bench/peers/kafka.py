@@ -2,28 +2,44 @@
 
 import asyncio
 import contextlib
+import itertools
 import re
 import shutil
 import subprocess
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
-from bench.client import STEP
+from bench.figures import Scale
+from bench.peers.kafka_clients import JARS, JavaClient, PythonClients, Settings, java
+from bench.peers.steps import SMALL, offered_latencies
 from bench.peers.system import (
+    DEFAULTS,
     NODES,
+    PYTHON,
     START_LIMIT_S,
+    TUNED,
+    Client,
+    Cluster,
     Missing,
-    package_version,
+    System,
+    Variant,
+    is_steady,
     repeat_until_done,
+    settings_text,
 )
 from bench.servers import ServerFailed, Servers, free_port
 
-JARS: Final = Path(".cache/kafka")
-_DOWNLOAD: Final = "tools/kafka.sh"
+T = TypeVar("T")
 
-_BROKER_OPTIONS: Final = (
+_NAME: Final = "Kafka"
+_DOWNLOAD: Final = "tools/kafka.sh"
+_CLUSTER_ID: Final = "cXVvcnVtbG9nLWJlbmNoMA"
+_MIB: Final = 2**20
+
+_DEFAULT_JVM: Final = (
     "-server",
     "-Xms1G",
     "-Xmx1G",
@@ -36,26 +52,88 @@ _BROKER_OPTIONS: Final = (
 )
 """As Kafka's own start script sets them."""
 
-_CLUSTER_ID: Final = "cXVvcnVtbG9nLWJlbmNoMA"
+_TUNED_JVM: Final = ("-Xms2G", "-Xmx2G", "-XX:+UseParallelGC", "-XX:+UseTransparentHugePages")
+"""With few cores, the concurrent threads of G1 take their time from the brokers."""
 
-_BATCH: Final = 10_000
-_QUEUE_LIMIT: Final = 100_000
-"""The client's default for ``queue.buffering.max.messages``."""
+_TUNED_BROKER: Final = {
+    "message.max.bytes": 8 * _MIB,
+    "replica.fetch.max.bytes": 16 * _MIB,
+    "replica.fetch.response.max.bytes": 64 * _MIB,
+    # -1 lets the kernel size the buffers.
+    "socket.send.buffer.bytes": -1,
+    "socket.receive.buffer.bytes": -1,
+    "replica.socket.receive.buffer.bytes": -1,
+}
+_SHORT_TIMEOUTS: Final = {
+    "broker.session.timeout.ms": 600,
+    "broker.heartbeat.interval.ms": 100,
+    "controller.quorum.fetch.timeout.ms": 800,
+    "controller.quorum.election.timeout.ms": 300,
+}
+"""Near those of quorumlog. A controller holds the fetch of an idle follower for 500 ms."""
 
-_READ_LIMIT_S: Final = 10.0
-_READ_ALL_LIMIT_S: Final = 120.0
+_ON_DISK: Final = {"flush.messages": "1", "min.insync.replicas": "2"}
+
+_LARGE_BATCHES: Final = {"batch.num.messages": 100_000, "message.max.bytes": 8 * _MIB}
+_PRODUCERS: Final[Sequence[Settings]] = (
+    {"batch.size": 1_000_000, "linger.ms": 5},
+    {"batch.size": 1_000_000, "linger.ms": 50},
+    {"batch.size": 4_000_000, "linger.ms": 100, "queue.buffering.max.messages": 200_000}
+    | _LARGE_BATCHES,
+)
+SINGLE_PRODUCER: Final = {"linger.ms": 0, "retry.backoff.ms": 10, "retry.backoff.max.ms": 50}
+_SCHEDULED_PRODUCERS: Final[Sequence[Settings]] = (
+    {"linger.ms": 0, "max.in.flight.requests.per.connection": 1},
+    {"linger.ms": 1},
+    {"linger.ms": 4},
+)
+"""A broker syncs each request by itself. With a request for each record, it falls behind."""
+
+CONSUMER: Final = {"fetch.queue.backoff.ms": 5, "fetch.wait.max.ms": 10}
+"""By default, a consumer whose queue is full does not fetch for a second."""
+
+_CONSUMERS: Final[Sequence[Settings]] = (
+    CONSUMER,
+    CONSUMER | {"queued.min.messages": 20_000},
+    CONSUMER | {"max.partition.fetch.bytes": 8 * _MIB},
+)
+_JAVA_PRODUCERS: Final[Sequence[Settings]] = tuple(
+    {
+        "batch.size": size,
+        "linger.ms": linger_ms,
+        "max.request.size": 8 * _MIB,
+        "buffer.memory": 64 * _MIB,
+        "send.buffer.bytes": -1,
+    }
+    for size, linger_ms in ((1_000_000, 5), (4_000_000, 50))
+)
+_JAVA_SINGLE_PRODUCER: Final = {"linger.ms": 0}
+_JAVA_CONSUMERS: Final[Sequence[Settings]] = tuple(
+    {
+        "max.partition.fetch.bytes": size,
+        "max.poll.records": 10_000,
+        "fetch.max.wait.ms": 10,
+        "receive.buffer.bytes": -1,
+    }
+    for size in (_MIB, 8 * _MIB)
+)
+
+_HEAT_RUN_S: Final = 5.0
+_LEAST_HEAT_RUNS: Final = 7
+_MOST_HEAT_RUNS: Final = 11
+_JAVA_HEAT_S: Final = 8.0
 
 
 def version() -> str:
-    package_version("aiokafka")
-    if shutil.which("java") is None:
-        raise Missing("there is no program java in PATH: apt-get install default-jre-headless")
+    program = java()[0]
+    if shutil.which(program) is None:
+        raise Missing(f"there is no program {program}: apt-get install default-jdk-headless")
     done = subprocess.run(["bash", _DOWNLOAD], capture_output=True, text=True)
     if done.returncode:
         raise Missing(f"{_DOWNLOAD} failed: {first_error(done.stderr)}")
     kafka = next(JARS.glob("kafka-clients-*.jar")).stem.removeprefix("kafka-clients-")
-    java = subprocess.run(["java", "-version"], capture_output=True, text=True, check=True)
-    return f"{kafka} (Java {java_version(java.stderr)})"
+    runtime = subprocess.run([program, "-version"], capture_output=True, text=True, check=True)
+    return f"{kafka} (Java {java_version(runtime.stderr)})"
 
 
 def first_error(output: str) -> str:
@@ -70,21 +148,11 @@ def java_version(output: str) -> str:
     return found[1] if found else "of unknown version"
 
 
-def load_generator_rate(output: str) -> float:
-    """Records per second, from the summary that ``kafka-producer-perf-test`` prints.
-
-    Raises:
-        ValueError: there is no summary.
-    """
-    rates = re.findall(r"records sent, ([\d.]+) records/sec .* 99.9th", output)
-    if not rates:
-        raise ValueError(f"no rate in the output of Kafka's load generator: {output[-300:]!r}")
-    return float(rates[-1])
-
-
 @contextlib.asynccontextmanager
-async def run(directory: Path, *, synced: bool) -> AsyncIterator["KafkaSession"]:
-    """``synced``: every replica calls fsync before it confirms a record."""
+async def run(
+    jvm: Sequence[str], tuning: Settings, directory: Path, kind: "type[Kafka] | None" = None
+) -> AsyncIterator["Kafka"]:
+    """``kind`` is a subclass with other clients."""
     brokers = {number: f"127.0.0.1:{free_port()}" for number in range(1, NODES + 1)}
     controllers = {number: f"127.0.0.1:{free_port()}" for number in brokers}
     voters = ",".join(f"{number}@{address}" for number, address in controllers.items())
@@ -98,19 +166,55 @@ async def run(directory: Path, *, synced: bool) -> AsyncIterator["KafkaSession"]
                 "controller.listener.names": "CONTROLLER",
                 "listeners": f"PLAINTEXT://{broker},CONTROLLER://{controllers[number]}",
                 "log.dirs": (directory / f"data-{number}").absolute(),
+                # No consumer commits. 50 idle partitions would slow down each fetch of a follower.
+                "offsets.topic.num.partitions": 1,
+                **tuning,
             }
             lines = (f"{name}={value}\n" for name, value in settings.items())
             paths[number].write_text("".join(lines), encoding="utf-8")
         _format_directories(paths.values())
         for number, path in paths.items():
-            servers.start(str(number), *_java("kafka.Kafka", str(path), options=_BROKER_OPTIONS))
-        topic_settings = {"flush.messages": "1", "min.insync.replicas": "2"} if synced else {}
+            servers.start(str(number), *java("kafka.Kafka", str(path), options=jvm))
         kills = {broker: partial(servers.kill, str(number)) for number, broker in brokers.items()}
-        session = KafkaSession(kills, servers.check_running, topic_settings)
-        try:
-            yield session
-        finally:
-            session.close()
+        with contextlib.closing((kind or Kafka)(kills, servers.check_running)) as cluster:
+            yield cluster
+
+
+run_default: Final = partial(run, _DEFAULT_JVM, {})
+
+
+def _variants(settings: str) -> list[Variant]:
+    return [
+        Variant(_NAME, on_disk, settings, language)
+        for on_disk in (True, False)
+        for language in (PYTHON, "Java")
+    ]
+
+
+SYSTEM: Final = System(
+    _NAME,
+    packages=["confluent-kafka", "aiokafka"],
+    version=version,
+    clusters=[
+        (run_default, _variants(DEFAULTS)),
+        (partial(run, _TUNED_JVM, _TUNED_BROKER), _variants(TUNED)),
+    ],
+    failovers={
+        Variant(_NAME): run_default,
+        Variant(_NAME, settings=TUNED): partial(run, _DEFAULT_JVM, _SHORT_TIMEOUTS),
+    },
+    notes=[
+        f"On disk: {settings_text(_ON_DISK)}. In memory is its default, which Kafka's manual "
+        "recommends: it relies on replication. Either way it waits for all three replicas while "
+        "they are in sync. All producers are idempotent, as quorumlog's is.",
+        "Each node is broker and controller. Before the warm-up, the brokers get small requests "
+        f"for {_LEAST_HEAT_RUNS * _HEAT_RUN_S:.0f} to {_MOST_HEAT_RUNS * _HEAT_RUN_S:.0f} s, until "
+        f"the JVMs are steady. The JVM of the Java client gets {_JAVA_HEAT_S:.0f} s, and stays "
+        "running. The memory of the brokers depends mostly on the heap: 1 GiB each by default.",
+        f"Tuned brokers: `{' '.join(_TUNED_JVM)}`, {settings_text(_TUNED_BROKER)}. Where the "
+        f"leader is killed: {settings_text(_SHORT_TIMEOUTS)}.",
+    ],
+)
 
 
 def _format_directories(properties: Iterable[Path]) -> None:
@@ -118,7 +222,7 @@ def _format_directories(properties: Iterable[Path]) -> None:
     command = ("kafka.tools.StorageTool", "format", "--cluster-id", _CLUSTER_ID, "--config")
     running = [
         subprocess.Popen(
-            _java(*command, str(path)),
+            java(*command, str(path), options=["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]),
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
             text=True,
@@ -130,21 +234,20 @@ def _format_directories(properties: Iterable[Path]) -> None:
         raise ServerFailed(f"kafka-storage format failed: {errors}")
 
 
-def _java(program: str, *arguments: str, options: Sequence[str] = ()) -> list[str]:
-    return ["java", *options, "-cp", f"{JARS.absolute()}/*", program, *arguments]
+def ways(
+    call: Callable[..., Awaitable[T]], candidates: Iterable[Settings], name: str = ""
+) -> dict[str, Callable[..., Awaitable[T]]]:
+    """``call`` with each of the settings as its first argument."""
+    return {
+        f"{name} {settings_text(it) if it else ''}".strip(): partial(call, it) for it in candidates
+    }
 
 
-class KafkaSession:
-    """The client is a C library with threads of its own, so its calls may block the event loop.
-
-    Long calls yield to the loop now and then, so that Ctrl-C ends them.
-    """
+class Kafka(Cluster):
+    """Three brokers that speak Kafka's protocol."""
 
     def __init__(
-        self,
-        kills: Mapping[str, Callable[[], None]],
-        check_running: Callable[[], None],
-        topic_settings: Mapping[str, str],
+        self, kills: Mapping[str, Callable[[], None]], check_running: Callable[[], None]
     ) -> None:
         """``kills`` has the address of each broker, and the function that kills it."""
         import confluent_kafka
@@ -153,130 +256,140 @@ class KafkaSession:
         self._kafka: Any = confluent_kafka
         self._kills = kills
         self._check_running = check_running
-        self._topic_settings = dict(topic_settings)
-        self._brokers = ",".join(kills)
-        self._settings = {"bootstrap.servers": self._brokers, "log_level": 0}
-        self._admin = confluent_kafka.admin.AdminClient(self._settings)
-        # The default of Kafka's Java client, and what quorumlog's producer does. It also limits the
-        # requests in flight: without a limit, a busy machine sends many small batches.
-        self._producing = {**self._settings, "enable.idempotence": True}
-        self._many = confluent_kafka.Producer(self._producing)
-        # By default a record waits 5 ms for others to share its batch.
-        self._single = confluent_kafka.Producer({**self._producing, "linger.ms": 0})
+        self.python = PythonClients(",".join(kills))
+        self._java = JavaClient(",".join(kills))
+        self._admin = self._kafka.admin.AdminClient(dict(self.python.common))
+        self._created = itertools.count()
+        self._heated: set[str] = set()
 
-    def set_batch_size(self, size_bytes: int) -> None:
-        self._many = self._kafka.Producer({**self._producing, "batch.size": size_bytes})
+    def client(self, variant: Variant) -> Client:
+        python = self.python
+        if variant.language != PYTHON:
+            return self._java_client(variant)
+        poll = partial(python.read, each=True)
+        if variant.settings == DEFAULTS:
+            return Client(
+                send_many=ways(python.send_many, [{}]),
+                send_each=ways(python.send_each, [{}]),
+                send_one=ways(python.send_one, [{}]),
+                read=ways(python.read, [{}]),
+                read_each=ways(poll, [{}], "`poll`"),
+            )
+        sends = ways(python.send_one, _SCHEDULED_PRODUCERS)
+        return Client(
+            send_many=ways(python.send_many, _PRODUCERS),
+            send_spread=ways(python.send_many, _PRODUCERS if variant.on_disk else ()),
+            send_each=ways(python.send_each, _PRODUCERS),
+            send_one=ways(python.send_one, [SINGLE_PRODUCER]),
+            on_schedule={name: partial(offered_latencies, send) for name, send in sends.items()},
+            read=ways(python.read, _CONSUMERS),
+            read_each=ways(poll, [CONSUMER], "`poll`")
+            | ways(python.read_aiokafka, [{"check_crcs": False}], "aiokafka"),
+        )
 
-    async def create(self, topic: str) -> None:
-        new = self._kafka.admin.NewTopic(topic, 1, NODES, config=self._topic_settings)
-
+    async def create(self, topic: str, variant: Variant) -> None:
         async def attempt() -> None:
             self._check_running()
-            self._admin.create_topics([new], operation_timeout=5)[topic].result()
+            if len(self._admin.list_topics(timeout=1).brokers) < NODES:
+                raise self._kafka.KafkaException("a broker has not registered")
+            new = self.new_topic(topic, variant)
+            try:
+                self._admin.create_topics([new], operation_timeout=5)[topic].result()
+            except self._kafka.KafkaException as error:
+                if error.args[0].code() != self._kafka.KafkaError.TOPIC_ALREADY_EXISTS:
+                    raise
 
         await repeat_until_done(attempt, self._kafka.KafkaException, limit_s=START_LIMIT_S)
         await repeat_until_done(partial(self._check_in_sync, topic), ServerFailed)
 
-    async def send(self, topic: str, value: bytes) -> None:
-        errors = []
-        self._single.produce(topic, value, on_delivery=lambda error, _: errors.append(error))
-        while not errors:
-            self._single.poll(1.0)
-        if errors[0] is not None:
-            raise self._kafka.KafkaException(errors[0])
+    def new_topic(self, topic: str, variant: Variant) -> Any:
+        """The brokers take turns as leaders."""
+        first = next(self._created)
+        replicas = [(first + number) % NODES + 1 for number in range(NODES)]
+        settings = _ON_DISK if variant.on_disk else {}
+        return self._kafka.admin.NewTopic(topic, 1, replica_assignment=[replicas], config=settings)
 
-    async def send_many(self, topic: str, value: bytes, count: int) -> None:
-        while count:
-            batch = min(count, _BATCH)
-            while len(self._many) > _QUEUE_LIMIT - batch:
-                self._many.poll(0.01)
-            count -= self._many.produce_batch(topic, [{"value": value} for _ in range(batch)])
-            await asyncio.sleep(0)
-        self._many.flush()
-
-    async def read(self, topic: str, count: int) -> int:
-        consumer = self._kafka.Consumer(
-            {**self._settings, "group.id": "bench", "enable.auto.commit": False}
-        )
-        consumer.assign([self._kafka.TopicPartition(topic, 0, 0)])
-        values: list[bytes] = []
-        while len(values) < count:
-            wanted = min(_BATCH, count - len(values))
-            messages = consumer.consume(wanted, _READ_LIMIT_S)
-            if not messages:
-                break
-            values += [message.value() for message in messages if message.error() is None]
-            await asyncio.sleep(0)
-        consumer.close()
-        return len(values)
-
-    async def send_each(self, topic: str, value: bytes, count: int) -> None:
-        errors = []
-
-        def delivered(error: object, message: object) -> None:
-            if error is not None:
-                errors.append(error)
-
-        producer = self._many
-        for start in range(0, count, STEP):
-            while len(producer) > _QUEUE_LIMIT - STEP:
-                producer.poll(0.01)
-            for _ in range(min(STEP, count - start)):
-                producer.produce(topic, value, on_delivery=delivered)
-            producer.poll(0)
-            await asyncio.sleep(0)
-        producer.flush()
-        if errors:
-            raise self._kafka.KafkaException(errors[0])
-
-    async def read_each(self, topic: str, count: int) -> int:
-        """With aiokafka, because the C client has no ``async for``."""
-        import aiokafka
-
-        seen = 0
-        async with aiokafka.AIOKafkaConsumer(bootstrap_servers=self._brokers) as consumer:
-            partition = aiokafka.TopicPartition(topic, 0)
-            consumer.assign([partition])
-            consumer.seek(partition, 0)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_READ_ALL_LIMIT_S):
-                    async for message in consumer:
-                        seen += message.value is not None
-                        if seen == count:
-                            break
-        return seen
+    async def stored(self, topic: str) -> int:
+        # With fewer replicas, the figures would be those of less work.
+        await self._check_in_sync(topic)
+        partition = self._kafka.TopicPartition(topic, 0)
+        latest = {partition: self._kafka.admin.OffsetSpec.latest()}
+        return int(self._admin.list_offsets(latest, request_timeout=10)[partition].result().offset)
 
     async def leader(self, topic: str) -> Callable[[], None]:
+        await repeat_until_done(partial(self._check_in_sync, topic), ServerFailed)
         cluster = self._admin.list_topics(topic, timeout=10)
         broker = cluster.brokers[cluster.topics[topic].partitions[0].leader]
         return self._kills[f"{broker.host}:{broker.port}"]
 
-    async def other_rates(self, topic: str, value: bytes, count: int) -> Mapping[str, float]:
-        arguments = {
-            "--bootstrap-server": self._brokers,
-            "--topic": topic,
-            "--num-records": str(count),
-            "--warmup-records": str(count // 2),
-            "--record-size": str(len(value)),
-            "--throughput": "-1",
-        }
-        words = [word for pair in arguments.items() for word in pair]
-        command = _java("org.apache.kafka.tools.ProducerPerformance", *words)
-        done = await asyncio.to_thread(
-            subprocess.run, command, capture_output=True, text=True, check=True
-        )
-        return {"Kafka's kafka-producer-perf-test (Java)": load_generator_rate(done.stdout)}
+    async def heat(self, variant: Variant, scale: Scale) -> bool:
+        """Variants in Python come first, and heat the brokers for all."""
+        if variant.language in self._heated:
+            return True
+        self._heated.add(variant.language)
+        if variant.language == PYTHON:
+            return await self._heat_brokers(scale)
+        await self._heat_java_client(variant, scale)
+        return True
 
     def close(self) -> None:
-        # What is still queued has no receiver any more.
-        self._many.purge()
-        self._single.purge()
+        self.python.close()
+        self._java.close()
+
+    def _java_client(self, variant: Variant) -> Client:
+        """It has only calls for single records, so its bulk is also its *one by one*."""
+        tuned = variant.settings == TUNED
+        send = ways(partial(self._java.run, "produce"), _JAVA_PRODUCERS if tuned else [{}])
+        read = ways(partial(self._java.run, "consume"), _JAVA_CONSUMERS if tuned else [{}])
+        has_latencies = tuned and variant.on_disk
+        single = [_JAVA_SINGLE_PRODUCER] if has_latencies else []
+        scheduled = _SCHEDULED_PRODUCERS if has_latencies else ()
+        return Client(
+            send_many=send,
+            send_each=send,
+            one_at_a_time=ways(partial(self._java.latencies, "single"), single),
+            on_schedule=ways(partial(self._java.latencies, "offered"), scheduled),
+            read=read,
+            read_each=read,
+        )
+
+    async def _heat_java_client(self, variant: Variant, scale: Scale) -> None:
+        """Without fsync, which would leave the client with little to do."""
+        topic, count = "heat-java", scale.count(100_000)
+        await self.create(topic, Variant(_NAME, on_disk=False))
+        producer = _JAVA_PRODUCERS[0] if variant.settings == TUNED else {}
+        async with asyncio.timeout(START_LIMIT_S):
+            await self._java.run("produce", producer, topic, SMALL, 1)
+            deadline = time.perf_counter() + _JAVA_HEAT_S * scale.factor
+            while time.perf_counter() < deadline:
+                await self._java.run("produce", producer, topic, SMALL, count)
+                await self._java.run("consume", _JAVA_CONSUMERS[0], topic, SMALL, count)
+                await self._java.latencies("single", _JAVA_SINGLE_PRODUCER, topic, SMALL, 0.3)
+
+    async def _heat_brokers(self, scale: Scale) -> bool:
+        """The JVM compiles a method fully after thousands of calls, and large batches make few
+        requests. So each broker gets a request for each record, as leader and as follower."""
+        topics = [f"heat-{number}" for number in range(2 * NODES)]
+        for number, topic in enumerate(topics):
+            await self.create(topic, Variant(_NAME, on_disk=number >= NODES))
+
+        async def send_until(deadline: float, topic: str) -> int:
+            sent = 1
+            while await self.python.send_one(SINGLE_PRODUCER, topic, SMALL) < deadline:
+                sent += 1
+            return sent
+
+        counts: list[float] = []
+        while len(counts) < _MOST_HEAT_RUNS:
+            deadline = time.perf_counter() + _HEAT_RUN_S * scale.factor
+            async with asyncio.timeout(START_LIMIT_S):
+                counts.append(sum(await asyncio.gather(*(send_until(deadline, t) for t in topics))))
+            if len(counts) >= _LEAST_HEAT_RUNS and is_steady(counts):
+                return True
+        return False
 
     async def _check_in_sync(self, topic: str) -> None:
         """An acknowledgement waits for the replicas that are in sync: all three must be."""
-        partitions = self._partitions(topic)
+        partitions = self._admin.list_topics(topic, timeout=10).topics[topic].partitions
         if not partitions or len(partitions[0].isrs) < NODES:
             raise ServerFailed(f"{topic} has fewer than {NODES} replicas in sync")
-
-    def _partitions(self, topic: str) -> Any:
-        return self._admin.list_topics(topic, timeout=10).topics[topic].partitions

@@ -1,278 +1,209 @@
-"""Measures one system after the other, in several rounds."""
+"""Measures one cluster after the other. What fails is noted, and the rest goes on."""
 
 import asyncio
+import contextlib
 import shutil
 import sys
 import time
-from collections.abc import Awaitable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
-from bench.figures import Scale, in_turns, percentile
-from bench.peers import etcd, jetstream, kafka, quorumlog
-from bench.peers.system import Missing, Session, System, package_version
-from quorumlog import __version__
+from bench.figures import Scale
+from bench.peers.memory import servers_memory_bytes
+from bench.peers.results import Comparison
+from bench.peers.steps import MEMORY, OUTAGE, SMALL, Ledger, Step, single_latencies, steps_of
+from bench.peers.system import Cluster, Missing, Run, System, Variant, is_steady, package_version
 
-T = TypeVar("T")
+RUN_S: Final = 1.0
+WARM_UP_RUN_S: Final = 0.4
 
-SYSTEMS: Final = (
-    System(
-        "quorumlog",
-        "quorumlog",
-        "on disk at a majority (default)",
-        on_disk=True,
-        version=lambda: __version__,
-        run=quorumlog.run,
-    ),
-    System(
-        "Kafka",
-        "confluent-kafka",
-        "on disk at all in-sync replicas (`flush.messages=1`, `min.insync.replicas=2`)",
-        on_disk=True,
-        version=kafka.version,
-        run=partial(kafka.run, synced=True),
-    ),
-    System(
-        "JetStream",
-        "nats-py",
-        "on disk at a majority (`sync_interval: always`)",
-        on_disk=True,
-        version=jetstream.version,
-        run=partial(jetstream.run, synced=True),
-    ),
-    System(
-        "etcd",
-        "aetcd",
-        "on disk at a majority (default)",
-        on_disk=True,
-        version=etcd.version,
-        run=etcd.run,
-    ),
-    System(
-        "Kafka",
-        "confluent-kafka",
-        "in memory of all in-sync replicas (default)",
-        on_disk=False,
-        version=kafka.version,
-        run=partial(kafka.run, synced=False),
-    ),
-    System(
-        "JetStream",
-        "nats-py",
-        "in memory of a majority (default)",
-        on_disk=False,
-        version=jetstream.version,
-        run=partial(jetstream.run, synced=False),
-    ),
-)
-"""The first one is what the others are compared to."""
-
-_WARM_UP_S: Final = 10.0
-_SEND_S: Final = 2.0
-_LATENCIES: Final = 1_000
-_FIRST_COUNT: Final = 1_000
-_MOST_OF_EACH: Final = 500_000
-_SMALL: Final = Random(0).randbytes(100)
-_LARGE: Final = Random(0).randbytes(1024)
+_TRIALS: Final = 2
+_MOST_WARM_UP_RUNS: Final = 8
+_RUN_LIMIT_S: Final = 20.0
+_MOST_LOST_S: Final = 50.0
+"""When failures have taken this time, a cluster is given up, so that the others keep their time."""
 
 
-@dataclass(frozen=True)
-class Measured:
-    """What one run of one system took."""
-
-    latency_p50_s: float
-    latency_p99_s: float
-    small_sent: float
-    """Records per second, as in the next five."""
-    large_sent: float
-    small_read: float
-    large_read: float
-    each_sent: float
-    each_read: float
-    outage_s: float
-    others: Mapping[str, float] = field(default_factory=dict)
-    """See :meth:`Session.other_rates`."""
-
-
-@dataclass(frozen=True)
-class Comparison:
-    """What was measured of each system, and what could not be measured."""
-
-    versions: Mapping[str, str]
-    missing: Mapping[str, str]
-    """The reasons by the names of the systems."""
-    results: Sequence[tuple[System, Mapping[int, Measured]]]
-    """Of each system the successful rounds, by their numbers from 1; at least one."""
-    failures: Sequence[str] = ()
-    """The systems, numbers and errors of the other rounds."""
-
-
-def compare(directory: Path, scale: Scale) -> Comparison:
-    """Run all systems that this machine has, one at a time.
-
-    Raises:
-        RuntimeError: every run has failed.
-    """
-    versions, missing = _installed()
-    systems = [system for system in SYSTEMS if system.name in versions]
-    runs = in_turns(
-        scale.repeats, *(partial(_try, system, directory / "peer", scale) for system in systems)
-    )
-    results: list[tuple[System, Mapping[int, Measured]]] = []
-    failures: list[str] = []
-    for system, outcomes in zip(systems, runs, strict=True):
-        measured: dict[int, Measured] = {}
-        for number, outcome in enumerate(outcomes, 1):
-            if isinstance(outcome, Measured):
-                measured[number] = outcome
-            else:
-                failures.append(f"{system.label}, failed in round {number}: {outcome}")
-        if measured:
-            results.append((system, measured))
-    if not results:
-        raise RuntimeError(f"no system could be measured: {'; '.join(failures)}")
-    return Comparison(versions, missing, results, failures)
-
-
-def _installed() -> tuple[dict[str, str], dict[str, str]]:
-    """The versions of the systems, and why others are missing."""
-    versions: dict[str, str] = {}
-    missing: dict[str, str] = {}
-    for system in SYSTEMS:
-        if system.name in versions or system.name in missing:
-            continue
+def compare(
+    systems: Sequence[System],
+    directory: Path,
+    scale: Scale,
+    comparison: Comparison,
+    save: Callable[[], None] = lambda: None,
+) -> None:
+    """Add the figures of those systems that this machine has. Calls ``save`` after each round."""
+    measurer = partial(_Measurer, comparison, save, directory.absolute() / "nodes", scale)
+    failovers = []
+    for system in systems:
         try:
-            package_version(system.client)
-            versions[system.name] = system.version()
-        except Missing as reason:
-            missing[system.name] = str(reason)
-            print(f"bench: {system.name} is skipped: {reason}", file=sys.stderr)
-    return versions, missing
+            comparison.packages |= {it: package_version(it) for it in system.packages}
+            comparison.versions[system.name] = system.version()
+        except Exception as error:
+            measurer().note_failure(system.name, error)
+            continue
+        for run, variants in system.clusters:
+            measurer().measure(run, variants)
+        failovers += [(measurer(), run, variant) for variant, run in system.failovers.items()]
+    # These need a new cluster in each round anyway, so the systems can take turns.
+    for number in range(1, scale.repeats + 1):
+        for each, run, variant in failovers:
+            each.measure_outage(run, variant, number)
 
 
-def _try(system: System, directory: Path, scale: Scale) -> Measured | str:
-    """As :func:`_run`, but return the error of a run that fails: the other runs still count."""
-    try:
-        return _run(system, directory, scale)
-    except Exception as error:
-        described = " ".join(f"{type(error).__name__}: {error}".split())
-        print(f"bench: {system.label}, failed: {described}", file=sys.stderr)
-        return described
+class _Measurer:
+    """Measures on clusters of one configuration, until failures have taken too much time."""
 
+    def __init__(
+        self, comparison: Comparison, save: Callable[[], None], directory: Path, scale: Scale
+    ) -> None:
+        self._comparison = comparison
+        self._save = save
+        self._directory = directory
+        self._scale = scale
+        self._lost_s = 0.0
 
-def _run(system: System, directory: Path, scale: Scale) -> Measured:
-    import uvloop
+    def measure(self, run: Run, variants: Sequence[Variant]) -> None:
+        async def work(cluster: Cluster) -> None:
+            for number, variant in enumerate(variants):
+                if self._has_given_up:
+                    self._note(f"{variant.label}: left out after these failures")
+                    continue
+                with self._noting(variant.label):
+                    await self._measure_variant(cluster, variant, f"v{number}")
 
-    print(f"bench: {system.label}", file=sys.stderr)
-    directory.mkdir()
-    try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(_start_and_measure(system, directory, scale))
-    finally:
-        shutil.rmtree(directory)
+        self._on_new_cluster(run, variants[0].label, work)
 
+    def measure_outage(self, run: Run, variant: Variant, number: int) -> None:
+        async def work(cluster: Cluster) -> None:
+            topic = "outage"
+            await cluster.create(topic, variant)
+            send = next(iter(cluster.client(variant).send_one.values()))
+            async with asyncio.timeout(2 * _RUN_LIMIT_S):
+                await send(topic, SMALL)
+                await single_latencies(send, topic, SMALL, WARM_UP_RUN_S * self._scale.factor)
+                kill = await cluster.leader(topic)
+                killed = time.perf_counter()
+                kill()
+                self._comparison.add(variant, OUTAGE, await send(topic, SMALL) - killed)
 
-async def _start_and_measure(system: System, directory: Path, scale: Scale) -> Measured:
-    async with system.run(directory) as session:
-        return await measure(session, scale)
+        if not self._has_given_up:
+            self._on_new_cluster(run, f"{variant.label}, {OUTAGE.title}, round {number}", work)
 
-
-async def measure(session: Session, scale: Scale) -> Measured:
-    """Everything, on a cluster that was just started. Its leader is dead at the end."""
-    await warm_up(session, _WARM_UP_S * scale.factor)
-    send_s = _SEND_S * scale.factor
-    small_sent, small_read = await rates(session, "small", _SMALL, send_s)
-    large_sent, large_read = await rates(session, "large", _LARGE, send_s)
-    each_sent, each_read = await _rates_of_each(session, "each", int(small_sent * send_s))
-    await session.create("others")
-    others = await session.other_rates("others", _SMALL, int(small_sent * scale.factor))
-    latencies_s = await latencies(session, "single", scale.count(_LATENCIES))
-    return Measured(
-        latency_p50_s=percentile(latencies_s, 50),
-        latency_p99_s=percentile(latencies_s, 99),
-        small_sent=small_sent,
-        large_sent=large_sent,
-        small_read=small_read,
-        large_read=large_read,
-        each_sent=each_sent,
-        each_read=each_read,
-        outage_s=await outage_s(session, "single"),
-        others=others,
-    )
-
-
-async def warm_up(session: Session, seconds: float) -> None:
-    """Send single records and many, and read them."""
-    topic, count = "warm-up", 0
-    await session.create(topic)
-    deadline = time.perf_counter() + seconds
-    while time.perf_counter() < deadline:
-        await session.send_many(topic, _SMALL, _FIRST_COUNT)
-        for _ in range(10):
-            await session.send(topic, _SMALL)
-        count += _FIRST_COUNT + 10
-    await session.read(topic, count)
-
-
-async def rates(session: Session, topic: str, value: bytes, seconds: float) -> tuple[float, float]:
-    """Records sent and read per second.
-
-    The number of records doubles until sending them takes ``seconds`` twice in succession: the
-    first time may have been a delay. The second time is measured, of reading as well.
-    """
-    await session.create(topic)
-    count, total, long_runs = _FIRST_COUNT, 0, 0
-    sent_s = 0.0
-    while long_runs < 2:
-        sent_s, _ = await _timed(session.send_many(topic, value, count))
-        total += count
-        if sent_s >= seconds:
-            long_runs += 1
+    def note_failure(self, what: str, error: Exception) -> None:
+        if isinstance(error, Missing):
+            self._note(f"{what} is missing here: {error}")
         else:
-            count, long_runs = 2 * count, 0
-    await session.read(topic, total)
-    return count / sent_s, await _read_rate(session.read(topic, total), total)
+            self._note(f"{what} failed: {type(error).__name__}: {error}")
+
+    @property
+    def _has_given_up(self) -> bool:
+        return self._lost_s >= _MOST_LOST_S
+
+    def _on_new_cluster(
+        self, run: Run, what: str, work: Callable[[Cluster], Awaitable[None]]
+    ) -> None:
+        import uvloop
+
+        async def start_and_work() -> None:
+            async with run(self._directory) as cluster:
+                await work(cluster)
+
+        _say(f"starting for {what}")
+        self._directory.mkdir()
+        try:
+            with self._noting(what), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+                runner.run(start_and_work())
+        finally:
+            self._save()
+            shutil.rmtree(self._directory)
+
+    async def _measure_variant(self, cluster: Cluster, variant: Variant, prefix: str) -> None:
+        _say(f"warming up {variant.label}")
+        client = cluster.client(variant)
+        if not await cluster.heat(variant, self._scale):
+            self._note(f"{variant.label}: the servers were still getting faster")
+        ledger = Ledger(self._directory)
+        # Readers get the same from the page cache, whatever the durability.
+        kinds = list(steps_of(client, prefix, ledger, with_readers=variant.on_disk))
+        for topic in dict.fromkeys(topic for ways in kinds for topic in ways[0].topics):
+            await cluster.create(topic, variant)
+        steps = [step for ways in kinds if (step := await self._fastest(variant, ways))]
+        _say(f"measuring {variant.label}")
+        for _ in range(self._scale.repeats):
+            for step in steps:
+                figures = await self._run(variant, step, RUN_S)
+                for column, figure in zip(step.columns, figures, strict=False):
+                    self._comparison.add(variant, column, figure)
+            # Servers that have done only a part of the work would seem to need less.
+            if variant in self._comparison.figures and not self._has_given_up:
+                self._comparison.add(variant, MEMORY, servers_memory_bytes(self._directory) / 2**20)
+            self._save()
+        for topic, acknowledged in ledger.acknowledged.items():
+            async with asyncio.timeout(_RUN_LIMIT_S):
+                stored = await cluster.stored(topic)
+            if stored < acknowledged:
+                for column in (it for step in steps if topic in step.topics for it in step.columns):
+                    self._comparison.figures.get(variant, {}).pop(column, None)
+                self._note(
+                    f"{variant.label}: {acknowledged} records of {topic} were acknowledged, but "
+                    f"{stored} stored, so its figures are left out"
+                )
+
+    async def _fastest(self, variant: Variant, ways: Sequence[Step]) -> Step | None:
+        """Try all ways, and run the fastest one until it is steady. None if all fail.
+
+        These runs are not published, so luck in a trial does not become a figure.
+        """
+        speeds: dict[Step, list[float]] = {step: [] for step in ways}
+
+        async def warm_up(step: Step) -> None:
+            if figures := await self._run(variant, step, WARM_UP_RUN_S):
+                speeds[step].append(step.speed(figures))
+            else:
+                del speeds[step]
+
+        for _ in range(_TRIALS):
+            for step in tuple(speeds):
+                await warm_up(step)
+        while speeds:
+            fastest = max(speeds, key=lambda step: max(speeds[step][:_TRIALS]))
+            column = fastest.columns[0]
+            steady = is_steady(speeds[fastest])
+            if steady or len(speeds[fastest]) >= _MOST_WARM_UP_RUNS:
+                if not steady:
+                    self._note(f"{variant.label}, {column.title}: still getting faster")
+                if fastest.name:
+                    self._comparison.chosen.setdefault(variant, {})[column] = fastest.name
+                return fastest
+            await warm_up(fastest)
+        return None
+
+    async def _run(self, variant: Variant, step: Step, seconds: float) -> Sequence[float]:
+        """No figures if it fails."""
+        if not self._has_given_up:
+            with self._noting(f"{variant.label}, {step.columns[0].title} {step.name}".strip()):
+                async with asyncio.timeout(_RUN_LIMIT_S):
+                    return await step.run(seconds * self._scale.factor)
+        return ()
+
+    @contextlib.contextmanager
+    def _noting(self, what: str) -> Iterator[None]:
+        started = time.monotonic()
+        try:
+            yield
+        except Exception as error:
+            self._lost_s += min(time.monotonic() - started, _RUN_LIMIT_S)
+            self.note_failure(what, error)
+
+    def _note(self, problem: str) -> None:
+        problem = " ".join(problem.split())
+        _say(problem)
+        if problem not in self._comparison.problems:
+            self._comparison.problems.append(problem)
+            self._save()
 
 
-async def _rates_of_each(session: Session, topic: str, count: int) -> tuple[float, float]:
-    """Records sent and read per second, with a call for each of about ``count`` records."""
-    count = min(max(count, _FIRST_COUNT), _MOST_OF_EACH)
-    await session.create(topic)
-    await session.send_each(topic, _SMALL, _FIRST_COUNT)
-    await session.read_each(topic, _FIRST_COUNT)
-    sent_s, _ = await _timed(session.send_each(topic, _SMALL, count))
-    total = _FIRST_COUNT + count
-    return count / sent_s, await _read_rate(session.read_each(topic, total), total)
-
-
-async def _read_rate(reading: Awaitable[int], total: int) -> float:
-    read_s, found = await _timed(reading)
-    if found != total:
-        raise RuntimeError(f"{total} records were acknowledged, but {found} were read")
-    return total / read_s
-
-
-async def latencies(session: Session, topic: str, count: int) -> list[float]:
-    """Seconds of each of ``count`` records that are sent one after the other."""
-    await session.create(topic)
-    await session.send(topic, _SMALL)
-    return [(await _timed(session.send(topic, _SMALL)))[0] for _ in range(count)]
-
-
-async def outage_s(session: Session, topic: str) -> float:
-    """From the kill of the leader to the next acknowledgement."""
-    kill_leader = await session.leader(topic)
-    killed = time.perf_counter()
-    kill_leader()
-    await session.send(topic, _SMALL)
-    return time.perf_counter() - killed
-
-
-async def _timed(call: Awaitable[T]) -> tuple[float, T]:
-    """The seconds that ``call`` took, and its result."""
-    started = time.perf_counter()
-    result = await call
-    return time.perf_counter() - started, result
+def _say(text: str) -> None:
+    print(f"bench: {time.strftime('%X')} {text}", file=sys.stderr, flush=True)

@@ -1,12 +1,12 @@
 """The comparison as bars, in SVG."""
 
-import statistics
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from html import escape
 from typing import Final
 
-from bench.peers.measure import Comparison
-from bench.peers.table import COLUMNS, Column
+from bench.peers.results import Comparison
+from bench.peers.steps import COLUMNS, Column
+from bench.peers.table import Best, best, show
 
 _PANELS_PER_ROW: Final = 2
 _PANEL_WIDTH: Final = 440
@@ -32,9 +32,19 @@ _STYLE: Final = """\
 
 
 def draw(comparison: Comparison) -> str:
-    """One panel for each column of the table, with a bar for each system."""
-    panel_height = _TITLE_HEIGHT + _BAR_STEP * len(comparison.results)
-    panel_rows = -(-len(COLUMNS) // _PANELS_PER_ROW)
+    """A panel for each column, with the best figure of each system and durability."""
+    kinds = dict.fromkeys((variant.system, variant.on_disk) for variant in comparison.figures)
+    panels = {
+        column: bars
+        for column in COLUMNS
+        if (
+            bars := [
+                it for name, disk in kinds if (it := best(comparison, name, column, on_disk=disk))
+            ]
+        )
+    }
+    panel_height = _TITLE_HEIGHT + _BAR_STEP * len(kinds)
+    panel_rows = -(-len(panels) // _PANELS_PER_ROW)
     width, height = _PANELS_PER_ROW * _PANEL_WIDTH, _LEGEND_HEIGHT + panel_rows * panel_height + 10
     lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" '
@@ -43,10 +53,10 @@ def draw(comparison: Comparison) -> str:
         f'<rect class="page" width="{width}" height="{height}"/>',
         *_legend(),
     ]
-    for number, column in enumerate(COLUMNS):
+    for number, (column, bars) in enumerate(panels.items()):
         row, place = divmod(number, _PANELS_PER_ROW)
         top = _LEGEND_HEIGHT + row * panel_height
-        lines += _panel(comparison, column, place * _PANEL_WIDTH, top)
+        lines += _panel(column, bars, place * _PANEL_WIDTH, top)
     return "\n".join([*lines, "</svg>", ""])
 
 
@@ -61,19 +71,16 @@ def _legend() -> Iterator[str]:
         yield _text(left + 20, 23, text)
 
 
-def _panel(comparison: Comparison, column: Column, left: int, top: int) -> Iterator[str]:
-    values = [
-        statistics.median(map(column.value, results.values())) for _, results in comparison.results
-    ]
-    scale = (_PANEL_WIDTH - _LABEL_WIDTH - _VALUE_WIDTH) / max(values)
+def _panel(column: Column, bars: Sequence[Best], left: int, top: int) -> Iterator[str]:
+    scale = (_PANEL_WIDTH - _LABEL_WIDTH - _VALUE_WIDTH) / (max(bar.figure for bar in bars) or 1)
     title = f"{column.title} ({'more' if column.more_is_better else 'less'} is better)"
     yield _text(left + 10, top + 22, title, 'class="title"')
-    for number, ((system, _), value) in enumerate(zip(comparison.results, values, strict=True)):
+    for number, (figure, variant) in enumerate(bars):
         y = top + _TITLE_HEIGHT + number * _BAR_STEP
-        start, length = left + _LABEL_WIDTH, max(1.0, value * scale)
-        yield _text(start - 8, y + 11, system.label, 'text-anchor="end"')
-        yield _bar("disk" if system.on_disk else "memory", start, y, length)
-        yield _text(start + length + 6, y + 11, column.show(value))
+        start, length = left + _LABEL_WIDTH, max(1.0, figure * scale)
+        yield _text(start - 8, y + 11, f"{variant.system}, {variant.place}", 'text-anchor="end"')
+        yield _bar("disk" if variant.on_disk else "memory", start, y, length)
+        yield _text(start + length + 6, y + 11, show(figure, column))
 
 
 def _bar(kind: str, x: float, y: float, length: float) -> str:

@@ -1,59 +1,95 @@
 """quorumlog with its defaults."""
 
 import contextlib
-from collections.abc import AsyncIterator, Callable, Mapping
+import time
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from typing import Final
 
-from bench.client import submit_each
 from bench.failover import leader_of
-from bench.peers.system import NODES
+from bench.peers.system import NODES, Client, Cluster, System, Variant, timed
 from examples.local_cluster import LocalCluster
-from quorumlog import AsyncClient
+from quorumlog import AsyncClient, QuorumlogError, __version__
 from quorumlog.client.producing.producer import Producer
+
+VARIANT: Final = Variant("quorumlog")
 
 
 @contextlib.asynccontextmanager
-async def run(directory: Path) -> AsyncIterator["QuorumlogSession"]:
+async def run(directory: Path) -> AsyncIterator[Cluster]:
     with LocalCluster(directory, NODES) as cluster:
         async with AsyncClient(*cluster.servers) as client:
-            yield QuorumlogSession(cluster, client)
+            yield _Quorumlog(cluster, client)
 
 
-class QuorumlogSession:
+SYSTEM: Final = System(
+    VARIANT.system,
+    packages=["quorumlog"],
+    version=lambda: __version__,
+    clusters=[(run, [VARIANT])],
+    failovers={VARIANT: run},
+    notes=["Nodes and client have their default settings. On disk: at two of three nodes."],
+)
+
+
+class _Quorumlog(Cluster):
     def __init__(self, cluster: LocalCluster, client: AsyncClient) -> None:
         self._cluster = cluster
         self._client = client
         self._producers: dict[str, Producer[bytes]] = {}
 
-    async def create(self, topic: str) -> None:
+    def client(self, variant: Variant) -> Client:
+        return Client(
+            send_many={"": timed(self._send_many)},
+            send_spread={"": timed(self._send_many)},
+            send_each={"`produce` with a callback": timed(self._send_each)},
+            send_one={"": self._send_one},
+            read={"": timed(self._read)},
+            read_each={"`async for`": timed(self._read_each)},
+        )
+
+    async def create(self, topic: str, variant: Variant) -> None:
         await self._client.create_topic(topic, partitions=1, replicas=NODES)
         self._producers[topic] = self._client.producer(topic)
 
-    async def send(self, topic: str, value: bytes) -> None:
-        await self._producers[topic].send(value)
-
-    async def send_many(self, topic: str, value: bytes, count: int) -> None:
-        await self._producers[topic].send_many([value] * count)
-
-    async def read(self, topic: str, count: int) -> int:
-        seen = 0
-        async with self._client.consumer(topic, follow=False) as consumer:
-            async for batch in consumer.batches():
-                seen += len(batch.values())
-        return seen
-
-    async def send_each(self, topic: str, value: bytes, count: int) -> None:
-        await submit_each(self._producers[topic].submit, value, count)
-
-    async def read_each(self, topic: str, count: int) -> int:
-        seen = 0
-        async with self._client.consumer(topic, follow=False) as consumer:
-            async for record in consumer:
-                seen += record.value is not None
-        return seen
+    async def stored(self, topic: str) -> int:
+        return (await self._client.offsets(topic))[0].end
 
     async def leader(self, topic: str) -> Callable[[], None]:
         return (await leader_of(self._cluster, self._client, topic)).kill
 
-    async def other_rates(self, topic: str, value: bytes, count: int) -> Mapping[str, float]:
-        return {}
+    async def _send_one(self, topic: str, value: bytes) -> float:
+        await self._producers[topic].send(value)
+        return time.perf_counter()
+
+    async def _send_many(self, topic: str, value: bytes, count: int) -> int:
+        await self._producers[topic].send_many([value] * count)
+        return count
+
+    async def _send_each(self, topic: str, value: bytes, count: int) -> int:
+        errors = []
+
+        def delivered(outcome: object) -> None:
+            if isinstance(outcome, QuorumlogError):
+                errors.append(outcome)
+
+        producer = self._producers[topic]
+        produce = producer.produce
+        for _ in range(count):
+            await produce(value, delivered)
+        await producer.flush()
+        return count - len(errors)
+
+    async def _read(self, topic: str, value: bytes, count: int) -> int:
+        seen, start = 0, await self.stored(topic) - count
+        async with self._client.consumer(topic, start=start, follow=False) as consumer:
+            async for batch in consumer.batches():
+                seen += len(batch.values())
+        return seen
+
+    async def _read_each(self, topic: str, value: bytes, count: int) -> int:
+        seen, start = 0, await self.stored(topic) - count
+        async with self._client.consumer(topic, start=start, follow=False) as consumer:
+            async for record in consumer:
+                seen += record.value is not None
+        return seen

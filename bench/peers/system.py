@@ -1,18 +1,27 @@
 """What each system provides to be measured."""
 
+import abc
 import asyncio
 import importlib.metadata
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, NamedTuple
+
+from bench.figures import Scale
 
 NODES: Final = 3
-START_LIMIT_S: Final = 120.0
+START_LIMIT_S: Final = 60.0
 ANSWER_LIMIT_S: Final = 0.5
 """Clients that do not look for the new leader themselves send again after this time."""
+
+DEFAULTS: Final = "defaults"
+TUNED: Final = "tuned"
+PYTHON: Final = "Python"
+
+STEADY_GAIN: Final = 1.1
 
 _OUTAGE_LIMIT_S: Final = 60.0
 _PAUSE_S: Final = 0.01
@@ -22,62 +31,132 @@ class Missing(Exception):
     """The system cannot run on this machine. The message says why and what to install."""
 
 
-class Session(Protocol):
-    """A client of three running nodes. All topics have one partition and three replicas."""
+class Done(NamedTuple):
+    """How many records were acknowledged or read, and the time without that to connect."""
 
-    async def create(self, topic: str) -> None:
+    records: int
+    seconds: float
+
+
+Bulk = Callable[[str, bytes, int], Awaitable[Done]]
+"""Sends a value to a topic a number of times, or reads that many of its newest records."""
+
+Single = Callable[[str, bytes], Awaitable[float]]
+"""Sends one record, again if necessary. Returns ``time.perf_counter()`` of the acknowledgement."""
+
+Latencies = Callable[[str, bytes, float], Awaitable[list[float]]]
+"""Sends a value to a topic for a number of seconds. Returns the seconds that each record took."""
+
+
+@dataclass(frozen=True)
+class Client:
+    """The ways in which a client can do each kind of work, under texts that name their settings.
+
+    Of several ways, the fastest is measured. Work without a way is left out.
+    """
+
+    send_many: Mapping[str, Bulk] = field(default_factory=dict)
+    send_spread: Mapping[str, Bulk] = field(default_factory=dict)
+    """As ``send_many``, called for several topics at once."""
+    send_each: Mapping[str, Bulk] = field(default_factory=dict)
+    """With a call and an answer for each record. If it is ``send_many``, that is measured once."""
+    send_one: Mapping[str, Single] = field(default_factory=dict)
+    one_at_a_time: Mapping[str, Latencies] = field(default_factory=dict)
+    on_schedule: Mapping[str, Latencies] = field(default_factory=dict)
+    """Where one of these two is empty, its latencies are taken with ``send_one``."""
+    read: Mapping[str, Bulk] = field(default_factory=dict)
+    """The program gets the bytes of each value."""
+    read_each: Mapping[str, Bulk] = field(default_factory=dict)
+    """The program gets an object for each record. If it is ``read``, that is measured once."""
+
+
+@dataclass(frozen=True)
+class Variant:
+    """A system with its durability, its settings and the language of its client."""
+
+    system: str
+    on_disk: bool = True
+    """Whether a majority has a record on disk when it is acknowledged."""
+    settings: str = DEFAULTS
+    language: str = PYTHON
+
+    @property
+    def place(self) -> str:
+        return "on disk" if self.on_disk else "in memory"
+
+    @property
+    def title(self) -> str:
+        language = "" if self.language == PYTHON else f", {self.language}"
+        return f"{self.place}, {self.settings}{language}"
+
+    @property
+    def label(self) -> str:
+        return f"{self.system}, {self.title}"
+
+
+class Cluster(abc.ABC):
+    """Three running nodes. All topics have one partition and three replicas."""
+
+    @abc.abstractmethod
+    def client(self, variant: Variant) -> Client:
+        """Raises Missing if this client is not installed."""
+
+    @abc.abstractmethod
+    async def create(self, topic: str, variant: Variant) -> None:
         """Return when the topic accepts records."""
 
-    async def send(self, topic: str, value: bytes) -> None:
-        """Send one record, again if necessary, and return when it is acknowledged."""
+    @abc.abstractmethod
+    async def stored(self, topic: str) -> int:
+        """The number of records that the servers report."""
 
-    async def send_many(self, topic: str, value: bytes, count: int) -> None:
-        """Send ``value`` ``count`` times in the client's fastest way; return when the last one is
-        acknowledged."""
-
-    async def read(self, topic: str, count: int) -> int:
-        """Read the first ``count`` records as ``bytes``. Returns how many there were."""
-
-    async def send_each(self, topic: str, value: bytes, count: int) -> None:
-        """As ``send_many``, with a call and an answer (a future or a callback) for each record."""
-
-    async def read_each(self, topic: str, count: int) -> int:
-        """As ``read``, with an object for each record, which the program gets one at a time."""
-
+    @abc.abstractmethod
     async def leader(self, topic: str) -> Callable[[], None]:
         """A function that sends SIGKILL to the leader of ``topic``."""
 
-    async def other_rates(self, topic: str, value: bytes, count: int) -> Mapping[str, float]:
-        """Records per second by other means than ``send_many``, under a text that names them.
+    async def heat(self, variant: Variant, scale: Scale) -> bool:
+        """Warm up programs that compile while they run. Returns whether they became steady."""
+        return True
 
-        ``count`` takes ``send_many`` a second at full scale.
-        """
+
+Run = Callable[[Path], AbstractAsyncContextManager[Cluster]]
+"""Starts three nodes, whose command lines name the directory, and stops them at the end."""
 
 
 @dataclass(frozen=True)
 class System:
-    """A system with its settings for durability."""
+    """A system, and the clusters on which its variants are measured."""
 
     name: str
-    client: str
-    """The Python package of its client."""
-    acknowledged: str
-    """When it acknowledges a record, and the settings for that."""
-    on_disk: bool
-    """Whether a majority has the record on disk by then."""
+    packages: Sequence[str]
+    """Of its clients in Python."""
     version: Callable[[], str]
     """Of the servers. Raises Missing."""
-    run: Callable[[Path], AbstractAsyncContextManager[Session]]
-    """Starts three nodes with their data in the directory, and stops them at the end."""
+    clusters: Sequence[tuple[Run, Sequence[Variant]]]
+    """Variants in memory come last: the kernel writes their data later, at the cost of others."""
+    failovers: Mapping[Variant, Run]
+    notes: Sequence[str] = ()
+    """For readers of the table: durability, and the settings of the servers."""
 
-    @property
-    def place(self) -> str:
-        """Where a record is when it is acknowledged."""
-        return "on disk" if self.on_disk else "in memory"
 
-    @property
-    def label(self) -> str:
-        return f"{self.name}, {self.place}"
+def timed(call: Callable[[str, bytes, int], Awaitable[int]]) -> Bulk:
+    """A way from a function that returns the number of records."""
+
+    async def way(topic: str, value: bytes, count: int) -> Done:
+        started = time.perf_counter()
+        records = await call(topic, value, count)
+        return Done(records, time.perf_counter() - started)
+
+    return way
+
+
+def is_steady(speeds: Sequence[float]) -> bool:
+    """Whether the last two runs were hardly faster than the best one before them."""
+    return len(speeds) > 2 and max(speeds[-2:]) <= STEADY_GAIN * max(speeds[:-2])
+
+
+def settings_text(settings: Mapping[str, object]) -> str:
+    """Markdown."""
+    return f"`{' '.join(f'{name}={value}' for name, value in settings.items())}`"
 
 
 def package_version(package: str) -> str:

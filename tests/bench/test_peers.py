@@ -1,186 +1,418 @@
-"""The comparison with other systems: its figures, its table and its plot."""
+"""The comparison with other systems: how it measures, what it survives, and what it publishes."""
 
+import asyncio
 import contextlib
 import itertools
 import re
-from collections.abc import AsyncIterator, Callable, Mapping
+import subprocess
+import sys
+import time
+from collections import Counter
 from dataclasses import replace
 from pathlib import Path
-from typing import NoReturn
 from xml.etree import ElementTree
 
 import pytest
 
 from bench.figures import Scale
-from bench.peers import jetstream, plot, table
-from bench.peers import measure as measuring
-from bench.peers.kafka import first_error, java_version, load_generator_rate
-from bench.peers.measure import SYSTEMS, Comparison, Measured, compare, measure
-from bench.peers.system import System
+from bench.peers import SYSTEMS, jetstream, measure, plot, report_of, steps, table
+from bench.peers import __main__ as command
+from bench.peers.kafka import first_error, java_version
+from bench.peers.measure import compare
+from bench.peers.memory import servers_memory_bytes
+from bench.peers.results import Comparison
+from bench.peers.system import TUNED, Client, Cluster, Done, Missing, System, Variant, is_steady
+from bench.report import publish
 from bench.servers import ServerFailed
 
-_NOTHING = Scale(repeats=1, factor=0.0)
-_QUORUMLOG, _KAFKA = SYSTEMS[0], SYSTEMS[1]
-_MEASURED = Measured(
-    latency_p50_s=0.002,
-    latency_p99_s=0.004,
-    small_sent=10_000,
-    large_sent=5_000,
-    small_read=20_000,
-    large_read=10_000,
-    each_sent=8_000,
-    each_read=15_000,
-    outage_s=0.5,
+ROOT = Path(__file__).parents[2]
+ROUNDS = 3
+SCALE = Scale(repeats=ROUNDS, factor=0.001)
+RATES = {steps.PRODUCE_SMALL, steps.PRODUCE_LARGE, steps.CONSUME_SMALL, steps.CONSUME_LARGE}
+
+
+@pytest.fixture(autouse=True)
+def any_disk_will_do(monkeypatch):
+    monkeypatch.setattr(steps, "_FREE_BYTES", 0)
+
+
+class FakeCluster(Cluster):
+    """Counts records. Each way reports the time that its rates, one for each call, imply."""
+
+    def __init__(self, ways=None, loses_in="nothing"):
+        self.records = Counter()
+        self.kills = 0
+        self._ways = ways or {"": lambda topic: 1000}
+        self._loses_in = loses_in
+
+    def client(self, variant):
+        def sender(rate):
+            async def send(topic, value, count):
+                seconds = count / rate(topic)
+                self.records[topic] += count
+                return Done(count, seconds)
+
+            return send
+
+        async def send_one(topic, value):
+            self.records[topic] += 1
+            return time.perf_counter()
+
+        async def read(topic, value, count):
+            return Done(count, count / 5000)
+
+        many = {name: sender(rate) for name, rate in self._ways.items()}
+        return Client(send_many=many, send_each=many, send_one={"": send_one}, read={"": read})
+
+    async def create(self, topic, variant):
+        self.records[topic] = 0
+
+    async def stored(self, topic):
+        return self.records[topic] - topic.endswith(self._loses_in)
+
+    async def leader(self, topic):
+        def kill():
+            self.kills += 1
+
+        return kill
+
+
+def system_of(name, cluster, *, fails_at_start=(), on_disk=True):
+    starts = itertools.count(1)
+
+    @contextlib.asynccontextmanager
+    async def run(directory):
+        if next(starts) in fails_at_start:
+            raise ServerFailed("n1 ended with 1:\nno memory")
+        yield cluster
+
+    variant = Variant(name, on_disk)
+    return System(name, [], lambda: "1.0", [(run, [variant])], {variant: run})
+
+
+def compared(directory, *systems):
+    comparison = Comparison(ROUNDS)
+    compare(systems, directory, SCALE, comparison)
+    return comparison
+
+
+def failures_of(comparison):
+    return [it for it in comparison.problems if "still getting faster" not in it]
+
+
+def test_each_figure_has_all_rounds_and_each_round_kills_a_leader(tmp_path):
+    cluster = FakeCluster()
+    comparison = compared(tmp_path, system_of("a", cluster))
+    figures = comparison.figures[Variant("a")]
+    assert set(steps.COLUMNS) - set(figures) == {steps.PRODUCE_SPREAD, steps.CONSUME_EACH}
+    assert {len(rounds) for rounds in figures.values()} == {ROUNDS}
+    assert figures[steps.PRODUCE_EACH] == pytest.approx([1000] * ROUNDS)
+    assert cluster.kills == ROUNDS
+    assert failures_of(comparison) == []
+
+
+def test_readers_are_measured_only_on_disk(tmp_path):
+    comparison = compared(tmp_path, system_of("a", FakeCluster(), on_disk=False))
+    figures = comparison.figures[Variant("a", on_disk=False)]
+    assert RATES & set(figures) == {steps.PRODUCE_SMALL, steps.PRODUCE_LARGE}
+
+
+def rates_in_order(*rates):
+    """For each topic; the last one stays."""
+    calls = Counter()
+
+    def rate(topic):
+        calls[topic] += 1
+        return rates[min(calls[topic], len(rates)) - 1]
+
+    return rate
+
+
+def test_the_fastest_way_is_measured_when_it_is_steady_and_no_trial_is_published(tmp_path):
+    ways = {"slow": rates_in_order(150), "fast": rates_in_order(100, 200, 400, 900, 800)}
+    comparison = compared(tmp_path, system_of("a", FakeCluster(ways)))
+    assert comparison.figures[Variant("a")][steps.PRODUCE_LARGE] == pytest.approx([800] * ROUNDS)
+    assert comparison.chosen[Variant("a")][steps.PRODUCE_LARGE] == "fast"
+    assert not any("produce" in problem for problem in comparison.problems)
+
+
+def test_a_rate_that_does_not_become_steady_is_named(tmp_path):
+    ways = {"": rates_in_order(*(2**power for power in range(12)))}
+    comparison = compared(tmp_path, system_of("a", FakeCluster(ways)))
+    assert "a, on disk, defaults, produce 1 KiB: still getting faster" in comparison.problems
+
+
+@pytest.mark.parametrize(
+    ("speeds", "steady"),
+    [([1, 1], False), ([10, 11, 9], True), ([10, 12, 9], False), ([5, 10, 12, 12, 13], True)],
 )
+def test_steady_means_that_two_runs_have_gained_little(speeds, steady):
+    assert is_steady(speeds) == steady
 
 
-class FakeSession:
-    """Keeps records in lists, and loses as many as it is told to."""
+def test_ways_that_fail_cost_only_their_own_figures(tmp_path):
+    def fails_for_large(topic):
+        if topic.endswith("large"):
+            raise OSError("too large")
+        return 1000
 
-    def __init__(self, lost: int = 0) -> None:
-        self.topics: dict[str, list[bytes]] = {}
-        self.killed: list[str] = []
-        self._lost = lost
+    ways = {f"way {number}": fails_for_large for number in range(5)}
+    comparison = compared(tmp_path, system_of("a", FakeCluster(ways)))
+    figures = comparison.figures[Variant("a")]
+    assert RATES & set(figures) == {steps.PRODUCE_SMALL, steps.CONSUME_SMALL}
+    assert len(figures[steps.SINGLE_P50]) == ROUNDS
+    assert failures_of(comparison)[-2:] == [
+        "a, on disk, defaults, produce 1 KiB way 4 failed: OSError: too large",
+        "a, on disk, defaults, consume 1 KiB failed: RuntimeError: no records were produced for it",
+    ]
 
-    async def create(self, topic: str) -> None:
-        self.topics[topic] = []
 
-    async def send(self, topic: str, value: bytes) -> None:
-        self.topics[topic].append(value)
+def test_a_figure_that_fails_in_one_round_is_measured_in_the_next(tmp_path):
+    system = system_of("a", FakeCluster({"": rates_in_order(100, 100, 100, 100, 0, 300)}))
+    comparison = compared(tmp_path, system)
+    row = "| produce 1 KiB | 200/s (100 to 300; 2 of 3 rounds) |"
+    assert row in table.render(comparison, [system]).splitlines()
 
-    async def send_many(self, topic: str, value: bytes, count: int) -> None:
-        self.topics[topic] += [value] * count
 
-    async def read(self, topic: str, count: int) -> int:
-        return len(self.topics[topic][:count]) - self._lost
+def test_a_cluster_that_hangs_is_given_up(tmp_path, monkeypatch):
+    class Hanging(FakeCluster):
+        def client(self, variant):
+            return Client(send_many={"": lambda *_: asyncio.Event().wait()})
 
-    send_each = send_many
-    read_each = read
+    monkeypatch.setattr(measure, "_RUN_LIMIT_S", 1e-9)
+    monkeypatch.setattr(measure, "_MOST_LOST_S", 1e-9)
+    system = system_of("a", Hanging())
+    clusters = [(system.clusters[0][0], [Variant("a"), Variant("a", settings=TUNED)])]
+    comparison = compared(tmp_path, replace(system, clusters=clusters, failovers={}))
+    assert comparison.figures == {}
+    assert comparison.problems == [
+        "a, on disk, defaults, produce 100 B failed: TimeoutError:",
+        "a, on disk, tuned: left out after these failures",
+    ]
 
-    async def leader(self, topic: str) -> Callable[[], None]:
-        return lambda: self.killed.append(topic)
 
-    async def other_rates(self, topic: str, value: bytes, count: int) -> Mapping[str, float]:
-        return {"a load generator": 1.0}
+def test_figures_with_lost_records_are_left_out(tmp_path):
+    comparison = compared(tmp_path, system_of("a", FakeCluster(loses_in="large")))
+    assert RATES & set(comparison.figures[Variant("a")]) == {
+        steps.PRODUCE_SMALL,
+        steps.CONSUME_SMALL,
+    }
+    assert failures_of(comparison) == [
+        "a, on disk, defaults: 600 records of v0-large were acknowledged, but 599 stored, so its "
+        "figures are left out"
+    ]
+
+
+def test_systems_that_are_missing_or_do_not_start_are_named_and_the_rest_is_measured(tmp_path):
+    def missing():
+        raise Missing("there is no program a")
+
+    systems = [
+        replace(system_of("a", FakeCluster()), version=missing),
+        system_of("b", FakeCluster(), fails_at_start=[1, 3]),
+        system_of("c", FakeCluster()),
+    ]
+    comparison = compared(tmp_path, *systems)
+    assert {it: len(rounds) for it, rounds in comparison.figures[Variant("b")].items()} == {
+        steps.OUTAGE: ROUNDS - 1
+    }
+    assert set(comparison.figures[Variant("c")]) >= RATES
+    lines = table.render(comparison, systems).splitlines()
+    failure = "failed: ServerFailed: n1 ended with 1: no memory."
+    assert "- a is missing here: there is no program a." in lines
+    assert f"- b, on disk, defaults {failure}" in lines
+    assert f"- b, on disk, defaults, leader killed, round 2 {failure}" in lines
+
+
+def test_without_a_figure_there_is_no_table(tmp_path):
+    system = system_of("a", FakeCluster(), fails_at_start=range(9))
+    with pytest.raises(RuntimeError, match="no system could be measured: a, on disk, defaults fai"):
+        report_of(compared(tmp_path, system))
+
+
+def test_each_round_is_in_the_file_before_the_next_begins(tmp_path):
+    comparison, path, rounds = Comparison(ROUNDS), tmp_path / "peers.json", []
+
+    def save():
+        comparison.save(path)
+        figures = Comparison.load(path).figures.get(Variant("a"), {})
+        rounds.append([len(figures.get(it, [])) for it in (steps.PRODUCE_SMALL, steps.OUTAGE)])
+
+    compare([system_of("a", FakeCluster())], tmp_path, SCALE, comparison, save)
+    assert all(it in rounds for it in ([1, 0], [2, 0], [3, 0], [3, 1], [3, 2], [3, 3]))
+    assert Comparison.load(path) == comparison
+
+
+async def test_a_stall_counts_in_all_records_that_were_due_meanwhile():
+    count, acknowledged = 20, asyncio.get_running_loop().create_future()
+    sent = itertools.count(1)
+
+    async def send(topic, value):
+        if next(sent) == count:
+            acknowledged.set_result(time.perf_counter())
+        return await acknowledged
+
+    latencies = await steps.offered_latencies(send, "t", b"", count / steps.OFFERED_PER_S)
+    gaps = [earlier - later for earlier, later in itertools.pairwise(latencies)]
+    assert gaps == pytest.approx([1 / steps.OFFERED_PER_S] * (count - 1), abs=1e-6)
+    assert latencies[-1] >= 0
+
+
+def test_memory_is_that_of_the_children_that_name_the_directory(tmp_path):
+    program = "held = b'x' * 50 * 2**20; print(flush=True); input()"
+    arguments = [sys.executable, "-c", program, str(tmp_path / "nodes")]
+    with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        child.stdout.readline()
+        found = [servers_memory_bytes(tmp_path / name) / 2**20 for name in ("nodes", "other")]
+        child.communicate(b"\n")
+    assert 50 <= found[0] < 100
+    assert found[1] == 0
 
 
 @pytest.fixture
-def comparison() -> Comparison:
-    kafka = replace(_MEASURED, latency_p50_s=0.003, others={"a load generator": 70_000.0})
+def comparison():
+    """Kafka's best rate is in Java, and its best latency with the defaults."""
+    kafka = Variant("Kafka")
+    python, java = replace(kafka, settings=TUNED), replace(kafka, settings=TUNED, language="Java")
+    columns = (steps.PRODUCE_LARGE, steps.SINGLE_P50, steps.PRODUCE_EACH)
+    figures = {
+        Variant("quorumlog"): ([80_000, 83_058, 90_000], [1.5] * 3, [100] * 3),
+        kafka: ([16_000, 17_000, 99_000], [1.2] * 3, [100] * 3),
+        python: ([40_000] * 3, [4.0] * 3, [200] * 3),
+        java: ([52_000] * 3, [5.0] * 3, [150] * 3),
+        replace(kafka, on_disk=False): ([95_000] * 3, [0.5] * 3, [300] * 3),
+    }
     return Comparison(
+        ROUNDS,
         versions={"quorumlog": "1.0", "Kafka": "4.0"},
-        missing={"etcd": "there is no program etcd in PATH"},
-        results=[(_QUORUMLOG, {1: _MEASURED}), (_KAFKA, {1: kafka})],
+        packages={package: "1.2" for system in SYSTEMS for package in system.packages},
+        figures={it: dict(zip(columns, each, strict=True)) for it, each in figures.items()},
     )
 
 
-async def test_measuring_kills_the_leader_and_keeps_what_the_load_generator_reached() -> None:
-    session = FakeSession()
-    measured = await measure(session, _NOTHING)
-    assert session.killed == ["single"]
-    assert measured.others == {"a load generator": 1.0}
-    assert {len(value) for value in session.topics["large"]} == {1024}
-    assert {len(value) for value in session.topics["each"]} == {100}
-
-
-async def test_a_system_that_lost_records_is_not_measured() -> None:
-    with pytest.raises(RuntimeError, match="2000 records were acknowledged, but 1999 were read"):
-        await measure(FakeSession(lost=1), _NOTHING)
-
-
-def test_a_run_that_fails_is_named_and_the_others_are_in_the_table(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    failing_runs = {"quorumlog": [2], "Kafka": [1], "etcd": [1, 2, 3]}
-
-    def system_of(name: str) -> System:
-        runs = itertools.count(1)
-
-        @contextlib.asynccontextmanager
-        async def run(directory: Path) -> AsyncIterator[FakeSession]:
-            if next(runs) in failing_runs[name]:
-                raise ServerFailed("n1 ended with 1:\nno memory")
-            yield FakeSession()
-
-        return replace(_QUORUMLOG, name=name, version=lambda: "1.0", run=run)
-
-    monkeypatch.setattr(measuring, "SYSTEMS", [system_of(name) for name in failing_runs])
-    comparison = compare(tmp_path, replace(_NOTHING, repeats=3))
-    assert [(system.name, [*rounds]) for system, rounds in comparison.results] == [
-        ("quorumlog", [1, 3]),
-        ("Kafka", [2, 3]),
+def test_the_first_table_has_the_best_median_of_each_system_and_durability(comparison):
+    lines = table.render(comparison, SYSTEMS).splitlines()
+    assert lines[2:7] == [
+        "| best figure | quorumlog | Kafka | Kafka, in memory |",
+        "|---|---|---|---|",
+        "| produce 1 KiB | **83,100/s** | 52,000/s (Java; Python: 40,000/s) | 95,000/s |",
+        "| produce one by one | 100/s | **200/s** | 300/s |",
+        "| one record, p50 | 1.50 ms | **1.20 ms** | 0.50 ms |",
     ]
-    lines = table.render(comparison, rounds=3).splitlines()
-    assert [line.split()[1] for line in lines if " 1.0 |" in line] == ["quorumlog", "Kafka"]
-    failure = "ServerFailed: n1 ended with 1: no memory."
-    assert f"- quorumlog, on disk, failed in round 2: {failure}" in lines
-    assert f"- etcd, on disk, failed in round 3: {failure}" in lines
-    assert plot.draw(comparison)
+    assert "| produce 1 KiB | 83,100/s (80,000 to 90,000) |" in lines
 
 
-def test_without_a_successful_run_there_is_no_table(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def run(directory: Path) -> NoReturn:
-        raise ServerFailed("n1 ended with 1")
-
-    monkeypatch.setattr(measuring, "SYSTEMS", [replace(_QUORUMLOG, run=run)])
-    with pytest.raises(RuntimeError, match="no system could be measured: quorumlog, on disk, fail"):
-        compare(tmp_path, _NOTHING)
+def test_the_ratios_for_the_terminal_compare_clients_in_python_on_disk(comparison):
+    assert "produce 1 KiB, from Python: 2.08 x Kafka\n" in report_of(comparison).goals
 
 
-def test_the_table_compares_with_quorumlog(
-    comparison: Comparison, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(table, "package_version", lambda package: "1.2")
-    lines = table.render(comparison, rounds=5).splitlines()
-    ours = next(line for line in lines if line.startswith("| quorumlog 1.0 |"))
-    kafkas = next(line for line in lines if line.startswith("| Kafka 4.0 |"))
-    assert "| 2.00 ms | 4.00 ms | 10,000/s |" in ours
-    assert "| 3.00 ms (1.5 x) | 4.00 ms (1 x) | 10,000/s (1 x) |" in kafkas
-    assert (
-        "- Faster than the Python client: a load generator, on disk, produces 70,000/s of 100 B."
-        in lines
-    )
-    assert "- etcd is missing here: there is no program etcd in PATH." in lines
-
-
-def test_the_plot_has_a_bar_for_each_system_and_column_in_both_colour_schemes(
-    comparison: Comparison,
-) -> None:
+def test_the_plot_has_a_bar_for_each_best_figure_in_both_colour_schemes(comparison):
     drawn = plot.draw(comparison)
     ElementTree.fromstring(drawn)
     legend = 2
-    assert len(re.findall('<rect class="(disk|memory)"', drawn)) == 2 * len(table.COLUMNS) + legend
+    assert len(re.findall('<rect class="(disk|memory)"', drawn)) == 3 * 3 + legend
     assert "prefers-color-scheme: dark" in drawn
 
 
-def test_the_rate_of_kafkas_load_generator_is_that_after_the_warm_up() -> None:
-    output = """\
-1552 records sent, 308.2 records/sec (0.03 MB/sec), 796.9 ms avg latency, 4488.0 ms max latency.
-200 records sent, 58.3 records/sec (0.56 MB/sec), 14.23 ms avg latency, 23.00 ms max latency, \
-15 ms 50th, 21 ms 95th, 23 ms 99th, 23 ms 99.9th.
-100 steady state records sent, 3839.8 records/sec (0.37 MB/sec), 19.28 ms avg latency, \
-23.00 ms max latency, 19 ms 50th, 22 ms 95th, 23 ms 99th, 23 ms 99.9th.
-"""
-    assert load_generator_rate(output) == 3839.8
-    with pytest.raises(ValueError, match="no rate"):
-        load_generator_rate("usage: kafka-producer-perf-test")
+def section_of(path):
+    return re.search(r"<!-- peers -->\n(.*)<!-- end of peers -->", path.read_text(), re.DOTALL)[1]
 
 
-def test_the_rate_of_nats_bench_is_read_from_its_summary() -> None:
+def tables_of(text):
+    """Each as its cells by the titles of row and column, under the text in its corner."""
+    for found in re.findall(r"(?:^\|.*\n)+", text, re.MULTILINE):
+        titles, _, *rows = (
+            [cell.strip() for cell in line.split("|")[1:-1]] for line in found.splitlines()
+        )
+        cells = {(row[0], t): it for row in rows for t, it in zip(titles[1:], row[1:], strict=True)}
+        yield titles[0], cells
+
+
+def number_in(cell):
+    return float(re.search(r"[\d,.]+", cell)[0].replace(",", ""))
+
+
+def check_readme(root):
+    """Each cell of the README is one of the page, and the best of its system's own table."""
+    first, *sections = section_of(root / "docs/benchmarks.md").split("\n### ")
+    bests = dict(tables_of(first)).get(table.BEST_TITLE, {})
+    summary = section_of(root / "README.md")
+    quoted = dict(tables_of(summary)).get(table.BEST_TITLE, {})
+    rows = {row for row, _ in quoted}
+    assert quoted == {key: cell for key, cell in bests.items() if key[0] in rows}
+    assert bool(summary) == bool(quoted) == bool(bests)
+    details = {section.split()[0]: next(tables_of(section))[1] for section in sections}
+    for (row, title), cell in bests.items():
+        system, _, place = title.partition(", ")
+        medians = [
+            number_in(it)
+            for (what, variant), it in details[system].items()
+            if it and what == row and variant.startswith(place or "on disk")
+        ]
+        choose = max if "/s" in cell else min
+        assert (number_in(cell) if cell else None) == choose(medians, default=None), (row, title)
+        if "**" in cell and "**" not in bests[row, "quorumlog"]:
+            assert row in summary, f"the README does not say that {system} leads in {row}"
+
+
+def test_the_readme_quotes_the_best_figure_of_each_peer_also_where_it_leads():
+    check_readme(ROOT)
+
+
+@pytest.fixture
+def pages(tmp_path):
+    (tmp_path / "docs").mkdir()
+    for name in ("README.md", "docs/benchmarks.md"):
+        (tmp_path / name).write_text((ROOT / name).read_text())
+    return tmp_path
+
+
+@pytest.mark.parametrize(
+    ("page", "right", "wrong"),
+    [
+        ("README.md", "52,000/s", "17,000/s"),
+        ("README.md", "*produce one by one* (Kafka)", "nothing"),
+        ("docs/benchmarks.md", "17,000/s (", "60,000/s ("),
+    ],
+)
+def test_a_published_readme_passes_that_check_and_a_flattering_one_does_not(
+    pages, comparison, page, right, wrong
+):
+    publish("peers", report_of(comparison), pages / "docs/benchmarks.md")
+    check_readme(pages)
+    (pages / page).write_text((pages / page).read_text().replace(right, wrong))
+    with pytest.raises(AssertionError):
+        check_readme(pages)
+
+
+def test_the_command_publishes_saved_figures_and_replaces_those_of_one_system(
+    pages, comparison, monkeypatch
+):
+    monkeypatch.chdir(pages)
+    monkeypatch.setattr(command, "SYSTEMS", [system_of("Kafka", FakeCluster())])
+    monkeypatch.setattr(command, "FULL", SCALE)
+    command.RESULTS.parent.mkdir()
+    comparison.save(command.RESULTS)
+    for arguments, kafka in (([], "52,000/s"), (["--again", "Kafka"], "1,000/s |")):
+        monkeypatch.setattr(sys, "argv", ["peers", *arguments])
+        command.main()
+        assert f"| produce 1 KiB | **83,100/s** | {kafka}" in section_of(pages / "README.md")
+        check_readme(pages)
+
+
+def test_the_rate_of_nats_bench_is_read_from_its_summary():
     output = "\nNATS JetStream asynchronous publisher stats: 30,013 msgs/sec ~ 2.9 MiB/sec"
     assert jetstream.load_generator_rate(output) == 30_013
     with pytest.raises(ValueError, match="no rate"):
         jetstream.load_generator_rate("")
 
 
-def test_the_version_of_java_is_read_from_its_output() -> None:
+def test_the_version_of_java_is_read_from_its_output():
     assert java_version('openjdk version "17.0.15" 2025-04-15\nOpenJDK Runtime') == "17.0.15"
     assert java_version("?") == "of unknown version"
 
 
-def test_the_cause_of_a_failed_download_is_the_first_error_of_maven() -> None:
+def test_the_cause_of_a_failed_download_is_the_first_error_of_maven():
     assert (
         first_error("[WARNING] a\n\x1b[0m[ERROR] no such host\n[ERROR] -> [Help 1]\n")
         == "no such host"
