@@ -55,6 +55,9 @@ _DEFAULT_JVM: Final = (
 _TUNED_JVM: Final = ("-Xms2G", "-Xmx2G", "-XX:+UseParallelGC", "-XX:+UseTransparentHugePages")
 """With few cores, the concurrent threads of G1 take their time from the brokers."""
 
+_COLD_JVM: Final = (*_DEFAULT_JVM, "-XX:TieredStopAtLevel=1")
+"""In a broker that lives for seconds, the optimizing compiler only takes CPU time."""
+
 _TUNED_BROKER: Final = {
     "message.max.bytes": 8 * _MIB,
     "replica.fetch.max.bytes": 16 * _MIB,
@@ -200,8 +203,8 @@ SYSTEM: Final = System(
         (partial(run, _TUNED_JVM, _TUNED_BROKER), _variants(TUNED)),
     ],
     failovers={
-        Variant(_NAME): run_default,
-        Variant(_NAME, settings=TUNED): partial(run, _DEFAULT_JVM, _SHORT_TIMEOUTS),
+        Variant(_NAME): partial(run, _COLD_JVM, {}),
+        Variant(_NAME, settings=TUNED): partial(run, _COLD_JVM, _SHORT_TIMEOUTS),
     },
     notes=[
         f"On disk: {settings_text(_ON_DISK)}. In memory is its default, which Kafka's manual "
@@ -212,7 +215,8 @@ SYSTEM: Final = System(
         f"the JVMs are steady. The JVM of the Java client gets {_JAVA_HEAT_S:.0f} s, and stays "
         "running. The memory of the brokers depends mostly on the heap: 1 GiB each by default.",
         f"Tuned brokers: `{' '.join(_TUNED_JVM)}`, {settings_text(_TUNED_BROKER)}. Where the "
-        f"leader is killed: {settings_text(_SHORT_TIMEOUTS)}.",
+        f"leader is killed: {settings_text(_SHORT_TIMEOUTS)}. There, default brokers too run "
+        f"with `{_COLD_JVM[-1]}`, which is faster in a new JVM.",
     ],
 )
 

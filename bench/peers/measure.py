@@ -16,7 +16,7 @@ from bench.peers.results import Comparison
 from bench.peers.steps import MEMORY, OUTAGE, SMALL, Ledger, Step, single_latencies, steps_of
 from bench.peers.system import Cluster, Missing, Run, System, Variant, is_steady, package_version
 
-RUN_S: Final = 1.0
+RUN_S: Final = 0.8
 WARM_UP_RUN_S: Final = 0.4
 
 _TRIALS: Final = 2
@@ -122,8 +122,9 @@ class _Measurer:
     async def _measure_variant(self, cluster: Cluster, variant: Variant, prefix: str) -> None:
         _say(f"warming up {variant.label}")
         client = cluster.client(variant)
-        if not await cluster.heat(variant, self._scale):
-            self._note(f"{variant.label}: the servers were still getting faster")
+        with self._noting(f"{variant.label}, the warm-up of the programs"):
+            if not await cluster.heat(variant, self._scale):
+                self._note(f"{variant.label}: the servers were still getting faster")
         ledger = Ledger(self._directory)
         # Readers get the same from the page cache, whatever the durability.
         kinds = list(steps_of(client, prefix, ledger, with_readers=variant.on_disk))
