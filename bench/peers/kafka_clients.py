@@ -100,11 +100,10 @@ class PythonClients:
         group = {"group.id": "bench", "enable.auto.commit": False}
         consumer = self._kafka.Consumer({**self.common, **group, **settings})
         with contextlib.closing(consumer):
+            # This also connects to the leader. Otherwise the first fetch would wait for a timer.
             _, end = consumer.get_watermark_offsets(self._kafka.TopicPartition(topic, 0), _WAIT_S)
+            seen, started = 0, time.perf_counter()
             consumer.assign([self._kafka.TopicPartition(topic, 0, end - count)])
-            # The first fetch begins on a timer of the library, which is not part of its rate.
-            seen = len(consumer.consume(1, _WAIT_S))
-            started = time.perf_counter()
             while seen < count:
                 wanted = min(_READ_STEP, count - seen)
                 if each:
@@ -172,6 +171,8 @@ class PythonClients:
 
 
 async def _flush(producer: Any) -> None:
+    # It blocks, so the tasks of other topics must queue their last records first.
+    await asyncio.sleep(0)
     while producer.flush(0.1):  # noqa: ASYNC110 (flush does the waiting)
         await asyncio.sleep(0)
 

@@ -31,9 +31,8 @@ _METHOD: Final = (
     f"each round measures each figure for about {RUN_S:g} s. These are figures of bursts, not of "
     "hours.",
     "*Produce* ends with the last acknowledgement. *Consume* reads the newest records from the "
-    "page cache, so it is measured with one durability. The time of quorumlog includes the start "
-    "of its consumer, and that of librdkafka begins after its first fetch. *One by one*: records "
-    "of 100 B, with a call and an answer, or an object, for each.",
+    "page cache, so it is measured with one durability. The clients are connected before. *One by "
+    "one*: records of 100 B, with a call and an answer, or an object, for each.",
     "*One record*: 100 B, sent when the one before is acknowledged. *At a rate*: records are sent "
     "on a fixed schedule, and each counts from the time at which it was due, so there is no "
     "coordinated omission.",
