@@ -6,7 +6,7 @@ import contextlib
 import os
 import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar
 from weakref import WeakKeyDictionary
 
 from quorumlog.errors import Closed, WrongContext
@@ -93,14 +93,24 @@ class BackgroundLoop:
             Closed: the loop was closed before the end of the coroutine.
             WrongContext: the loop does not run in this process, or this is its own thread.
         """
-        future = self.start(coroutine)
+        call = _Call(coroutine)
         try:
-            return future.result()
-        except concurrent.futures.CancelledError:
-            raise Closed("this client is closed") from None
-        except BaseException:
-            future.cancel()
+            self._affinity.check_process()
+            with self._lock:
+                loop = self._running_loop()
+                loop.call_soon_threadsafe(call.start, loop)
+        except (Closed, RuntimeError):
+            coroutine.close()
             raise
+        try:
+            call.running.acquire()
+        except BaseException:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(call.cancel)
+            raise
+        if call.task.cancelled():
+            raise Closed("this client is closed")
+        return call.task.result()
 
     def call(self, function: Callable[..., T], *arguments: object) -> T:
         """Call ``function`` in the event loop. Raises as :meth:`run`."""
@@ -175,6 +185,33 @@ class BackgroundLoop:
             loop.close()
         with contextlib.suppress(TimeoutError):
             ending.result(0)
+
+
+class _Call(Generic[T]):
+    """A coroutine for which a thread waits. This costs half as much as a ``concurrent.futures``
+    future that is chained to a task."""
+
+    __slots__ = ("_coroutine", "running", "task")
+
+    task: "asyncio.Task[T]"
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        self._coroutine = coroutine
+        self.running = threading.Lock()
+        """Held until the task has ended."""
+        self.running.acquire()
+
+    def start(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.task = loop.create_task(self._coroutine)
+        self.task.add_done_callback(self._end)
+
+    def cancel(self) -> None:
+        self.task.cancel()
+
+    def _end(self, task: "asyncio.Task[T]") -> None:
+        if not task.cancelled():
+            task.exception()  # the thread may be gone, and asyncio would log an unread error
+        self.running.release()
 
 
 async def _next_items(source: AsyncGenerator[T, None]) -> tuple[list[T], Exception | None]:
