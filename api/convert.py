@@ -14,8 +14,10 @@ from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.values import (
     At,
     Earliest,
+    KeyedAck,
     Latest,
     ProduceAck,
+    RecordPage,
     Since,
     Start,
 )
@@ -23,8 +25,8 @@ from quorumlog.errors import (
     ConditionFailed,
     QuorumlogError,
 )
-from quorumlog.log._pb.record_pb2 import Header, Record
 from quorumlog.log.batch import Draft
+from quorumlog.log.key_index.joining import MAX_JOINED_BYTES
 from quorumlog.protocol._pb import quorumlog_pb2
 from quorumlog.protocol.topic_id import topic_id_of
 from quorumlog.protocol.wire_errors import clip, metadata_of, on_wire
@@ -34,8 +36,6 @@ from quorumlog.types import (
     CheckpointMove,
     ExpectedVersions,
     KeyState,
-    VersionedRecord,
-    given_time_ms,
 )
 
 
@@ -126,17 +126,41 @@ def checkpoint_move_of(request: quorumlog_pb2.AppendKeyedRequest) -> CheckpointM
     )
 
 
-def keyed_record_message(record: VersionedRecord) -> quorumlog_pb2.KeyedRecord:
-    headers = [Header(key=name, value=value) for name, value in record.headers.items()]
-    encoded = Record(
-        key=record.key, value=record.value, headers=headers, event_time_ms=given_time_ms(record)
-    ).SerializeToString()
-    return quorumlog_pb2.KeyedRecord(
-        offset=record.offset,
-        version=record.version,
-        timestamp_ms=record.timestamp_ms,
-        record=encoded,
-    )
+def joinable_appends(
+    request: quorumlog_pb2.AppendKeyedGroupRequest, limits: Limits
+) -> list[tuple[Draft, ExpectedVersions]] | None:
+    """The appends of a group. None: their form does not allow them to share a batch."""
+    if request.ByteSize() > min(MAX_JOINED_BYTES, limits.max_batch_bytes):
+        return None
+    appends, tokens = [], set()
+    for each in request.appends[:]:
+        batch = each.batch
+        has_more_conditions = each.HasField("expected_end") or each.HasField("checkpoint")
+        if has_more_conditions or batch.producer_id or batch.codec:
+            return None
+        try:
+            appends.append((draft_of(batch, limits), conditions_of(each.conditions)))
+        except QuorumlogError:
+            return None
+        tokens.add(batch.fencing_token)
+    return appends if len(tokens) == 1 else None
+
+
+def group_response(acks: Iterable[KeyedAck]) -> quorumlog_pb2.AppendKeyedGroupResponse:
+    response = quorumlog_pb2.AppendKeyedGroupResponse()
+    for number, ack in enumerate(acks):
+        each = response.responses[number]
+        each.base_offset, each.timestamp_ms = ack.base_offset, ack.timestamp_ms
+        each.versions.extend(ack.versions)
+    return response
+
+
+def read_key_response(page: RecordPage) -> quorumlog_pb2.ReadKeyResponse:
+    response = quorumlog_pb2.ReadKeyResponse(has_more=page.has_more, has_stream=True)
+    add = response.records.add
+    for record, offset, timestamp_ms, version in page.records:
+        add(offset=offset, version=version, timestamp_ms=timestamp_ms, record=record)
+    return response
 
 
 def settings_message(settings: ClusterSettings) -> quorumlog_pb2.ClusterSettings:

@@ -11,13 +11,16 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from quorumlog.api.call_streams import one_by_one
 from quorumlog.api.convert import (
     checkpoint_move_of,
     conditions_of,
     draft_of,
     failed_response,
-    keyed_record_message,
+    group_response,
+    joinable_appends,
     produce_response,
+    read_key_response,
     start_of,
 )
 from quorumlog.api.fetch_message import FetchMessage
@@ -64,6 +67,8 @@ _REFUSALS: Final = (
     WrongExpectedOffset,
 )
 """Errors that concern one append of a group, and not the others."""
+
+_SERVICE: Final = "/quorumlog.v1.Log/"
 
 _RECREATION_CHECKS: Final = 20
 _RECREATION_CHECK_S: Final = 0.1
@@ -282,9 +287,11 @@ class LogService:
             quorumlog_pb2.AppendKeyedResponse,
             partial(self._append_keyed, request, request),
         )
-        return await in_its_epoch(
+        response = await in_its_epoch(
             self._broker, request.topic, request.partition, request, kind, append
         )
+        response.has_stream = True
+        return response
 
     async def AppendKeyedGroup(
         self, request: quorumlog_pb2.AppendKeyedGroupRequest, caller: Caller
@@ -294,13 +301,40 @@ class LogService:
                 f"a group may have {MAX_GROUPED_APPENDS} appends, not {len(request.appends)}"
             )
         kind, append = quorumlog_pb2.AppendKeyedGroupResponse, partial(self._append_group, request)
-        return await in_its_epoch(
+        response = await in_its_epoch(
             self._broker, request.topic, request.partition, request, kind, append
         )
+        response.has_stream = True
+        return response
+
+    def AppendKeyedStream(
+        self, requests: AsyncIterable[quorumlog_pb2.AppendKeyedRequest], caller: Caller
+    ) -> AsyncIterator[quorumlog_pb2.AppendKeyedResponse]:
+        durations = self._metrics.durations[_SERVICE + "AppendKeyedStream"]
+        return one_by_one(self.AppendKeyed, requests, caller, durations)
+
+    def AppendKeyedGroupStream(
+        self, requests: AsyncIterable[quorumlog_pb2.AppendKeyedGroupRequest], caller: Caller
+    ) -> AsyncIterator[quorumlog_pb2.AppendKeyedGroupResponse]:
+        durations = self._metrics.durations[_SERVICE + "AppendKeyedGroupStream"]
+        return one_by_one(self.AppendKeyedGroup, requests, caller, durations)
+
+    def ReadKeyStream(
+        self, requests: AsyncIterable[quorumlog_pb2.ReadKeyRequest], caller: Caller
+    ) -> AsyncIterator[quorumlog_pb2.ReadKeyResponse]:
+        durations = self._metrics.durations[_SERVICE + "ReadKeyStream"]
+        return one_by_one(self.ReadKey, requests, caller, durations)
 
     async def _append_group(
         self, request: quorumlog_pb2.AppendKeyedGroupRequest, admission: Admission | None
     ) -> quorumlog_pb2.AppendKeyedGroupResponse:
+        if (appends := joinable_appends(request, self._limits)) is not None:
+            token, topic_id = request.appends[0].batch.fencing_token, TopicId(request.topic_id)
+            acks = await self._broker.append_together(
+                request.topic, request.partition, appends, token, topic_id, admission
+            )
+            if acks is not None:
+                return group_response(acks)
         outcomes = await asyncio.gather(
             *(self._append_keyed(request, each, admission) for each in request.appends),
             return_exceptions=True,
@@ -365,9 +399,7 @@ class LogService:
             min_offset=request.min_offset,
             topic_id=TopicId(request.topic_id),
         )
-        return quorumlog_pb2.ReadKeyResponse(
-            records=map(keyed_record_message, page.records), has_more=page.has_more
-        )
+        return read_key_response(page)
 
     async def ListKeys(
         self, request: quorumlog_pb2.ListKeysRequest, caller: Caller

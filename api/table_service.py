@@ -6,9 +6,9 @@ import uuid
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 from itertools import islice, pairwise
-from time import perf_counter
 from typing import Any, Final, Protocol, TypeVar
 
+from quorumlog.api.call_streams import one_by_one
 from quorumlog.api.write_attempts import in_its_epoch
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.broker import Broker
@@ -90,32 +90,17 @@ class TableService:
     async def ListLocks(self, request: pb.ListLocksRequest, caller: Caller) -> pb.ListLocksResponse:
         return await self._serve("ListLocks", request, TableServer.list_locks)
 
-    async def GetStream(
+    def GetStream(
         self, requests: AsyncIterable[pb.GetRequest], caller: Caller
     ) -> AsyncIterator[pb.GetResponse]:
-        async for request in requests:
-            arrived_s = perf_counter()
-            try:
-                response = await self._serve("Get", request, TableServer.get)
-            finally:
-                self._metrics.durations[_GET_STREAM].observe(perf_counter() - arrived_s)
-            yield response
+        return one_by_one(self.Get, requests, caller, self._metrics.durations[_GET_STREAM])
 
-    async def WriteStream(
+    def WriteStream(
         self, requests: AsyncIterable[pb.WriteRequest], caller: Caller
     ) -> AsyncIterator[pb.WriteResponse]:
-        async for request in requests:
-            arrived_s = perf_counter()
-            try:
-                response = await self._serve_write(request)
-            finally:
-                self._metrics.durations[_WRITE_STREAM].observe(perf_counter() - arrived_s)
-            yield response
+        return one_by_one(self.Write, requests, caller, self._metrics.durations[_WRITE_STREAM])
 
     async def Write(self, request: pb.WriteRequest, caller: Caller) -> pb.WriteResponse:
-        return await self._serve_write(request)
-
-    async def _serve_write(self, request: pb.WriteRequest) -> pb.WriteResponse:
         limits.check_count(len(request.commands), "commands in one call")
         for command in request.commands[:]:
             for part in command.transaction.parts[:]:

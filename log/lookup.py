@@ -9,7 +9,8 @@ from contextlib import contextmanager
 from typing import TypeVar
 
 from quorumlog.errors import Corrupt, IndexOutOfRange, InvariantViolation, OffsetOutOfRange
-from quorumlog.log.reader import Range, find_offset
+from quorumlog.log.batch import Batch
+from quorumlog.log.reader import Range, find_offset, read_batch_at
 from quorumlog.log.segment import Segment
 from quorumlog.log.segment_files import OpenSegment, SegmentChanged, SegmentFiles
 from quorumlog.log.sparse_index import Entry, SparseIndex
@@ -68,20 +69,7 @@ class Lookup:
         Raises:
             OffsetOutOfRange, Closed, LogFenced, Corrupt, StorageError
         """
-        while True:
-            number, segments = self._search(lambda each: each.base_offset <= offset)
-            with self._state.lock:
-                self._state.check_usable()
-                layout = self._layout
-                if not self._state.start_offset <= offset < layout.end_offset:
-                    raise OffsetOutOfRange(offset, self._state.start_offset, layout.end_offset)
-                segment = segments[number]
-                last_index = layout.last_index_of(number)
-                sparse = segment.index
-                is_same = layout.segments is segments
-            opened = self.acquire(segment) if is_same else None
-            if opened is not None:
-                break
+        opened, segment, last_index, sparse = self._open_at_offset(offset)
         # Not a context manager, because that would make a sequential fetch a tenth slower.
         try:
             found = opened.by_offset.get(offset) if is_near_enough else None
@@ -91,6 +79,15 @@ class Lookup:
         except BaseException as error:
             opened.__exit__(type(error), error, None)
             raise
+
+    def batch_at(self, offset: int) -> Batch:
+        """The batch that contains ``offset``. Errors as ``at_offset``."""
+        opened, segment, last_index, sparse = self._open_at_offset(offset)
+        with opened:
+            entry = opened.by_offset.get(offset) or self._entry(
+                opened, segment, last_index, sparse, lambda each: each.at_offset(offset)
+            )
+            return read_batch_at(opened, entry, min(last_index, self._layout.written_index), offset)
 
     def segment_at(self, offset: int) -> tuple[Segment, int]:
         """The segment that contains ``offset``, and its last index. Errors as ``at_offset``."""
@@ -184,6 +181,23 @@ class Lookup:
                 last_index = layout.last_index_of(number)
                 sparse = segment.index
             opened = self.acquire(segment)
+            if opened is not None:
+                return opened, segment, last_index, sparse
+
+    def _open_at_offset(self, offset: int) -> tuple[OpenSegment, Segment, int, SparseIndex | None]:
+        """As ``_open_at``, for the segment that contains ``offset``."""
+        while True:
+            number, segments = self._search(lambda each: each.base_offset <= offset)
+            with self._state.lock:
+                self._state.check_usable()
+                layout = self._layout
+                if not self._state.start_offset <= offset < layout.end_offset:
+                    raise OffsetOutOfRange(offset, self._state.start_offset, layout.end_offset)
+                segment = segments[number]
+                last_index = layout.last_index_of(number)
+                sparse = segment.index
+                is_same = layout.segments is segments
+            opened = self.acquire(segment) if is_same else None
             if opened is not None:
                 return opened, segment, last_index, sparse
 

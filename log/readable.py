@@ -167,6 +167,11 @@ class ReadableLog:
         """
         return self._view.index_of_offset(offset)
 
+    def batch_at(self, offset: int) -> Batch:
+        """The batch that contains ``offset``: a GAP if compaction has removed all its records.
+        Errors as ``index_of_offset``, but the body is checked too."""
+        return self._view.batch_at(offset)
+
     def timestamp_of(self, offset: int) -> int:
         """The time of the batch that contains ``offset``. Errors as ``index_of_offset``."""
         return self._view.preceding_header(self.index_of_offset(offset) + 1).timestamp_ms

@@ -13,6 +13,7 @@ from quorumlog.log.batch import (
     Kind,
     check_body,
     decode_header,
+    header_of,
     join_batches,
 )
 from quorumlog.log.cipher import SegmentCipher
@@ -77,18 +78,40 @@ def find_offset(opened: OpenSegment, where: Range, offset: int) -> Entry:
     Raises:
         Corrupt: a header before it is damaged.
     """
-    position, index = where.entry.position, where.entry.index
+    position, header, _ = _walk_to(opened, where.entry, where.last_index, offset)
+    return Entry(header.index, position, header.base_offset, 0, 0)
+
+
+def read_batch_at(opened: OpenSegment, entry: Entry, last_index: int, offset: int) -> Batch:
+    """The batch that contains ``offset``, among those from ``entry`` through ``last_index``.
+
+    Raises:
+        Corrupt: it is damaged, or a header before it.
+    """
+    position, header, data = _walk_to(opened, entry, last_index, offset)
+    size_bytes = HEADER_SIZE + header.body_length
+    data = _whole(opened, data, position, size_bytes)
+    opened.remember(Entry(header.next_index, position + size_bytes, header.next_offset, 0, 0))
+    if (cipher := opened.cipher) is not None:
+        return next(_decrypted(cipher, opened.path, position, data, [header]))
+    return _checked(opened.path, position, header, memoryview(data), 0)
+
+
+def _walk_to(
+    opened: OpenSegment, entry: Entry, last_index: int, offset: int
+) -> tuple[int, BatchHeader, bytes]:
+    """The position and the header of the batch with ``offset``, and what was read from there on."""
+    position, index = entry.position, entry.index
     data = b""
-    while index <= where.last_index:
+    while index <= last_index:
         if len(data) < HEADER_SIZE:
             data = opened.file.read_at(position, _WALK_BYTES)
-        _, _, _, record_count, _, _, base_offset, *_ = fields_at(
-            data, 0, opened.path, position, index
-        )
+        fields = fields_at(data, 0, opened.path, position, index)
+        record_count, base_offset = fields[3], fields[6]
         if offset < base_offset + record_count:
-            return Entry(index, position, base_offset, 0, 0)
+            return position, header_of(fields), data
         # Skip all batches that end before it.
-        span = _pass_headers(opened, data, position, index, where.last_index, offset - base_offset)
+        span = _pass_headers(opened, data, position, index, last_index, offset - base_offset)
         position, index, data = position + span.end, span.next_index, data[span.end :]
     raise InvariantViolation(f"{opened.path}: no batch of it contains offset {offset}")
 
@@ -118,18 +141,23 @@ def read_batches(opened: OpenSegment, where: Range, max_bytes: int) -> tuple[lis
     batches = []
     at = 0
     for header in headers:
-        body_at = at + HEADER_SIZE
-        next_at = body_at + header.body_length
-        body = view[body_at:next_at]
-        if header.flags & ENCRYPTED:
-            raise Corrupt(opened.path, begin + at, "a plain batch", "an encrypted one")
-        try:
-            check_body(header, body)
-        except ProtocolError as error:
-            raise Corrupt(opened.path, begin + at, f"batch {header.index}", str(error)) from error
-        batches.append(Batch(header, view[at:body_at], body))
-        at = next_at
+        batches.append(_checked(opened.path, begin, header, view, at))
+        at += HEADER_SIZE + header.body_length
     return batches, rest
+
+
+def _checked(path: str, position: int, header: BatchHeader, data: memoryview, at: int) -> Batch:
+    """The batch at ``at`` of ``data``, which was read at ``position`` of a segment without
+    encryption. Raises Corrupt."""
+    body_at = at + HEADER_SIZE
+    body = data[body_at : body_at + header.body_length]
+    if header.flags & ENCRYPTED:
+        raise Corrupt(path, position + at, "a plain batch", "an encrypted one")
+    try:
+        check_body(header, body)
+    except ProtocolError as error:
+        raise Corrupt(path, position + at, f"batch {header.index}", str(error)) from error
+    return Batch(header, data[at:body_at], body)
 
 
 def read_records(

@@ -393,7 +393,7 @@ def iterate_keyed(
             except (Unusual, IndexError):
                 yield from _keyed_rest(data[at:], deltas, number)
                 return
-            key, is_tombstone = _key_of(_parse_record(data[content_at:end]))
+            key, is_tombstone = _key_of(parse_record(data[content_at:end]))
         if number == len(deltas):
             raise _wrong_count(number, number + 1)
         yield deltas[number], key, is_tombstone, data[at:end]
@@ -588,7 +588,8 @@ def parse_body(data: Buffer) -> "RecordBatch":
         raise InvalidBatch(f"the body is not an encoded RecordBatch: {error}") from error
 
 
-def _parse_record(data: bytes) -> "RecordMessage":
+def parse_record(data: bytes) -> "RecordMessage":
+    """The message of one record. Raises InvalidBatch."""
     _, record, undecodable = _protobuf()
     try:
         return record.FromString(data)

@@ -172,6 +172,18 @@ class LogView:
             opened.remember(where.entry)
             return Index(where.first_index)
 
+    def batch_at(self, offset: int) -> Batch:
+        """See :meth:`quorumlog.log.readable.ReadableLog.batch_at`."""
+        with self._state.lock:
+            self._state.check_usable()
+            layout = self._layout
+            if not self._state.start_offset <= offset < layout.end_offset:
+                raise OffsetOutOfRange(offset, self._state.start_offset, layout.end_offset)
+            index = layout.tail.find_offset(offset)
+            if index is not None:
+                return layout.tail.get(index)
+        return self._lookup.batch_at(offset)
+
     def headers(self, first_index: int) -> Iterator[BatchHeader]:
         """See :meth:`quorumlog.log.readable.ReadableLog.headers`."""
         index = Index(first_index)

@@ -66,13 +66,17 @@ _WRITES: Final[Mapping[str, Mapping[str, Any]]] = {
         }.items()
     },
 }
+_APPEND: Final = {"": {}, "with a checkpoint": {"checkpoint": _CHECKPOINT}}
+_APPENDS: Final = {"": {}, "with a checkpoint": {"appends": [{"checkpoint": _CHECKPOINT}]}}
 _VARIANTS: Final[Mapping[str, Mapping[str, Mapping[str, Any]]]] = {
     "Tail": {"": {"consume": {"topic": "T"}}},
     "SetCheckpoint": _FENCED,
     "SetFencedCheckpoint": _FENCED,
     "ForgetCheckpoint": {"": _CHECKPOINT},
-    "AppendKeyed": {"": {}, "with a checkpoint": {"checkpoint": _CHECKPOINT}},
-    "AppendKeyedGroup": {"": {}, "with a checkpoint": {"appends": [{"checkpoint": _CHECKPOINT}]}},
+    "AppendKeyed": _APPEND,
+    "AppendKeyedStream": _APPEND,
+    "AppendKeyedGroup": _APPENDS,
+    "AppendKeyedGroupStream": _APPENDS,
     "CreateTopic": {"": {}, "of a table": {"name": "X", "config": {"table": True}}},
     "GetMetadata": {"": {}, "of all topics": {"topics": []}},
     "Write": _WRITES,

@@ -34,3 +34,13 @@ class TimesBatch(_message.Message):
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     records: _containers.RepeatedCompositeFieldContainer[TimesBatch.Record]
     def __init__(self, records: _Optional[_Iterable[_Union[TimesBatch.Record, _Mapping]]] = ...) -> None: ...
+
+class EncodedBatch(_message.Message):
+    __slots__ = ("records", "offset_deltas", "key_versions")
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_DELTAS_FIELD_NUMBER: _ClassVar[int]
+    KEY_VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    records: _containers.RepeatedScalarFieldContainer[bytes]
+    offset_deltas: _containers.RepeatedScalarFieldContainer[int]
+    key_versions: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, records: _Optional[_Iterable[bytes]] = ..., offset_deltas: _Optional[_Iterable[int]] = ..., key_versions: _Optional[_Iterable[int]] = ...) -> None: ...

@@ -13,6 +13,7 @@ from quorumlog.log.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.log.compression import decompress
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.store import Entry
+from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, keyed_records, versions_of, with_versions
 from quorumlog.log.readable import ReadableLog
 from quorumlog.log.records import parse_body
@@ -79,6 +80,8 @@ class KeyedAppends:
         """The newest record of each key in ``_batches``."""
         self._record_ids: dict[bytes, Offset] = {}
         """The records with an id in ``_batches``."""
+        self._truncated_index = Index(0)
+        """The newest known batch that truncates a key."""
         self._prepared: PreparedBatch | None = None
         self._found: dict[bytes, Entry | None] = {}
         """What the index said during the present call of ``prepare``."""
@@ -136,12 +139,19 @@ class KeyedAppends:
             return versions_of(batch)
         return known[1:]
 
+    def is_indexed(self, key: bytes) -> bool:
+        """Whether the batches that the index lacks have no effect on ``key``. Raises IndexBehind
+        and DamagedIndex."""
+        self._found.clear()
+        self._follow_log()
+        return key not in self._newest and self._truncated_index <= self._released_index
+
     def reset(self) -> None:
         """Forget the batches that are not in the index: the log may have others now."""
         none = Index(0)
         # Without a call in between, so that a signal handler cannot leave this half done.
         self._batches, self._newest, self._record_ids = {}, {}, {}
-        self._known_index = self._released_index = none
+        self._known_index = self._released_index = self._truncated_index = none
 
     # -- the end of the log ---------------------------------------------------------------------
 
@@ -180,6 +190,8 @@ class KeyedAppends:
                 self._first_offset = header.base_offset
             self._batches[header.index] = header, records, versions
             self._add_records(header.base_offset, records, versions or self._next_versions(records))
+        elif header.kind is Kind.COMMAND and truncation_of(batch.body) is not None:
+            self._truncated_index = header.index
         self._known_index = Index(header.index + header.index_count - 1)
 
     def _add_records(

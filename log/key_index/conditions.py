@@ -43,22 +43,20 @@ def checked_versions(expected: object) -> ExpectedVersions:
     """Return ``expected`` with plain numbers, empty if it is None. Raises InvalidArgument."""
     if expected is None:
         return {}
-    if not isinstance(expected, Mapping):
+    if type(expected) is not dict and not isinstance(expected, Mapping):
         raise InvalidArgument(
             f"expected must map keys to versions, not be a {type(expected).__name__}"
         )
-    checked = {
-        as_bytes("the keys in expected", key): _version(version)
-        for key, version in expected.items()
-    }
+    checked: dict[bytes, int | KeyState] = {}
+    for key, version in expected.items():
+        name = key if type(key) is bytes else as_bytes("the keys in expected", key)
+        checked[name] = version if type(version) is KeyState else _version(version)
     if len(checked) < len(expected):
         raise InvalidArgument("expected has the same key as str and as bytes: remove one of them")
     return checked
 
 
-def _version(version: object) -> int | KeyState:
-    if isinstance(version, KeyState):
-        return version
+def _version(version: object) -> int:
     try:
         # Also the integers of numpy, but not True.
         number = -1 if isinstance(version, bool) else index(version)  # type: ignore[arg-type]

@@ -56,9 +56,11 @@ class KeyFilter:
         """Read some keys from the store, if the filter is incomplete or too small. Raises
         DamagedIndex."""
         for _ in range(_MAX_PAGES):
+            if self._misses <= 0:
+                return
             bits = self._filling = self._next_bits()
-            if bits is None or self._misses <= 0:
-                self._misses = min(self._misses, 0)
+            if bits is None:
+                self._misses = 0
                 return
             keys = self._store.keys(b"", bits.filled_through, _PAGE_KEYS)
             self._misses -= len(keys) // _KEYS_PER_MISS

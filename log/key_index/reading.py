@@ -2,16 +2,17 @@
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from itertools import chain, repeat, starmap
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from quorumlog.errors import IndexOutOfRange, OffsetOutOfRange, ProtocolError
-from quorumlog.log._pb.record_pb2 import Record as RecordMessage
-from quorumlog.log._pb.record_pb2 import RecordBatch
-from quorumlog.log.batch import Batch, BatchHeader, Draft, iterate_batches
+from google.protobuf.message import DecodeError
+
+from quorumlog.errors import InvalidBatch
+from quorumlog.log._pb.columns_pb2 import EncodedBatch
+from quorumlog.log.batch import SPARSE, Batch, BatchHeader, Draft
 from quorumlog.log.compression import decompress
-from quorumlog.log.records import decode_records, parse_body
+from quorumlog.log.records import decode_records, parse_record
 from quorumlog.types import (
     NO_HEADERS,
     PAGE_BYTES,
@@ -29,34 +30,74 @@ if TYPE_CHECKING:
     from quorumlog.log.key_index.store import Entry
     from quorumlog.log.readable import ReadableLog
 
-_NO_RECORDS: Final = RecordBatch()
+EncodedRecord = tuple[bytes, int, int, int]
+"""A message ``Record`` as it is stored, its offset, the time of its append, and its version."""
 
 _MAX_PARSED_BYTES: Final = 32 * 1024 * 1024
 """A page also ends when the batches of its records have this size. A thousand small records in as
 many large batches would take longer than a client waits."""
 
 
+class EncodedRecords(Sequence[VersionedRecord]):
+    """The records of some batches. Each is decoded whenever it is used, so a reader that needs only
+    some fields can take them from ``encoded``."""
+
+    __slots__ = ("_parts",)
+
+    def __init__(self) -> None:
+        self._parts: list[tuple[Sequence[bytes], Sequence[int], int, Sequence[int]]] = []
+
+    def add(self, header: BatchHeader, body: Buffer, start: int) -> None:
+        """Add the records of a batch from offset ``start``. Errors as :func:`decode_versioned`."""
+        message = _split(decompress(body, header.codec))
+        records, versions = message.records[:], message.key_versions[:]
+        base_offset = header.base_offset
+        offsets: Sequence[int] = range(base_offset, base_offset + len(records))
+        if header.flags & SPARSE:
+            offsets = [base_offset + delta for delta in message.offset_deltas[:]]
+        if not versions:
+            versions = [-1] * len(records)
+        elif len(versions) != len(records):
+            stored = iter(versions)
+            has_keys = (parse_record(each).HasField("key") for each in records)
+            versions = [next(stored, -1) if has_key else -1 for has_key in has_keys]
+        if start > base_offset:
+            first = bisect_left(offsets, start)
+            records, offsets, versions = records[first:], offsets[first:], versions[first:]
+        if records:
+            self._parts.append((records, offsets, header.timestamp_ms, versions))
+
+    @property
+    def encoded(self) -> Iterator[EncodedRecord]:
+        return chain.from_iterable(
+            zip(records, offsets, repeat(timestamp_ms), versions)
+            for records, offsets, timestamp_ms, versions in self._parts
+        )
+
+    def __bool__(self) -> bool:
+        return bool(self._parts)
+
+    def __len__(self) -> int:
+        return sum(len(part[0]) for part in self._parts)
+
+    def __iter__(self) -> Iterator[VersionedRecord]:
+        return starmap(decoded, self.encoded)
+
+    def __getitem__(self, at: Any) -> Any:
+        return [*self][at]
+
+
 def decode_versioned(header: BatchHeader, body: Buffer, start: int = 0) -> list[VersionedRecord]:
     """The records of a batch from offset ``start``. Raises InvalidBatch and CodecUnavailable."""
-    message = parse_body(decompress(body, header.codec))
+    records = EncodedRecords()
+    records.add(header, body, start)
+    return [*records]
+
+
+def decoded(encoded: bytes, offset: int, timestamp_ms: int, version: int) -> VersionedRecord:
+    """Decode an :data:`EncodedRecord`. Raises InvalidBatch."""
+    record, headers = parse_record(encoded), {}
     # A slice of a repeated field is faster to iterate, because the field ends with an IndexError.
-    records, stored = message.records[:], message.key_versions[:]
-    all_have_keys, versions = len(stored) == len(records), iter(stored)
-    deltas = message.offset_deltas[:] or range(len(records))
-    base_offset, timestamp_ms = header.base_offset, header.timestamp_ms
-    found = []
-    for delta, record in zip(deltas, records, strict=True):
-        version = next(versions, -1) if all_have_keys or record.HasField("key") else -1
-        offset = base_offset + delta
-        if offset >= start:
-            found.append(versioned_record(record, offset, timestamp_ms, version))
-    return found
-
-
-def versioned_record(
-    record: RecordMessage, offset: int, timestamp_ms: int, version: int
-) -> VersionedRecord:
-    headers = {}
     for each in record.headers[:]:
         headers[each.key] = each.value
     fields = (
@@ -72,22 +113,6 @@ def versioned_record(
     if record.HasField("event_time_ms"):
         return with_event_time(found, record.event_time_ms)
     return found
-
-
-def batch_at(log: "ReadableLog", offset: int) -> Batch:
-    """The batch with the record at ``offset``. Raises OffsetOutOfRange if the record is deleted."""
-    # A fetch needs only one search. But it returns no gap, and does not tell where damage is.
-    try:
-        for batch in iterate_batches(log.fetch(offset, 1, offset + 1).data):
-            return batch
-    except ProtocolError:
-        pass
-    index = log.index_of_offset(offset)
-    try:
-        return log.slice(index, 1)[0]
-    except IndexOutOfRange as error:
-        # Deleted between the two calls.
-        raise OffsetOutOfRange(offset, log.start_offset, log.end_offset) from error
 
 
 def earlier_versions(batch: Batch, offset: Offset, draft: Draft) -> tuple[int, ...] | None:
@@ -121,23 +146,23 @@ def read_entries(log: "ReadableLog", entries: Sequence["Entry"]) -> Iterator[Ver
         OffsetOutOfRange: the next record was deleted in the meantime.
         Corrupt, StorageError, LogFenced, Closed
     """
-    for entry, record, timestamp_ms, _ in _stored(partial(batch_at, log), entries):
+    for record, _ in _stored(log.batch_at, entries):
         if record is not None:
-            yield versioned_record(record, entry.offset, timestamp_ms, entry.version)
+            yield decoded(*record)
 
 
 def read_page(
     find: Callable[[int], Batch], entries: Sequence["Entry"]
-) -> tuple[list[VersionedRecord], int]:
+) -> tuple[list[EncodedRecord], int]:
     """As :func:`read_entries`, for one response: the records of the first entries, and the number
     of those entries. ``find`` returns the batch with an offset."""
-    records: list[VersionedRecord] = []
+    records: list[EncodedRecord] = []
     size_bytes = count = 0
-    for entry, record, timestamp_ms, parsed_bytes in _stored(find, entries):
+    for record, parsed_bytes in _stored(find, entries):
         count += 1
         if record is not None:
-            records.append(versioned_record(record, entry.offset, timestamp_ms, entry.version))
-            size_bytes += record.ByteSize()
+            records.append(record)
+            size_bytes += len(record[0])
         if size_bytes >= PAGE_BYTES or parsed_bytes >= _MAX_PARSED_BYTES:
             break
     return records, count
@@ -145,19 +170,30 @@ def read_page(
 
 def _stored(
     find: Callable[[int], Batch], entries: Sequence["Entry"]
-) -> Iterator[tuple["Entry", RecordMessage | None, int, int]]:
-    """Each entry, its record, its timestamp, and the size of all batches that were read so far."""
-    header: BatchHeader | None = None
-    body, parsed_bytes = _NO_RECORDS, 0
-    for entry in entries:
-        if header is None or not header.base_offset <= entry.offset < header.next_offset:
-            batch = find(entry.offset)
-            plain = decompress(batch.body, batch.header.codec)
-            header, body = batch.header, parse_body(plain)
+) -> Iterator[tuple[EncodedRecord | None, int]]:
+    """The record of each entry, and the size of all batches that were read so far."""
+    records: Sequence[bytes] = ()
+    deltas: Sequence[int] = ()
+    begin = end = timestamp_ms = parsed_bytes = 0
+    for version, offset, _ in entries:
+        if not begin <= offset < end:
+            batch = find(offset)
+            header = batch.header
+            begin, timestamp_ms = header.base_offset, header.timestamp_ms
+            end = begin + header.record_count
+            plain = decompress(batch.body, header.codec)
+            body = _split(plain)
+            records, deltas = body.records, body.offset_deltas if header.flags & SPARSE else ()
             parsed_bytes += len(plain)
-        number = delta = entry.offset - header.base_offset
-        deltas = body.offset_deltas
+        number = delta = offset - begin
         if deltas:
             number = bisect_left(deltas, delta)
-        exists = number < len(body.records) and (not deltas or deltas[number] == delta)
-        yield entry, body.records[number] if exists else None, header.timestamp_ms, parsed_bytes
+        exists = number < len(records) and (not deltas or deltas[number] == delta)
+        yield (records[number], offset, timestamp_ms, version) if exists else None, parsed_bytes
+
+
+def _split(plain: Buffer) -> EncodedBatch:
+    try:
+        return EncodedBatch.FromString(bytes(plain))
+    except DecodeError as error:
+        raise InvalidBatch(f"the body is not an encoded RecordBatch: {error}") from error

@@ -53,10 +53,11 @@ async def error_of(cluster: Brokers, name: str, request: Any) -> QuorumlogError 
         return error_from(error.reason, error.message, error.metadata) if error.reason else None
     if name == "ConsumeSelected":
         request.offset = 0
+    if name.endswith(("Selected", "Stream")):
         request = stream_of(request)
     answer = getattr(service, name)(request, LOCAL_CALLER)
     try:
-        if name.startswith("Consume"):
+        if name.startswith("Consume") or name.endswith("Stream"):
             async for _ in answer:
                 pass
         else:

@@ -35,7 +35,6 @@ from quorumlog.log.key_index.store import (
     Removals,
 )
 from quorumlog.log.paths import KEY_INDEX_NAME
-from quorumlog.log.reader import Fetched
 from quorumlog.log.records import check_records, encode_body, encode_record, encode_versions
 from quorumlog.types import MAX_RECORD_BYTES, Index, Offset
 from sim.disk import SimDisk, SimulatedCrash
@@ -401,24 +400,19 @@ def test_versions_survive_the_deletion_of_older_records(tmp_path: Path) -> None:
         assert log.append_keyed([(b"a", b"")], expected={b"a": ABSENT}).versions == (0,)
 
 
-@pytest.mark.parametrize("method", ["fetch", "slice"])
 def test_a_read_by_key_skips_records_that_are_deleted_meanwhile(
-    method: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     log = keyed_log(SimDisk(Random(1)), MemoryKeyStore())
     for _ in range(40):
         log.append_keyed([(b"a", b"x" * 500)])
-    if method == "slice":
-        # As for a gap.
-        monkeypatch.setattr(log.source, "fetch", lambda offset, *_: Fetched(b"", offset))
-    read = getattr(log.source, method)
+    read = log.source.batch_at
 
     def delete_and_read(*arguments: int) -> object:
         log.delete_before(30)
         return read(*arguments)
 
-    monkeypatch.setattr(log.source, method, delete_and_read)
+    monkeypatch.setattr(log.source, "batch_at", delete_and_read)
     assert versions(log, b"a") == list(range(30, 40))
     log.close()
 

@@ -335,6 +335,24 @@ class Broker:
             admission,
         )
 
+    async def append_together(
+        self,
+        topic: str,
+        partition: int,
+        appends: Sequence[tuple[Draft, ExpectedVersions]],
+        fencing_token: int,
+        topic_id: TopicId,
+        admission: Admission | None,
+    ) -> Sequence[KeyedAck] | None:
+        """As :meth:`append_keyed` for each of ``appends``, in one batch. They are not compressed.
+
+        None: nothing was appended, because they have a key or an id in common, or not all of them
+        would be appended. Raises the errors of the future of :meth:`produce`.
+        """
+        return await self._keyed_records.append_together(
+            topic, partition, appends, fencing_token, topic_id, admission
+        )
+
     async def read_key(
         self,
         topic: str,

@@ -5,11 +5,11 @@ from dataclasses import dataclass, field
 
 from quorumlog.broker.peer_calls import Unreachable
 from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.log.key_index.reading import EncodedRecord
 from quorumlog.ports import Member
 from quorumlog.types import (
     Buffer,
     NodeId,
-    VersionedRecord,
 )
 
 
@@ -70,7 +70,7 @@ class KeyedAck:
 class RecordPage:
     """Some records of a key. ``has_more``: there may be more after them."""
 
-    records: Sequence[VersionedRecord]
+    records: Sequence[EncodedRecord]
     has_more: bool
 
 

@@ -29,9 +29,8 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedOffset,
 )
-from quorumlog.log._pb.record_pb2 import Record
 from quorumlog.log.batch import Draft
-from quorumlog.log.key_index.reading import versioned_record
+from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.log.records import encode_body, record_data
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -249,7 +248,10 @@ class KeyedCalls:
             return await self.read(
                 topic, key, version, reverse, _FITTING_PAGE, min_offset, topic_id
             )
-        records = [_versioned(message) for message in response.records]
+        records = [
+            decoded(each.record, each.offset, each.timestamp_ms, each.version)
+            for each in response.records[:]
+        ]
         if not response.has_more or not records:
             return RecordPage(records, None)
         next_version = records[-1].version + (-1 if reverse else 1)
@@ -456,11 +458,6 @@ def _failed(message: pb.FailedCondition, conditions: ExpectedVersions) -> Failed
         expected.value if isinstance(expected, KeyState) else expected,
         message.actual if message.HasField("actual") else None,
     )
-
-
-def _versioned(message: pb.KeyedRecord) -> VersionedRecord:
-    record = Record.FromString(message.record)
-    return versioned_record(record, message.offset, message.timestamp_ms, message.version)
 
 
 def _add_id(records: list[RecordData]) -> bytes:

@@ -17,7 +17,7 @@ from quorumlog.client.parts import ClientParts
 from quorumlog.errors import Closed, InvalidArgument, TimedOut, UnknownTopic
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.conditions import checked_versions
-from quorumlog.log.key_index.reading import decode_versioned
+from quorumlog.log.key_index.reading import EncodedRecords
 from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_config import COMPACT
@@ -359,9 +359,9 @@ class TopicReader:
             self._topic, EVENT_PARTITION, offset, DEFAULT_FETCH_BYTES, max_wait_s, self._wanted
         )
         batches, next_offset = (await self._fetch_page(request)).to_decode()
-        records: list[VersionedRecord] = []
+        records = EncodedRecords()
         for batch in batches:
-            records += decode_versioned(batch.header, batch.body, offset)
+            records.add(batch.header, batch.body, offset)
         if self._key is not None:
-            records = [each for each in records if each.key == self._key]
+            return [each for each in records if each.key == self._key], _Place(next_offset)
         return records, _Place(next_offset)

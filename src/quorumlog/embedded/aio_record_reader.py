@@ -13,7 +13,7 @@ from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.scalars import argument
 from quorumlog.types import Offset, VersionedRecord
 
-Chunk = tuple[list[VersionedRecord], Place]
+Chunk = tuple[Sequence[VersionedRecord], Place]
 
 
 class AsyncRecordReader:

@@ -172,8 +172,11 @@ class GroupCommit:
         draft: Draft,
         expected_end: int | None = None,
         conditions: ExpectedVersions | None = None,
+        check: "Callable[[PreparedBatch], None] | None" = None,
     ) -> Ticket:
         """Append in memory, and return at once. The next flush writes the batch.
+
+        With a key index, ``check`` gets the batch if its conditions are met, and may raise.
 
         Raises:
             WrongExpectedOffset: the log, including appends that wait for a flush, has another end.
@@ -185,7 +188,10 @@ class GroupCommit:
         versions: tuple[int, ...] = ()
         with self.mutex:
             if self.keyed is not None:
-                draft, _, versions = self._prepare(self.keyed, draft, expected_end, conditions)
+                prepared = self._prepare(self.keyed, draft, expected_end, conditions)
+                if check is not None:
+                    check(prepared)
+                draft, _, versions = prepared
             elif expected_end is not None and log.end_offset != expected_end:
                 raise WrongExpectedOffset(argument(expected_end), log.end_offset)
             batch = draft.stamp(

@@ -2,18 +2,27 @@
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from copy import copy
 from dataclasses import dataclass
 from functools import partial
+from threading import Lock, get_ident, main_thread
 from typing import Final, TypeVar
 
 from quorumlog.embedded.background import Syncer
 from quorumlog.embedded.commit import GroupCommit, Ticket
-from quorumlog.errors import OffsetOutOfRange, QuorumlogError, RecordIdReused, StorageError
+from quorumlog.errors import (
+    ConditionFailed,
+    OffsetOutOfRange,
+    QuorumlogError,
+    RecordIdReused,
+    StorageError,
+)
 from quorumlog.log.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, KnownRecordId
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
-from quorumlog.log.key_index.reading import batch_at, earlier_versions, read_entries
+from quorumlog.log.key_index.joining import MAX_JOINED_BYTES, NotIndependent, joined, shares_of
+from quorumlog.log.key_index.reading import earlier_versions, read_entries
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
 from quorumlog.log.log import Log
 from quorumlog.runtime.logger import get_logger
@@ -36,6 +45,15 @@ _MAX_PAGE: Final = 512
 _NOTHING: Final = Appended(Offset(0), ())
 _ATTEMPTS: Final = 3
 
+_NOT_JOINED: Final = (
+    ConditionFailed,
+    KnownRecordId,
+    NotIndependent,
+    IndexBehind,
+    DamagedIndex,
+    StorageError,
+)
+
 
 @dataclass(slots=True, eq=False)
 class KeyedAppend:
@@ -50,8 +68,12 @@ class KeyedAppend:
     expected_end: int | None
     conditions: ExpectedVersions | None
     is_done: bool = False
-    error: Exception | None = None
+    error: BaseException | None = None
     appended: Appended = _NOTHING
+
+    @property
+    def is_settled(self) -> bool:
+        return self.is_done or self.error is not None
 
     @property
     def base_offset(self) -> Offset:
@@ -75,6 +97,9 @@ class KeyedLog:
         self._appends = KeyedAppends(log, self._index, compression_level=compression_level)
         commits.keyed = self._appends
         self._queue: deque[KeyedAppend] = deque()
+        self._of_threads: deque[KeyedAppend] = deque()
+        """The appends of ``_append_with_others``. Their threads wait at ``_gate``."""
+        self._gate, self._appending = Lock(), Lock()
         self._thread = Syncer(self._advance_quietly, _ADVANCE_S)
         self._thread.written()
 
@@ -109,12 +134,40 @@ class KeyedLog:
         self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions
     ) -> Appended:
         """Implement :meth:`EmbeddedLog.append_keyed`."""
+        is_busy = self._of_threads or self._appending.locked() or self._commits.flush_mutex.locked()
+        # A signal handler may interrupt the main thread, so no other append may depend on it.
+        if is_busy and get_ident() != main_thread().ident:
+            return self._append_with_others(KeyedAppend(draft, expected_end, conditions))
         try:
             ticket = self.submit(draft, expected_end, conditions)
         except KnownRecordId as known:
             return self._earlier(draft, known)
         self._commits.commit(ticket)
         return ticket.appended
+
+    def _append_with_others(self, append: KeyedAppend) -> Appended:
+        """Wait for the present flush. Then one thread carries out the appends of all that have
+        waited. The gate works as in :meth:`GroupCommit.commit`."""
+        self._of_threads.append(append)
+        with self._gate:
+            if not append.is_settled:
+                with self._appending:
+                    if not append.is_settled:
+                        self._append_for_threads()
+        if append.error is not None:
+            raise append.error
+        return append.appended
+
+    def _append_for_threads(self) -> None:
+        with self._commits.flush_mutex:
+            self._gate = Lock()
+        appends = _take_all(self._of_threads)
+        try:
+            self._carry_out(appends)
+        except BaseException as error:
+            for each in appends:
+                if not each.is_settled:
+                    each.error = copy(error) if isinstance(error, QuorumlogError) else error
 
     def enqueue(
         self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions | None
@@ -130,10 +183,14 @@ class KeyedLog:
         Raises:
             LogFenced, Closed: some of them have neither a result nor an error.
         """
+        self._carry_out(_take_all(self._queue))
+
+    def _carry_out(self, appends: Sequence[KeyedAppend]) -> None:
+        if len(appends) > 1 and self._append_together(appends):
+            return
         tickets: list[tuple[KeyedAppend, Ticket]] = []
         repeated: list[tuple[KeyedAppend, KnownRecordId]] = []
-        for _ in range(len(self._queue)):
-            each = self._queue.popleft()
+        for each in appends:
             try:
                 ticket = self.submit(each.draft, each.expected_end, each.conditions)
                 tickets.append((each, ticket))
@@ -141,16 +198,46 @@ class KeyedLog:
                 repeated.append((each, known))
             except QuorumlogError as error:
                 each.error = error
-        if tickets:
-            self._commits.flush()
-        for each, ticket in tickets:
-            each.appended, each.error, each.is_done = ticket.appended, ticket.error, ticket.is_done
+        try:
+            if tickets:
+                self._commits.flush()
+        finally:  # another thread may have flushed, and then closed the log
+            for each, ticket in tickets:
+                each.appended, each.error = ticket.appended, ticket.error
+                each.is_done = ticket.is_done
         for each, earlier in repeated:
             try:
                 each.appended = self._earlier(each.draft, earlier)
                 each.is_done = True
             except QuorumlogError as error:
                 each.error = error
+
+    def _append_together(self, appends: Sequence[KeyedAppend]) -> bool:
+        """Append one batch for all. False: nothing was appended, and each needs its own check."""
+        parts: list[tuple[Draft, ExpectedVersions]] = []
+        size_bytes = 0
+        for each in appends:
+            size_bytes += len(each.draft.body)
+            if each.conditions is None or each.expected_end is not None:
+                return False
+            parts.append((each.draft, each.conditions))
+        if size_bytes > MAX_JOINED_BYTES or self._appends.held_records > _MAX_HELD_RECORDS:
+            return False
+        draft, conditions = joined(parts)
+        shares: list[tuple[int, tuple[int, ...]]] = []
+        try:
+            ticket = self._commits.submit(
+                draft, None, conditions, lambda it: shares.extend(shares_of(parts, it))
+            )
+        except _NOT_JOINED:
+            return False
+        try:
+            self._commits.flush()
+        finally:
+            for each, (delta, versions) in zip(appends, shares, strict=True):
+                each.appended = Appended(Offset(ticket.base_offset + delta), versions)
+                each.error, each.is_done = ticket.error and copy(ticket.error), ticket.is_done
+        return True
 
     def _earlier(self, draft: Draft, known: KnownRecordId) -> Appended:
         """The result of the earlier append with the same record ids, once it is durable.
@@ -161,7 +248,7 @@ class KeyedLog:
         offset = known.offset
         if offset >= self._commits.durable_end:
             self._commits.flush()
-        versions = earlier_versions(batch_at(self._log, offset), offset, draft)
+        versions = earlier_versions(self._log.batch_at(offset), offset, draft)
         if versions is None:
             raise RecordIdReused(known.record_id, offset)
         return Appended(offset, versions, is_duplicate=True)
@@ -239,3 +326,8 @@ class KeyedLog:
         except (QuorumlogError, OSError) as error:
             # The next append or read tries again, and reports the error.
             _log.warning("key_index_not_advanced", error=str(error))
+
+
+def _take_all(queue: deque[KeyedAppend]) -> list[KeyedAppend]:
+    """Other threads may add to ``queue`` meanwhile."""
+    return [queue.popleft() for _ in range(len(queue))]

@@ -319,7 +319,11 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         keyed = self._require_keyed()
         draft = self._drafter.of_values(self._encoded(records))
         conditions = checked_versions(expected)
-        return self._waking(lambda: keyed.append(draft, expected_end, conditions))
+        try:
+            return keyed.append(draft, expected_end, conditions)
+        except BaseException:
+            self._wake_if_fenced()
+            raise
 
     def newest(self, key: bytes | str) -> VersionedRecord[V] | None:
         """The newest record of ``key``, or None. Needs ``key_index``."""

@@ -13,7 +13,7 @@ from quorumlog.errors import Closed, IndexOutOfRange, OffsetOutOfRange, TimedOut
 from quorumlog.log.batch import Kind
 from quorumlog.log.compression import first_batches
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.key_index.reading import decode_versioned
+from quorumlog.log.key_index.reading import EncodedRecords
 from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.log.log import Log
 from quorumlog.scalars import argument
@@ -65,7 +65,7 @@ class Chunks:
         self.wanted: ReadFilter | None = None
         self.selectors: Collection[Selector] = () if key is None else (Selector(key),)
 
-    def read(self, place: Place, limit: int) -> tuple[list[VersionedRecord], Place]:
+    def read(self, place: Place, limit: int) -> tuple[Sequence[VersionedRecord], Place]:
         """Records from ``place`` on, and the place after them. ``limit`` is the end of the log.
 
         There may be no records although the place advances.
@@ -76,12 +76,12 @@ class Chunks:
         """
         if self._key is not None and place.offset < self.end_offset:
             return self._read_key(self._key, place)
-        records: list[VersionedRecord] = []
+        records = EncodedRecords()
         if self.wanted is not None:
             found, offset = self._log.scan(place.offset, limit, self.wanted)
             for batch in found:
                 if batch.header.kind is Kind.RECORDS:
-                    records += decode_versioned(batch.header, batch.body, place.offset)
+                    records.add(batch.header, batch.body, place.offset)
             return records, Place(offset)
         try:
             index = place.batch_index
@@ -96,11 +96,12 @@ class Chunks:
             if header.base_offset >= limit:
                 break
             if header.kind is Kind.RECORDS:
-                records += decode_versioned(header, batch.body, offset)
+                records.add(header, batch.body, offset)
             offset, index = max(offset, header.next_offset), header.next_index
+        place = Place(offset, index, None, min(2 * place.size_bytes, _MAX_BYTES))
         if self._key is not None:
-            records = [record for record in records if record.key == self._key]
-        return records, Place(offset, index, None, min(2 * place.size_bytes, _MAX_BYTES))
+            return [record for record in records if record.key == self._key], place
+        return records, place
 
     def _read_key(self, key: bytes, place: Place) -> tuple[list[VersionedRecord], Place]:
         version = place.version

@@ -38,6 +38,8 @@ class Drafter:
             InvalidArgument: a value has a wrong type, or there are no values, too many, or more
                 than 4 MiB.
         """
+        if type(values) is list and len(values) == 1:  # the limit of a record is the lower one
+            return self.draft(b"".join(encode_parts(values)), 1)
         return self.draft(*self.joined(values))
 
     def joined(self, values: Iterable[RecordLike]) -> tuple[bytes, int]:

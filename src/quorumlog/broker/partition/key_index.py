@@ -13,14 +13,14 @@ from quorumlog.log.batch import Batch, Draft
 from quorumlog.log.key_index.appends import IndexBehind, KeyedAppends, PreparedBatch
 from quorumlog.log.key_index.buffered_store import BufferedKeyStore
 from quorumlog.log.key_index.index import KeyIndex
-from quorumlog.log.key_index.reading import batch_at, read_page
+from quorumlog.log.key_index.reading import EncodedRecord, read_page
 from quorumlog.log.key_index.store import DamagedIndex, Entry, KeyStore
 from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.pacer import Stopped
 from quorumlog.ports import Worker
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import PAGE_BYTES, ExpectedVersions, VersionedRecord
+from quorumlog.types import PAGE_BYTES, ExpectedVersions
 
 _log = get_logger(__name__)
 
@@ -46,8 +46,8 @@ class PartitionKeyIndex:
         self.replica = replica
         self._worker = worker
         self._uploaded = UploadedRecords(replica, reader)
-        buffered = BufferedKeyStore(store, writes_through=True)
-        self._index = KeyIndex(replica.log, buffered, self._uploaded)
+        self._store = BufferedKeyStore(store, writes_through=True)
+        self._index = KeyIndex(replica.log, self._store, self._uploaded)
         self._appends = KeyedAppends(replica.log, self._index, _MAX_GAP)
         self._term = 0
         self._stall = ""
@@ -72,11 +72,7 @@ class PartitionKeyIndex:
 
         Raises what that raises, except DamagedIndex.
         """
-        term = self.replica.core.term
-        if term != self._term:
-            # Another node led in the meantime. The log may have other batches at its end.
-            self._appends.reset()
-            self._term = term
+        self._follow_term()
         try:
             return self._appends.prepare(draft, conditions)
         except DamagedIndex as error:
@@ -86,6 +82,30 @@ class PartitionKeyIndex:
                 raise IndexBehind from error
             return PreparedBatch(draft, (), ())
 
+    def has_all_of(self, key: bytes) -> bool:
+        """Whether it is known that :meth:`catch_up` would change nothing for ``key``. That call
+        costs a change of threads and a transaction, which is more than a read."""
+        if self._damage is not None:
+            return False
+        if self._index.covered_index >= self.replica.applied_index:
+            return True
+        if not self.replica.serving:
+            return False
+        self._follow_term()
+        try:
+            return self._appends.is_indexed(key)
+        except IndexBehind:
+            return False
+        except DamagedIndex as error:
+            raise self._damaged(error) from error
+
+    def _follow_term(self) -> None:
+        term = self.replica.core.term
+        if term != self._term:
+            # Another node led in the meantime. The log may have other batches at its end.
+            self._appends.reset()
+            self._term = term
+
     def advance(self) -> None:
         """Add the batches that were applied since the last call, in the background."""
         if self._advancing is None and (
@@ -94,19 +114,27 @@ class PartitionKeyIndex:
             self._advancing = asyncio.ensure_future(self._advance())
 
     async def _advance(self) -> None:
-        damage, self._damage = self._damage, None
         try:
-            if damage is not None:
-                await self._worker.run(partial(self._index.discard, damage))
+            if self._damage is not None:
+                try:
+                    await self._worker.run(partial(self._index.discard, self._damage))
+                finally:
+                    self._damage = None  # not earlier, or a read could find the store empty
             if await self._add_uploaded():
-                await self._worker.run(partial(self._index.advance, self.replica.applied_index))
+                await self._worker.run(partial(self._add_through, self.replica.applied_index))
                 self._stall = ""
+        except DamagedIndex as error:
+            self._damage = error
         except QuorumlogError as error:
             # The next call tries again.
             self._stall = f". It cannot continue: {error}"
             _log.warning("key_index_not_advanced", group=self.replica.group, error=str(error))
         finally:
             self._advancing = None
+
+    def _add_through(self, index: int) -> None:
+        self._index.advance(index, self._appends.versions_of)
+        self._store.fill_filter()
 
     @property
     def lacks_uploaded(self) -> bool:
@@ -147,7 +175,7 @@ class PartitionKeyIndex:
 
     async def read(
         self, key: bytes, version: int, limit: int, *, reverse: bool, min_offset: int
-    ) -> tuple[list[VersionedRecord], bool]:
+    ) -> tuple[list[EncodedRecord], bool]:
         """A page of up to ``limit`` records of ``key`` from ``version`` on, or back from it; and
         whether there may be more."""
         try:
@@ -164,12 +192,13 @@ class PartitionKeyIndex:
         except DamagedIndex as error:
             raise self._damaged(error) from error
 
-    async def _read_page(self, entries: Sequence[Entry]) -> tuple[list[VersionedRecord], int]:
+    async def _read_page(self, entries: Sequence[Entry]) -> tuple[list[EncodedRecord], int]:
         """A page has records of either the log or the bucket."""
         log = self.replica.log
         if not entries or entries[0].offset >= log.start_offset:
-            local = list(takewhile(lambda each: each.offset >= log.start_offset, entries))
-            return read_page(partial(batch_at, log), local)
+            start_offset = log.start_offset
+            local = list(takewhile(lambda each: each.offset >= start_offset, entries))
+            return read_page(log.batch_at, local)
         offsets = [each.offset for each in entries if each.offset < log.start_offset]
         found = await self._uploaded.batches_at(offsets)
         return read_page(found.__getitem__, list(takewhile(lambda it: it.offset in found, entries)))
@@ -178,7 +207,7 @@ class PartitionKeyIndex:
         """The batch with the record at ``offset``. Raises as the reads of ``UploadedRecords``."""
         if offset < self.replica.log.start_offset:
             return await self._uploaded.batch_at(offset)
-        return batch_at(self.replica.log, offset)
+        return self.replica.log.batch_at(offset)
 
     def keys(
         self, prefix: bytes, after: bytes | None, limit: int

@@ -1,7 +1,7 @@
 """Conditional appends to partitions with a key index, and reads by key, at the leader."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -12,17 +12,20 @@ from quorumlog.broker.values import KeyedAck, KeyPage, ProduceAck, RecordPage
 from quorumlog.errors import (
     ConditionFailed,
     InvalidArgument,
+    InvariantViolation,
     NotLeader,
     OffsetOutOfRange,
     OutcomeUnknown,
+    QuorumlogError,
     RecordIdReused,
     WrongExpectedOffset,
 )
 from quorumlog.log.batch import Draft
 from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId
 from quorumlog.log.key_index.conditions import prepare_if_met
+from quorumlog.log.key_index.joining import NotIndependent, joined, shares_of
 from quorumlog.log.key_index.reading import earlier_versions
-from quorumlog.protocol.leader_epochs import Admission
+from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import CheckpointMove, ExpectedVersions, GroupId
@@ -98,6 +101,34 @@ class KeyedRecordHandler:
             ack = await shielded(outcome)
             return KeyedAck(ack.base_offset, ack.timestamp_ms, prepared.versions)
 
+    async def append_together(
+        self,
+        topic: str,
+        partition: int,
+        appends: Sequence[tuple[Draft, ExpectedVersions]],
+        fencing_token: int,
+        topic_id: TopicId,
+        admission: Admission | None,
+    ) -> Sequence[KeyedAck] | None:
+        """Implement :meth:`Broker.append_together`."""
+        try:
+            led = self.lead(topic, partition, topic_id)
+            if admission is not None:
+                admission.check(led.replica.core.term)
+            prepared = self._index_of(led, topic).prepare(*joined(appends))
+            shares = shares_of(appends, prepared)
+            _check_remembered(led, admission)
+            outcome = self.append_records(led, prepared.draft, fencing_token, None)
+        except InvariantViolation:
+            raise
+        except (QuorumlogError, KnownRecordId, IndexBehind, NotIndependent, MayBeForgotten):
+            return None
+        ack = await shielded(outcome)
+        return [
+            KeyedAck(ack.base_offset + delta, ack.timestamp_ms, versions)
+            for delta, versions in shares
+        ]
+
     async def read(
         self,
         topic: str,
@@ -112,7 +143,7 @@ class KeyedRecordHandler:
         """Implement :meth:`Broker.read_key`."""
         limit = min(max_records or _MAX_RECORDS, _MAX_RECORDS)
         while True:
-            index = await self._current_index(topic, partition, topic_id)
+            index = await self._current_index(topic, partition, topic_id, key)
             try:
                 return RecordPage(
                     *await index.read(key, version, limit, reverse=reverse, min_offset=min_offset)
@@ -164,13 +195,15 @@ class KeyedRecordHandler:
             ) from None
 
     async def _current_index(
-        self, topic: str, partition: int, topic_id: TopicId
+        self, topic: str, partition: int, topic_id: TopicId, key: bytes | None = None
     ) -> PartitionKeyIndex:
-        """The index, with everything that was committed before the call."""
+        """The index, with everything that was committed before the call. With ``key``, it may lack
+        the records of other keys."""
         led = self.lead(topic, partition, topic_id)
         index = self._index_of(led, topic)
         await led.read_barrier()
-        await index.catch_up()
+        if key is None or not index.has_all_of(key):
+            await index.catch_up()
         return index
 
     def _index_of(self, led: LedPartition, topic: str) -> PartitionKeyIndex:

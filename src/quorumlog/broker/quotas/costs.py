@@ -104,7 +104,8 @@ def _each(names: str, rule: CostRule) -> dict[str, CostRule]:
 _BY_SERVICE: Final[Mapping[str, Mapping[str, CostRule]]] = {
     "quorumlog.v1.Log": {
         **_each("Produce ProduceAt AppendKeyed AppendKeyedGroup", CostRule(_write)),
-        **_each("Fetch ConsumeSelected ReadKey ListKeys", CostRule(_read)),
+        **_each("AppendKeyedStream AppendKeyedGroupStream", CostRule(_write)),
+        **_each("Fetch ConsumeSelected ReadKey ReadKeyStream ListKeys", CostRule(_read)),
         # The service paces the responses of Consume and Tail, and sends heartbeats meanwhile.
         **_each("ListOffsets GetNotes TruncateKey Consume", CostRule(_call)),
         "Tail": CostRule(lambda request, size_bytes: _call(request.consume, size_bytes)),

@@ -153,7 +153,7 @@ class FailedCondition(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., actual: _Optional[int] = ...) -> None: ...
 
 class AppendKeyedResponse(_message.Message):
-    __slots__ = ("base_offset", "timestamp_ms", "versions", "is_duplicate", "failed", "actual_checkpoint", "actual_end", "epoch", "may_be_forgotten")
+    __slots__ = ("base_offset", "timestamp_ms", "versions", "is_duplicate", "failed", "actual_checkpoint", "actual_end", "epoch", "may_be_forgotten", "has_stream")
     BASE_OFFSET_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
@@ -163,6 +163,7 @@ class AppendKeyedResponse(_message.Message):
     ACTUAL_END_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     MAY_BE_FORGOTTEN_FIELD_NUMBER: _ClassVar[int]
+    HAS_STREAM_FIELD_NUMBER: _ClassVar[int]
     base_offset: int
     timestamp_ms: int
     versions: _containers.RepeatedScalarFieldContainer[int]
@@ -172,7 +173,8 @@ class AppendKeyedResponse(_message.Message):
     actual_end: int
     epoch: LeaderEpoch
     may_be_forgotten: bool
-    def __init__(self, base_offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., is_duplicate: bool = ..., failed: _Optional[_Iterable[_Union[FailedCondition, _Mapping]]] = ..., actual_checkpoint: _Optional[int] = ..., actual_end: _Optional[int] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ..., may_be_forgotten: bool = ...) -> None: ...
+    has_stream: bool
+    def __init__(self, base_offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., is_duplicate: bool = ..., failed: _Optional[_Iterable[_Union[FailedCondition, _Mapping]]] = ..., actual_checkpoint: _Optional[int] = ..., actual_end: _Optional[int] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ..., may_be_forgotten: bool = ..., has_stream: bool = ...) -> None: ...
 
 class AppendKeyedGroupRequest(_message.Message):
     __slots__ = ("topic", "partition", "appends", "topic_id", "attempt")
@@ -189,7 +191,7 @@ class AppendKeyedGroupRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., appends: _Optional[_Iterable[_Union[AppendKeyedRequest, _Mapping]]] = ..., topic_id: _Optional[int] = ..., attempt: _Optional[_Union[Attempt, _Mapping]] = ...) -> None: ...
 
 class AppendKeyedGroupResponse(_message.Message):
-    __slots__ = ("responses", "epoch")
+    __slots__ = ("responses", "epoch", "has_stream")
     class ResponsesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -199,9 +201,11 @@ class AppendKeyedGroupResponse(_message.Message):
         def __init__(self, key: _Optional[int] = ..., value: _Optional[_Union[AppendKeyedResponse, _Mapping]] = ...) -> None: ...
     RESPONSES_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
+    HAS_STREAM_FIELD_NUMBER: _ClassVar[int]
     responses: _containers.MessageMap[int, AppendKeyedResponse]
     epoch: LeaderEpoch
-    def __init__(self, responses: _Optional[_Mapping[int, AppendKeyedResponse]] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ...) -> None: ...
+    has_stream: bool
+    def __init__(self, responses: _Optional[_Mapping[int, AppendKeyedResponse]] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ..., has_stream: bool = ...) -> None: ...
 
 class ReadKeyRequest(_message.Message):
     __slots__ = ("topic", "partition", "key", "version", "reverse", "max_records", "topic_id", "min_offset")
@@ -256,12 +260,14 @@ class KeyedRecord(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., version: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., record: _Optional[bytes] = ...) -> None: ...
 
 class ReadKeyResponse(_message.Message):
-    __slots__ = ("records", "has_more")
+    __slots__ = ("records", "has_more", "has_stream")
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     HAS_MORE_FIELD_NUMBER: _ClassVar[int]
+    HAS_STREAM_FIELD_NUMBER: _ClassVar[int]
     records: _containers.RepeatedCompositeFieldContainer[KeyedRecord]
     has_more: bool
-    def __init__(self, records: _Optional[_Iterable[_Union[KeyedRecord, _Mapping]]] = ..., has_more: bool = ...) -> None: ...
+    has_stream: bool
+    def __init__(self, records: _Optional[_Iterable[_Union[KeyedRecord, _Mapping]]] = ..., has_more: bool = ..., has_stream: bool = ...) -> None: ...
 
 class ListKeysRequest(_message.Message):
     __slots__ = ("topic", "partition", "prefix", "after", "max_keys", "topic_id")

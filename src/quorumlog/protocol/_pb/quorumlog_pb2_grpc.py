@@ -119,6 +119,21 @@ class LogStub(object):
                 request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.ReadKeyRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.ReadKeyResponse.FromString,
                 _registered_method=True)
+        self.AppendKeyedStream = channel.stream_stream(
+                '/quorumlog.v1.Log/AppendKeyedStream',
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.AppendKeyedRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.AppendKeyedResponse.FromString,
+                _registered_method=True)
+        self.AppendKeyedGroupStream = channel.stream_stream(
+                '/quorumlog.v1.Log/AppendKeyedGroupStream',
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.AppendKeyedGroupRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.AppendKeyedGroupResponse.FromString,
+                _registered_method=True)
+        self.ReadKeyStream = channel.stream_stream(
+                '/quorumlog.v1.Log/ReadKeyStream',
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.ReadKeyRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.ReadKeyResponse.FromString,
+                _registered_method=True)
         self.ListKeys = channel.unary_unary(
                 '/quorumlog.v1.Log/ListKeys',
                 request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.ListKeysRequest.SerializeToString,
@@ -241,6 +256,26 @@ class LogServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AppendKeyedStream(self, request_iterator, context):
+        """The same three calls on streams that stay open, with one response for each request. An error ends the stream.
+        Since release 0.3.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AppendKeyedGroupStream(self, request_iterator, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadKeyStream(self, request_iterator, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListKeys(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -338,6 +373,21 @@ def add_LogServicer_to_server(servicer, server):
             ),
             'ReadKey': grpc.unary_unary_rpc_method_handler(
                     servicer.ReadKey,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.ReadKeyRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.ReadKeyResponse.SerializeToString,
+            ),
+            'AppendKeyedStream': grpc.stream_stream_rpc_method_handler(
+                    servicer.AppendKeyedStream,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.AppendKeyedRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.AppendKeyedResponse.SerializeToString,
+            ),
+            'AppendKeyedGroupStream': grpc.stream_stream_rpc_method_handler(
+                    servicer.AppendKeyedGroupStream,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.AppendKeyedGroupRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.AppendKeyedGroupResponse.SerializeToString,
+            ),
+            'ReadKeyStream': grpc.stream_stream_rpc_method_handler(
+                    servicer.ReadKeyStream,
                     request_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.ReadKeyRequest.FromString,
                     response_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.ReadKeyResponse.SerializeToString,
             ),
@@ -809,6 +859,87 @@ class Log(object):
             request,
             target,
             '/quorumlog.v1.Log/ReadKey',
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.ReadKeyRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.ReadKeyResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AppendKeyedStream(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/quorumlog.v1.Log/AppendKeyedStream',
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.AppendKeyedRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.AppendKeyedResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AppendKeyedGroupStream(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/quorumlog.v1.Log/AppendKeyedGroupStream',
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.AppendKeyedGroupRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.AppendKeyedGroupResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadKeyStream(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/quorumlog.v1.Log/ReadKeyStream',
             quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.ReadKeyRequest.SerializeToString,
             quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.ReadKeyResponse.FromString,
             options,

@@ -1,0 +1,27 @@
+"""Serves a unary method on a stream that stays open (``client/routing/kept_streams.py``)."""
+
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
+from time import perf_counter
+from typing import TypeVar
+
+from quorumlog.broker.access.callers import Caller
+from quorumlog.runtime.metrics import Histogram
+
+Q = TypeVar("Q")
+R = TypeVar("R")
+
+
+async def one_by_one(
+    method: Callable[[Q, Caller], Awaitable[R]],
+    requests: AsyncIterable[Q],
+    caller: Caller,
+    durations: Histogram,
+) -> AsyncIterator[R]:
+    """The response of ``method`` to each request. An error ends the stream."""
+    async for request in requests:
+        arrived_s = perf_counter()
+        try:
+            response = await method(request, caller)
+        finally:
+            durations.observe(perf_counter() - arrived_s)
+        yield response
