@@ -154,6 +154,29 @@ async def test_streams_on_the_stream_port_are_checked_for_each_request(node, ope
         assert (await anext(other_reader)).offset == sent.offset
 
 
+async def test_streams_of_keyed_calls_are_checked_for_each_request(node, operator):
+    await turn_on(operator)
+    await operator.event_store("S").append("a", NewEvent(0, "noted"))
+    rule = Rule("app", "all", "topic:S")
+    await operator.permissions.add(rule)
+    token = await token_for(operator, "app", ("describe", "*"))
+    async with AsyncClient(node.address, token=token) as client:
+        store = client.event_store("S")
+
+        def calls():
+            return store.load("a"), *(store.append(it, NewEvent(0, "noted")) for it in "abc")
+
+        streams = node._node.gate._observers
+        before = len(streams)
+        for _ in range(2):
+            await asyncio.gather(*calls())
+        assert len(streams) == before + 3
+        await operator.permissions.remove(rule)
+        outcomes = await asyncio.gather(*calls(), return_exceptions=True)
+    assert [type(each) for each in outcomes] == [PermissionDenied] * 4
+    assert len(await operator.event_store("S").load("b")) == 2
+
+
 async def test_a_read_that_waits_for_its_topic_does_not_get_a_table(node, operator, channel):
     await turn_on(operator)
     token = await token_for(operator, "app", ("read", "topic:*"))

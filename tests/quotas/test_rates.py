@@ -129,6 +129,17 @@ async def test_single_calls_wait_and_are_repeated(cluster, client):
 
 
 @on_nodes(1)
+async def test_reads_by_key_on_their_stream_count_as_read_bytes(cluster, client):
+    await client.create_topic("a.t", config={"key_index": True})
+    await client.append_keyed("a.t", [(b"k", KIB * 5)])
+    assert await client.newest("a.t", b"k")
+    await client.set_quota("prefix:a.", read_bytes_s=1024)
+    with takes(8, 10):
+        for _ in range(3):
+            assert await client.newest("a.t", b"k")
+
+
+@on_nodes(1)
 async def test_requests_have_a_rate(cluster, client):
     table = client.table("a.settings")
     await table.put("k", b"v")

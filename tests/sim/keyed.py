@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from itertools import starmap
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -71,7 +72,10 @@ class KeyedWriters:
     def start(self) -> None:
         for name in self.names:
             process = Process(name)
-            self._tasks.append(self._loop.spawn(process, self._work(name, process), "keyed"))
+            works = [self._work(name, process, self._append)]
+            if name == self.names[0]:
+                works.append(self._work(f"{name} burst", process, self._burst))
+            self._tasks += [self._loop.spawn(process, work, "keyed") for work in works]
 
     async def finish(self) -> None:
         """Wait for all clients."""
@@ -79,17 +83,38 @@ class KeyedWriters:
         if self._tasks:
             await asyncio.wait(self._tasks)
 
-    async def _work(self, name: str, process: Process) -> None:
+    async def _work(self, name: str, process: Process, step: Callable[..., Any]) -> None:
         rng = rng_for(self._swarm.seed, f"{name}/latency")
         for number in range(_APPENDS):
             if self._is_over:
                 return
             async with self._client(process, rng, _TIMEOUT_S) as client:
                 try:
-                    await self._append(f"{name} {number}".encode(), client, rng)
+                    await step(f"{name} {number}".encode(), client, rng)
                 except QuorumlogError as error:
                     self._trace.add(f"{name}: {error}")
             await asyncio.sleep(rng.uniform(0, _LONGEST_PAUSE_S))
+
+    async def _burst(self, name: bytes, client: AsyncClient, rng: random.Random) -> None:
+        """Let several tasks append, mostly to keys of their own. Their appends share calls and
+        batches, and the later ones use streams."""
+
+        async def write(writer: int, key: bytes) -> None:
+            for version in range(2):
+                record_id = b"%s %d %d" % (key, writer, version)
+                records = [RecordData(record_id, key, {RECORD_ID: record_id})]
+                expected = {key: version - 1 if version else ABSENT}
+                appended = await self._decided(client, record_id, records, expected)
+                if appended is None:
+                    return
+                if appended.versions != (version,):
+                    raise Violation(f"{record_id!r} has the versions {appended.versions}")
+
+        keys = [b"%s %d" % (name, number) for number in (0, 1, 2, rng.randrange(2, 4))]
+        writes = starmap(write, enumerate(keys))
+        for outcome in await asyncio.gather(*writes, return_exceptions=True):
+            if outcome is not None and not isinstance(outcome, ConditionFailed):
+                raise outcome
 
     async def _append(self, record_id: bytes, client: AsyncClient, rng: random.Random) -> None:
         """Append to a key with its newest version, and repeat the request until it has a result."""
@@ -104,6 +129,20 @@ class KeyedWriters:
         if rng.random() < 0.3:
             records += [RecordData(record_id + b" too", other), RecordData(None, key)]
         expected = {key: ABSENT if newest is None or newest.value is None else newest.version}
+        appended = await self._decided(client, record_id, records, expected)
+        if appended is None:
+            return
+        if newest is not None and newest.value is not None:
+            next_version = newest.version + 1
+            if appended.versions[0] != next_version and not self._was_deleted(newest):
+                raise Violation(
+                    f"{record_id!r} has version {appended.versions[0]} instead of {next_version}"
+                )
+
+    async def _decided(
+        self, client: AsyncClient, record_id: bytes, records: list[RecordData], expected: Any
+    ) -> Appended | None:
+        """Repeat an append until it has a result. None: the simulation ends first."""
         self._pending[record_id] = len(self._history().records)
         while True:
             try:
@@ -116,16 +155,11 @@ class KeyedWriters:
             except QuorumlogError as error:
                 self._trace.add(f"{record_id!r} is repeated: {error}")
                 if self._is_over:
-                    return
+                    return None
                 await asyncio.sleep(_LONGEST_PAUSE_S)
         del self._pending[record_id]
         self._acknowledged[record_id] = appended
-        if newest is not None and newest.value is not None:
-            next_version = newest.version + 1
-            if appended.versions[0] != next_version and not self._was_deleted(newest):
-                raise Violation(
-                    f"{record_id!r} has version {appended.versions[0]} instead of {next_version}"
-                )
+        return appended
 
     def _was_deleted(self, record: VersionedRecord) -> bool:
         return self._history().first_offset > record.offset

@@ -2,9 +2,11 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import accumulate, pairwise
 from typing import Any, Final
 
-from quorumlog.log.key_index.appends import KeyedAppends
+from quorumlog.broker.partition import keyed_records
+from quorumlog.log.key_index.appends import KeyedAppends, PreparedBatch
 from quorumlog.protocol.doubt import Doubt, KnownEpochs
 from sim.mutant import Mutant
 from sim.swarm import Swarm
@@ -30,6 +32,11 @@ def _with_keys(drawn: Swarm) -> Swarm:
     )
 
 
+def _with_many_late_attempts(drawn: Swarm) -> Swarm:
+    """A late attempt must find its key deleted again, which takes many appends."""
+    return replace(_with_keys(drawn), keyed=8, faults=("reset",), fault_duration_s=10.0)
+
+
 def _versions_not_compared(check: Any) -> Any:
     def mutant(self: KeyedAppends, expected: object) -> None:
         """Every condition is met."""
@@ -40,6 +47,15 @@ def _versions_not_compared(check: Any) -> Any:
 def _ids_not_compared(check_record_ids: Any) -> Any:
     def mutant(self: KeyedAppends, records: Sequence[object]) -> None:
         """A repeated append is a new one."""
+
+    return mutant
+
+
+def _always_independent(shares_of: Any) -> Any:
+    def mutant(appends: Sequence[Any], prepared: PreparedBatch) -> Any:
+        """Appends to the same key share a batch, and one check of their conditions."""
+        bounds = pairwise(accumulate((draft.record_count for draft, _ in appends), initial=0))
+        return [(begin, prepared.versions[begin:end]) for begin, end in bounds]
 
     return mutant
 
@@ -62,7 +78,7 @@ KEY_MUTANTS: Final = (
         "attempt",
         without_epoch,
         10,
-        shape=_with_keys,
+        shape=_with_many_late_attempts,
     ),
     Mutant(
         "versions of keys not compared",
@@ -77,6 +93,14 @@ KEY_MUTANTS: Final = (
         KeyedAppends,
         "_check_record_ids",
         _ids_not_compared,
+        5,
+        shape=_with_keys,
+    ),
+    Mutant(
+        "appends to one key joined",
+        keyed_records,
+        "shares_of",
+        _always_independent,
         5,
         shape=_with_keys,
     ),

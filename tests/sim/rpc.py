@@ -30,7 +30,8 @@ from support.handler_calls import Aborted
 KEEPALIVE_S: Final = 2.0
 """Both sides close a connection without messages after this time."""
 
-_MAY_ARRIVE_LATE: Final = ("/Write", "/WriteStream", "/AppendKeyed", "/AppendKeyedGroup")
+_MAY_ARRIVE_LATE: Final = ("/Write", "/AppendKeyed", "/AppendKeyedGroup")
+"""Also on their streams."""
 _LATEST_S: Final = 2.0
 
 
@@ -156,7 +157,7 @@ class Session:
             return
         if self._passes(self._client.name, server.process.name):
             self.requests.put(message)
-        elif self._method.endswith(_MAY_ARRIVE_LATE):
+        elif self._method.removesuffix("Stream").endswith(_MAY_ARRIVE_LATE):
             delay_s = network.rng.uniform(0, _LATEST_S)
             network.loop.call_outside(delay_s, self._arrive_late, server, message)
 
@@ -319,6 +320,10 @@ class SimStream(Generic[MessageT]):
     def __init__(self, session: Session, response_type: type[MessageT]) -> None:
         self._session = session
         self._response_type = response_type
+
+    @property
+    def has_ended(self) -> bool:
+        return self._session.responses.ended
 
     async def send(self, request: Message) -> None:
         await self._session.requests.room()

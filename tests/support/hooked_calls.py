@@ -154,6 +154,10 @@ class _Stream(_Call):
             self._outgoing.put_nowait(copy.copy(request))
         self._sending = asyncio.create_task(self._carry())
 
+    @property
+    def has_ended(self):
+        return self._error is not None
+
     async def send(self, request):
         if self._error is not None:
             raise self._error

@@ -211,6 +211,10 @@ class GrpcStream(Generic[MessageT]):
         self._read = read
         self._cancelled = False
 
+    @property
+    def has_ended(self) -> bool:
+        return bool(self._call.done())
+
     async def send(self, request: Message) -> None:
         raise InvariantViolation("only a duplex stream takes further requests")
 

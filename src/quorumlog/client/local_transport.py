@@ -186,6 +186,10 @@ class _Stream(Generic[MessageT]):
         self._decode = response_type.FromString
         self._messages = link.streams[call] = Messages(link, call)
 
+    @property
+    def has_ended(self) -> bool:
+        return self._call not in self._link.streams
+
     async def send(self, request: Message) -> None:
         await self._messages.send(request.SerializeToString())
 

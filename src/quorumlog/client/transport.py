@@ -26,6 +26,11 @@ class Stream(Protocol[ResponseT_co]):
     After the call has failed, both methods raise its error.
     """
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether it is known that no further request can be sent."""
+        ...
+
     async def send(self, request: Message) -> None:
         """Send one request, waiting for flow control. For duplex streams only."""
         ...

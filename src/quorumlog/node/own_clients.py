@@ -156,6 +156,10 @@ class _Stream(Generic[MessageT]):
         self._responses = responses
         self._kind = kind
 
+    @property
+    def has_ended(self) -> bool:
+        return self._task.done()
+
     async def send(self, request: Message) -> None:
         await self._requests.put(request.SerializeToString())
         if self._task.done():

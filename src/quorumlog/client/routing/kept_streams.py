@@ -8,11 +8,18 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from quorumlog.client.transport import TABLES_SERVICE, Connection, MessageT, Stream
-from quorumlog.errors import OutcomeUnknown, Unavailable
+from quorumlog.client.transport import LOG_SERVICE, TABLES_SERVICE, Connection, MessageT, Stream
+from quorumlog.errors import NodeTooOld, OutcomeUnknown, Unavailable
+
+_OFFERED: Final = frozenset(
+    LOG_SERVICE + name for name in ("AppendKeyed", "AppendKeyedGroup", "ReadKey")
+)
+"""Release 0.2 has these methods without their streams, so a response has to offer the stream. Just
+trying it is not safe: gRPC may lose the refusal, which would leave a write in doubt."""
 
 STREAMS: Final = {
-    TABLES_SERVICE + name: f"{TABLES_SERVICE}{name}Stream" for name in ("Get", "Write")
+    method: f"{method}Stream"
+    for method in (TABLES_SERVICE + "Get", TABLES_SERVICE + "Write", *sorted(_OFFERED))
 }
 """The unary methods that also exist as a stream of requests with one response each."""
 
@@ -25,13 +32,22 @@ class KeptStreams:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._idle: dict[str, list[Stream[Any]]] = {}
+        self._idle: dict[str, list[Stream[Any]]] = {method: [] for method in STREAMS}
+        self._unary = set(_OFFERED)
+        """The methods whose streams the node has not offered since the last broken stream."""
 
     async def call(
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
     ) -> MessageT:
         """As :meth:`Connection.unary`, for one of ``STREAMS``."""
-        idle = self._idle.setdefault(method, [])
+        idle = self._idle[method]
+        if idle and idle[-1].has_ended:
+            self.close()  # a request on that stream would be in doubt, although no node gets it
+        if method in self._unary:
+            answer = await self._connection.unary(method, request, response_type, timeout_s)
+            if answer.has_stream:  # type: ignore[attr-defined]  # all of _OFFERED have the field
+                self._unary.discard(method)
+            return answer
         stream = idle.pop() if idle else self._connection.stream(STREAMS[method], response_type)
         try:
             async with asyncio.timeout(timeout_s):
@@ -41,10 +57,12 @@ class KeptStreams:
                 raise Unavailable("the node has ended the call without a response")
         except BaseException as error:
             stream.cancel()
-            if isinstance(error, Unavailable | TimeoutError):
+            if isinstance(error, Unavailable | TimeoutError | NodeTooOld):
                 self.close()  # the others are probably broken too
             if isinstance(error, TimeoutError):
                 raise OutcomeUnknown("the node has not responded") from None
+            if isinstance(error, NodeTooOld) and method in _OFFERED:
+                return await self.call(method, request, response_type, timeout_s)
             raise
         if len(idle) < _MAX_IDLE:
             idle.append(stream)
@@ -53,7 +71,8 @@ class KeptStreams:
         return response
 
     def close(self) -> None:
-        """End the streams that are not in use."""
+        """End the streams that are not in use. The node may come back with an older release."""
+        self._unary.update(_OFFERED)
         for idle in self._idle.values():
             while idle:
                 idle.pop().cancel()
