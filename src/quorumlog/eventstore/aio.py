@@ -18,15 +18,14 @@ from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected, LoadedStream
 from quorumlog.eventstore.ports import AsyncEventLog, AsyncOpenReader, AsyncSnapshotStore
+from quorumlog.eventstore.selection import EventFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subjects import Subjects, UsedKey, ranges_from_end, used_keys
 from quorumlog.eventstore.translation import (
-    EventFilter,
     conditions,
     conflict_of,
     deletion_condition,
     deletion_record,
-    event_filter,
     events_of,
     is_event,
     is_event_within,
@@ -206,7 +205,7 @@ class AsyncEventStore:
         """
         wanted = ReadFilter.of(since, before, None, None)
         return self._read_to_end(
-            start, event_filter(self._types, types, prefix), allow_follower, wanted
+            start, EventFilter(self._types, types, prefix), allow_follower, wanted
         )
 
     def subscribe(
@@ -228,7 +227,7 @@ class AsyncEventStore:
 
         Otherwise as :meth:`read_all`.
         """
-        chosen = event_filter(self._types, types, prefix)
+        chosen = EventFilter(self._types, types, prefix)
         key = None if stream is None else stream_key(stream)
         return AsyncSubscription(
             partial(self._opener(allow_follower), start, key), chosen, self._events_of
@@ -366,7 +365,10 @@ class AsyncEventStore:
         if wanted is not None:
             reader.filter_by(wanted)
         while reader.offset < reader.end_offset and (records := await reader.read(wait=False)):
-            for event in await self._events_of(chosen.select(records)):
+            events = chosen.plain_events(records)
+            for event in (
+                await self._events_of(chosen.select(records)) if events is None else events
+            ):
                 yield event
 
     async def _events_of(self, records: Sequence[VersionedRecord]) -> Sequence[Event]:

@@ -17,7 +17,7 @@ from quorumlog.eventstore.pydantic_input import input_converter
 PROTOBUF = "protobuf"
 """The name of the codec of all protobuf messages."""
 
-_scan_json: Final = JSONDecoder().raw_decode
+_scan_json: Final = JSONDecoder().scan_once  # type: ignore[attr-defined]  # what raw_decode calls
 _to_text: Final = JSONEncoder(ensure_ascii=False, default=plain_number).encode
 """Unlike ``JSON.encode``, it passes on infinity and keys that are numbers, which pydantic reads."""
 
@@ -26,8 +26,8 @@ def _from_json(data: bytes) -> Any:
     """As ``JSON.decode``. Without white space around the value, it takes a third of the time."""
     try:
         text = data.decode()
-        value, end = _scan_json(text)
-    except ValueError:
+        value, end = _scan_json(text, 0)
+    except (ValueError, StopIteration):
         return JSON.decode(data)
     return value if end == len(text) else JSON.decode(data)
 

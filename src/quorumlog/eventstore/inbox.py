@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 
 from quorumlog.eventstore.models import CaughtUp, Event
-from quorumlog.eventstore.translation import EventFilter
+from quorumlog.eventstore.selection import EventFilter
 from quorumlog.types import VersionedRecord
 
 Item = Event | CaughtUp
@@ -41,8 +41,12 @@ class Inbox:
     def add_records(self, records: Sequence[VersionedRecord], offset: int) -> bool:
         """Take what a read returned. ``offset`` is that of the reader after it. False: the
         subscription has ended."""
-        self.records = self._chosen.select(records)
+        events = self._chosen.plain_events(records)
         self._next_position = offset
+        if events is None:
+            self.records = self._chosen.select(records)
+        else:
+            self.add_events(events)
         if records:
             return True
         has_ended, self.is_caught_up = self.is_caught_up, True

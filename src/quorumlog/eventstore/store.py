@@ -17,16 +17,15 @@ from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
 from quorumlog.eventstore.models import AppendedEvents, Event, Expected, LoadedStream
 from quorumlog.eventstore.ports import EventLog, OpenReader, RecordReader, SnapshotStore
+from quorumlog.eventstore.selection import EventFilter
 from quorumlog.eventstore.subject_keys import SubjectKeys
 from quorumlog.eventstore.subjects import Subjects, UsedKey, ranges_from_end, used_keys
 from quorumlog.eventstore.subscription import Subscription
 from quorumlog.eventstore.translation import (
-    EventFilter,
     conditions,
     conflict_of,
     deletion_condition,
     deletion_record,
-    event_filter,
     events_of,
     is_event,
     is_event_within,
@@ -211,7 +210,7 @@ class EventStore:
             since, before: only events whose ``event_time`` is in ``[since, before)``.
         """
         wanted = ReadFilter.of(since, before, None, None)
-        chosen = event_filter(self._types, types, prefix)
+        chosen = EventFilter(self._types, types, prefix)
         reader = self._opener(allow_follower)(start, None)
         if wanted is not None:
             reader.filter_by(wanted)
@@ -236,7 +235,7 @@ class EventStore:
 
         Otherwise as :meth:`read_all`.
         """
-        chosen = event_filter(self._types, types, prefix)
+        chosen = EventFilter(self._types, types, prefix)
         key = None if stream is None else stream_key(stream)
         return Subscription(self._opener(allow_follower)(start, key), chosen, self._events_of)
 
@@ -358,7 +357,8 @@ class EventStore:
     def _read_to_end(self, reader: RecordReader, chosen: EventFilter) -> Iterator[Event]:
         end = reader.end_offset
         while reader.offset < end and (records := reader.read(wait=False)):
-            yield from self._events_of(chosen.select(records))
+            events = chosen.plain_events(records)
+            yield from self._events_of(chosen.select(records)) if events is None else events
 
     def _events_of(self, records: Sequence[VersionedRecord]) -> Sequence[Event]:
         if subjects_of(records):

@@ -7,7 +7,7 @@ from quorumlog.errors import Closed
 from quorumlog.eventstore.inbox import Inbox, Item
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import RecordReader
-from quorumlog.eventstore.translation import EventFilter
+from quorumlog.eventstore.selection import EventFilter
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.scalars import argument
 from quorumlog.types import VersionedRecord

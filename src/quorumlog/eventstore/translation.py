@@ -17,7 +17,7 @@ header meta-NAME        one for each entry of the metadata
 ======================  ========================================================================
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
@@ -45,13 +45,12 @@ from quorumlog.eventstore.models import (
     NewEvent,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
-from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.scalars import time_in_ms
 from quorumlog.types import PRESENT, ExpectedVersions, RecordData, VersionedRecord
 
-_CODEC: Final = "codec"
-_SCHEMA: Final = "schema"
+CODEC: Final = "codec"
+SCHEMA: Final = "schema"
 
 
 def stream_key(stream: str) -> bytes:
@@ -87,7 +86,7 @@ def new_records(
         shared.update(_metadata_headers(metadata))
     records: list[RecordData] = []
     for stream, event in events:
-        headers = {RECORD_ID: b"", TYPE: b"", _CODEC: b"", **shared}
+        headers = {RECORD_ID: b"", TYPE: b"", CODEC: b"", **shared}
         timestamp = None
         if isinstance(event, NewEvent):
             data = types._encode(event.type, event.data)
@@ -100,9 +99,9 @@ def new_records(
             data = types._encode(None, event)
             headers[RECORD_ID] = new_record_id()
         headers[TYPE] = data.type.encode()
-        headers[_CODEC] = data.codec.encode()
+        headers[CODEC] = data.codec.encode()
         if data.schema != 1:
-            headers[_SCHEMA] = b"%d" % data.schema
+            headers[SCHEMA] = b"%d" % data.schema
         if data.subject is not None and SUBJECT not in headers:
             headers[SUBJECT] = _subject_name(data.subject)
         records.append(RecordData(data.value, stream_key(stream), headers, timestamp=timestamp))
@@ -178,7 +177,7 @@ def events_of(types: EventTypes, records: Iterable[VersionedRecord]) -> list[Eve
 
     def decode(record: VersionedRecord) -> Any:
         headers = record.headers
-        kind = headers[TYPE], headers[_CODEC], headers.get(_SCHEMA, b"1")
+        kind = headers[TYPE], headers[CODEC], headers.get(SCHEMA, b"1")
         decoder = decoders.get(kind)
         if decoder is None:
             name, codec, schema = kind
@@ -205,42 +204,5 @@ def is_event_within(wanted: ReadFilter | None) -> Callable[[VersionedRecord], bo
 def is_of_a_store(record: VersionedRecord) -> bool:
     """Whether ``record`` has all headers of an event, or deletes a stream."""
     headers = record.headers
-    is_typed = _CODEC in headers or headers.get(TYPE) == STREAM_DELETED.encode()
+    is_typed = CODEC in headers or headers.get(TYPE) == STREAM_DELETED.encode()
     return is_typed and TYPE in headers and RECORD_ID in headers
-
-
-class EventFilter:
-    """Chooses events by type and by the beginning of the stream's name."""
-
-    def __init__(self, types: frozenset[bytes] | None, prefix: bytes) -> None:
-        """``types`` has the encoded names. None: all types."""
-        self._types = types
-        self._prefix = prefix
-
-    @property
-    def selectors(self) -> list[Selector]:
-        """They select at least the matching records. Empty: any record may match."""
-        if self._prefix:
-            return [Selector(self._prefix, is_prefix=True)]
-        return [Selector(name, header=TYPE) for name in sorted(self._types or ())]
-
-    def select(self, records: Sequence[VersionedRecord]) -> list[VersionedRecord]:
-        """The matching ones of ``records``, without those that an event store did not write."""
-        types, prefix = self._types, self._prefix
-        return [
-            record
-            for record in records
-            if record.key is not None
-            and record.key.startswith(prefix)
-            and RECORD_ID in record.headers
-            and TYPE in record.headers
-            and (types is None or record.headers[TYPE] in types)
-        ]
-
-
-def event_filter(
-    types: EventTypes, wanted: Iterable[str | type] | None, prefix: str
-) -> EventFilter:
-    """Raises UnknownEventType and InvalidArgument."""
-    names = None if wanted is None else types._names_of(wanted)
-    return EventFilter(names, stream_prefix(prefix))

@@ -101,10 +101,12 @@ class Projection:
     def _call(self, event: Event, handle: Any) -> object:
         """Return the result of the handler, for :func:`check_result`."""
         found = self._handlers.get(event.type)
-        if found is not None and (found.takes_erased or not event.is_erased):
-            with hooks.tracer.process(event, self.name):
-                return found.handler(event, handle)
-        return None
+        if found is None or (event.is_erased and not found.takes_erased):
+            return None
+        if hooks.tracer is hooks.NO_TRACER:  # an empty span takes a tenth of the time of an event
+            return found.handler(event, handle)
+        with hooks.tracer.process(event, self.name):
+            return found.handler(event, handle)
 
     def table(self, name: str, columns: str | None = None) -> str:
         """Declare a table, and return its name for handlers, such as ``orders_v1``.

@@ -1,0 +1,176 @@
+"""Chooses events among the records of a log.
+
+A projection reads millions of events, and uses little more than their type and data. Decoding a
+record with its headers takes longer than such a handler. So an event in the usual encoding is cut
+out of its record, which is decoded only if the program asks for more.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from operator import attrgetter
+from typing import Any, Final
+
+from quorumlog.eventstore.event_types import EventTypes
+from quorumlog.eventstore.models import SUBJECT, TYPE, Event
+from quorumlog.eventstore.translation import CODEC, SCHEMA, events_of, stream_prefix
+from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, decoded
+from quorumlog.log.key_index.selectors import Selector
+from quorumlog.log.key_index.versions import RECORD_ID
+from quorumlog.log.records import parse_record
+from quorumlog.types import VersionedRecord
+
+_ID_HEAD: Final = b"\x1a\x20\x0a\x0c" + RECORD_ID.encode() + b"\x12\x10"
+"""The header with the id of an event, without the 16 bytes of that id."""
+
+_NOT_DECODED: Final = object()
+
+
+class EventFilter:
+    """Chooses events by type and by the beginning of the stream's name."""
+
+    def __init__(self, types: EventTypes, wanted: Iterable[str | type] | None, prefix: str) -> None:
+        """``wanted`` is None for all types. Raises UnknownEventType and InvalidArgument."""
+        self._types = types
+        self._names = None if wanted is None else types._names_of(wanted)
+        self._prefix = stream_prefix(prefix)
+
+    @property
+    def selectors(self) -> list[Selector]:
+        """They select at least the matching records. Empty: any record may match."""
+        if self._prefix:
+            return [Selector(self._prefix, is_prefix=True)]
+        return [Selector(name, header=TYPE) for name in sorted(self._names or ())]
+
+    def select(self, records: Sequence[VersionedRecord]) -> list[VersionedRecord]:
+        """The matching ones of ``records``, without those that an event store did not write."""
+        names, prefix = self._names, self._prefix
+        return [
+            record
+            for record in records
+            if record.key is not None
+            and record.key.startswith(prefix)
+            and RECORD_ID in record.headers
+            and TYPE in record.headers
+            and (names is None or record.headers[TYPE] in names)
+        ]
+
+    def plain_events(self, records: Sequence[VersionedRecord]) -> list[Event] | None:
+        """The events of :meth:`select`. None: the caller has to make them from its result, because
+        some are encrypted, or the records are decoded already.
+
+        The usual encoding is a key below 128 bytes, a value below 16 KiB, the id, and a rest that
+        many events have in common.
+        """
+        if not isinstance(records, EncodedRecords):
+            return None
+        events: list[Event] = []
+        kinds: dict[bytes, _Kind | None] = {}
+        shared: dict[tuple[bytes, bytes, bytes], _Kind] = {}
+        prefix, new = self._prefix, object.__new__
+        for stored in records.encoded:
+            raw, kind = stored[0], None
+            try:
+                key_end = raw[1] + 2
+                size, begin = raw[key_end + 1], key_end + 2
+                if size > 0x7F:
+                    size += (raw[begin] << 7) - 0x80
+                    begin += 1
+            except IndexError:
+                pass
+            else:
+                end = begin + size
+                is_usual = (
+                    raw[0] == 0x0A and raw[key_end] == 0x12 and raw[end : end + 18] == _ID_HEAD
+                )
+                if is_usual and key_end < 130 and size < 16384:
+                    rest = raw[end + 34 :]
+                    if (kind := kinds.get(rest)) is None:
+                        kind = kinds[rest] = self._kind_of(rest, shared)
+            if kind is None:
+                chosen = self.select([decoded(*stored)])
+                if chosen and SUBJECT in chosen[0].headers:
+                    return None
+                events += events_of(self._types, chosen)
+            elif kind.is_wanted and (not prefix or raw.startswith(prefix, 2, key_end)):
+                # Without a constructor, whose call would take a fifth of this loop.
+                event = new(_CutEvent)
+                event._stored, event._kind, event._value = stored, kind, raw[begin:end]
+                event._data = _NOT_DECODED
+                events.append(event)
+        return events
+
+    def _kind_of(
+        self, rest: bytes, shared: "dict[tuple[bytes, bytes, bytes], _Kind]"
+    ) -> "_Kind | None":
+        """The kind of the events whose records end with ``rest``. None: they need a decoding."""
+        fields, headers = parse_record(rest), {}
+        for each in fields.headers[:]:
+            headers[each.key] = each.value
+        if fields.HasField("key") or fields.HasField("value") or SUBJECT in headers:
+            return None
+        try:
+            names = headers[TYPE], headers[CODEC], headers.get(SCHEMA, b"1")
+            if (kind := shared.get(names)) is None:
+                is_wanted = self._names is None or names[0] in self._names
+                kind = _Kind(self._types, names[0].decode(), names[1].decode(), int(names[2]))
+                kind.is_wanted, shared[names] = is_wanted, kind
+        except (KeyError, ValueError):
+            return None
+        return kind
+
+
+class _Kind:
+    """What the events of one type, codec and version have in common."""
+
+    __slots__ = ("decode", "is_wanted", "type")
+
+    decode: Callable[[bytes], Any]
+    is_wanted: bool
+
+    def __init__(self, types: EventTypes, name: str, codec: str, schema: int) -> None:
+        def decode_first(value: bytes) -> Any:
+            # Not earlier, because a program can read events whose types it does not know.
+            self.decode = types._decoder(name, codec, schema)
+            return self.decode(value)
+
+        self.type = name
+        self.decode = decode_first
+
+
+class _CutEvent(Event[Any]):
+    """An event that has a value and no subject."""
+
+    __slots__ = ("_kind", "_stored", "_value", "_whole")
+
+    _kind: _Kind
+    _stored: EncodedRecord
+    _value: bytes
+    _whole: VersionedRecord
+
+    is_erased = False
+    type = property(attrgetter("_kind.type"))
+
+    @property
+    def _record(self) -> VersionedRecord:  # type: ignore[override]  # nothing sets it
+        if not hasattr(self, "_whole"):
+            self._whole = decoded(*self._stored)
+        return self._whole
+
+    @property
+    def stream(self) -> str:
+        raw = self._stored[0]
+        return raw[2 : raw[1] + 2].decode()
+
+    @property
+    def version(self) -> int:
+        return self._stored[3]
+
+    @property
+    def position(self) -> int:
+        return self._stored[1]
+
+    @property
+    def data(self) -> Any:
+        data = self._data
+        if data is _NOT_DECODED:
+            data = self._data = self._kind.decode(self._value)
+        return data
