@@ -75,7 +75,7 @@ def measure_cluster(directory: Path, scale: Scale) -> list[Figure]:
             "PostgreSQL",
             "one server without replicas, Unix socket, synchronous_commit=on",
         )
-        return [_inserts(both, scale, threads, "1 x") for threads in (1, _THREADS)]
+        return [_inserts(both, scale, 1, "1 x"), _inserts(both, scale, _THREADS, "3 x")]
 
 
 def _postgresql_recorder(directory: Path, stack: ExitStack) -> ApplicationRecorder:

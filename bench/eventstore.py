@@ -2,15 +2,16 @@
 
 import statistics
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from itertools import count
 from pathlib import Path
 from random import Random
 from typing import Final
 
 import quorumlog
 from bench.child import STREAMS_PER_APPEND, run_child
-from bench.figures import Figure, Scale, latency_percentiles, percentile
+from bench.figures import Figure, Scale, in_turns, latency_percentiles, median_ratio, percentile
 from bench.projections import measure_projections
 from examples.local_cluster import LocalCluster
 from quorumlog.eventstore import EventStore, NewEvent
@@ -32,20 +33,59 @@ def measure_eventstore(directory: Path, scale: Scale) -> list[Figure]:
         configured = f"{events:,} events of 170 B in streams of {_PER_STREAM}, random streams, warm"
         embedded = _load(store, events, scale, f"one process; {configured}", "p50 < 1 ms")
     with (
+        quorumlog.open(directory / "plain") as log,
+        quorumlog.open_event_store(directory / "single") as store,
+    ):
+        alone = _against_plain(store, log.append, scale, "one process")
+    with (
         LocalCluster(directory / "cluster") as cluster,
         quorumlog.Client(*cluster.servers, request_timeout_s=60) as client,
     ):
+        client.create_topic("plain")
+        with client.producer("plain") as producer:
+            on_nodes = _against_plain(client.event_store("single"), producer.send, scale, "3 nodes")
         store = client.event_store("events")
         _fill(store, events)
-        replicated = _load(store, events, scale, f"3 nodes; {configured}", "p50 < 3 ms")
+        replicated = _load(store, events, scale, f"3 nodes; {configured}", "p50 < 1 ms")
         competing = _appends(client.event_store("competing"), scale)
     return [
+        alone,
+        on_nodes,
         embedded,
         replicated,
         _key_index(directory / "keys", scale),
         competing,
         measure_projections(directory, scale),
     ]
+
+
+def _against_plain(
+    store: EventStore, append: Callable[[bytes], object], scale: Scale, where: str
+) -> Figure:
+    numbers, value = count(), bytes(170)
+
+    def append_event() -> None:
+        store.append(f"order-{next(numbers)}", NewEvent(_DATA, "placed"), expected=quorumlog.ABSENT)
+
+    def median_s(call: Callable[[], object]) -> float:
+        times_s = []
+        for _ in range(scale.count(300)):
+            begin_s = time.perf_counter()
+            call()
+            times_s.append(time.perf_counter() - begin_s)
+        return percentile(times_s, 50)
+
+    events_s, plain_s = in_turns(
+        4 * scale.repeats, lambda: median_s(append_event), lambda: median_s(lambda: append(value))
+    )
+    return Figure(
+        "Append with an expected version",
+        f"{where}, fsync always; one thread, one JSON event of 170 B to a new stream",
+        f"p50 {statistics.median(events_s) * 1000:.2f} ms",
+        f"{median_ratio(events_s, plain_s):.2f} x a plain record "
+        f"({statistics.median(plain_s) * 1000:.2f} ms)",
+        "1.15 x",
+    )
 
 
 def _key_index(directory: Path, scale: Scale) -> Figure:

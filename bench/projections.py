@@ -41,7 +41,7 @@ def measure_projections(directory: Path, scale: Scale) -> Figure:
         f"{statistics.median(projected):,.0f} events/s",
         f"{median_ratio(projected, bare):.2f} x the same upserts without events "
         f"({statistics.median(bare):,.0f} a second)",
-        "100,000 events/s",
+        "150,000 events/s",
     )
 
 

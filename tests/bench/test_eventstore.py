@@ -17,6 +17,8 @@ def test_every_figure_is_measured(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(root), str(root / "src")]))
     figures = measure_eventstore(tmp_path, Scale(repeats=1, factor=0.001))
     assert [figure.what for figure in figures] == [
+        "Append with an expected version",
+        "Append with an expected version",
         "Load a stream of 10 events",
         "Load a stream of 10 events",
         "Key index",
