@@ -27,6 +27,7 @@ from quorumlog.api.fetch_message import FetchMessage
 from quorumlog.api.produce_stream import METHOD as PRODUCE_STREAM
 from quorumlog.api.produce_stream import ProduceStream
 from quorumlog.api.selection_stream import SelectionStream
+from quorumlog.api.tail_readings import TailReadings
 from quorumlog.api.tail_stream import TailStream
 from quorumlog.api.write_attempts import in_its_epoch
 from quorumlog.broker.access.call_rules import rule_of
@@ -93,6 +94,7 @@ class LogService:
         self._metrics = metrics or RequestMetrics()
         self._limits = limits or Limits()
         self._messages: TurnCache[tuple[int, int], tuple[Fetched, FetchMessage]] = TurnCache()
+        self._tails = TailReadings(broker, self._rates)
 
     async def Produce(
         self, request: quorumlog_pb2.ProduceRequest, caller: Caller
@@ -168,7 +170,9 @@ class LogService:
     async def Tail(
         self, requests: AsyncIterable[quorumlog_pb2.TailRequest], caller: Caller
     ) -> AsyncIterator[quorumlog_pb2.TailResponse]:
-        stream = TailStream(lambda request: self._consume(request, self._topic_id(request), caller))
+        stream = TailStream(
+            self._tails, lambda request: self._consume(request, TopicId(request.topic_id), caller)
+        )
         async with aclosing(stream.responses(requests)) as responses:
             async for response in responses:
                 yield response

@@ -14,6 +14,8 @@ from bench.figures import Figure, Scale, latency_percentiles, percent
 from bench.partitions import process_usage
 from examples.local_cluster import LocalCluster, NodeProcess
 from quorumlog import AsyncClient, Producer
+from quorumlog.client.consuming.tail import TailLink
+from quorumlog.client.grpc_transport import DuplexStream
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.system import raise_descriptor_limit
 
@@ -27,6 +29,8 @@ _SAMPLES: Final = 100_000
 _VALUE: Final = bytes(100)
 _TOPIC: Final = "tail"
 _LIMIT_S: Final = 120.0
+_CONNECTING: Final = 50
+"""If all clients connect at once, some run into their time limit on a busy machine."""
 
 _Offsets = AsyncIterator[int]
 """The offset after each batch or message that a consumer gets."""
@@ -49,9 +53,11 @@ def _measure(
     warm_up, records = scale.count(_WARM_UP, partitions), scale.count(_RECORDS, partitions)
     run = _Run(consumers, partitions, warm_up + records, is_apart)
     with LocalCluster(directory, nodes=1, environment={"QUORUMLOG_LOG_LEVEL": "warning"}) as c:
-        node_share, own_share = uvloop.run(run.follow(c.nodes[0]))
+        node_s, own_s, took_s = uvloop.run(run.follow(c.nodes[0]))
         # A clean stop would sync each partition several times.
         c.nodes[0].kill()
+    delivery_us = node_s / (consumers * (warm_up + records) / partitions) * 1e6
+    node_share, own_share = node_s / took_s, own_s / took_s
     return Figure(
         f"{consumers:,} consumers of {partitions:,} partition{'s' * (partitions > 1)}"
         + ", a client each" * is_apart,
@@ -60,9 +66,20 @@ def _measure(
         f"{'bare subscriptions' if run.is_bare else 'consumers'} in one process; from when a "
         "record is due to be sent",
         latency_percentiles(list(run.latencies_s(warm_up))),
-        f"CPU: the node {percent(node_share)} of a core, the clients {percent(own_share)}",
+        f"CPU: the node {percent(node_share)} of a core, {delivery_us:,.2f} µs a delivery; the "
+        f"clients {percent(own_share)}",
         goal="p99 < 50 ms",
     )
+
+
+async def _move_to_tcp(link: TailLink) -> None:
+    """Use the stream until it has left gRPC, as that of a client soon does. One process cannot read
+    a thousand busy streams of gRPC, and would be too busy to move them."""
+    stream = link._stream
+    while isinstance(stream, DuplexStream) and not stream.messages.uses_tcp:
+        once = link.subscribe(pb.ConsumeRequest(topic=_TOPIC, start=pb.Start(offset=0)))
+        while await once.receive() is not None:
+            pass
 
 
 class _Run:
@@ -80,8 +97,8 @@ class _Run:
         self._arrivals: list[list[tuple[int, float]]] = [[] for _ in range(consumers)]
         self._began_s = 0.0
 
-    async def follow(self, node: NodeProcess) -> tuple[float, float]:
-        """Returns the shares of a core that the node and this process took."""
+    async def follow(self, node: NodeProcess) -> tuple[float, float, float]:
+        """Returns the CPU time of the node and of this process, and the elapsed time."""
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(asyncio.timeout(_LIMIT_S))
             client = await stack.enter_async_context(AsyncClient(node.listen))
@@ -91,7 +108,8 @@ class _Run:
             await asyncio.gather(*(producer.send(_VALUE, partition=each) for each in partitions))
             subscribe = self._subscriber(stack, client, node.listen)
             streams = [subscribe(each % self._partitions) for each in range(len(self._arrivals))]
-            await asyncio.gather(*map(anext, streams))
+            for at in range(0, len(streams), _CONNECTING):
+                await asyncio.gather(*map(anext, streams[at : at + _CONNECTING]))
             # Otherwise the collector would stop all consumers at once, as no other process does.
             gc.freeze()
             stack.callback(gc.unfreeze)
@@ -102,7 +120,7 @@ class _Run:
                 await self._produce(producer, tasks)
             took_s = time.perf_counter() - self._began_s
             node_s, own_s = process_usage(node.pid).cpu_s - node_s, time.process_time() - own_s
-        return node_s / took_s, own_s / took_s
+        return node_s, own_s, took_s
 
     def _subscriber(
         self, stack: AsyncExitStack, client: AsyncClient, address: str
@@ -120,6 +138,8 @@ class _Run:
                 address,
                 pb.ConsumeRequest(topic=_TOPIC, partition=partition, start=start, follow=True),
             )
+            if self._is_apart:
+                await _move_to_tcp(subscription.link)
             while (response := await subscription.receive()) is not None:
                 yield response.next_offset
             raise RuntimeError("a subscription has ended")

@@ -6,7 +6,7 @@ from itertools import product
 
 import pytest
 
-from quorumlog.api import tail_stream
+from quorumlog.api import tail_readings, tail_stream
 from quorumlog.api.log_service import LogService
 from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.errors import InvalidArgument
@@ -19,8 +19,8 @@ from support.requests import produce, values_of
 class Call:
     """The client's side of the call. It reads only when it is told to."""
 
-    def __init__(self, cluster):
-        self.service = LogService(cluster.broker)
+    def __init__(self, cluster, service=None):
+        self.service = service or LogService(cluster.broker)
         self.requests = asyncio.Queue()
         self.responses = self.service.Tail(self._requests(), LOCAL_CALLER)
 
@@ -210,3 +210,87 @@ async def test_the_end_of_the_requests_leaves_no_task(call):
     call.requests.put_nowait(None)
     assert [each async for each in call.responses] == []
     assert asyncio.all_tasks() == before
+
+
+@pytest.fixture
+async def calls(cluster, call):
+    """Three calls of one node that have read the record ``a`` of partition 0."""
+    calls = [call, Call(cluster, call.service), Call(cluster, call.service)]
+    await call.append(b"a")
+    async with aclosing(calls[1].responses), aclosing(calls[2].responses):
+        for number, each in enumerate(calls):
+            each.subscribe(number)
+            assert await each.read() == [(number, [b"a"])]
+        await settle()
+        yield calls
+
+
+async def test_calls_share_one_read_after_the_first_has_ended(cluster, reads, calls):
+    traffic = cluster.broker._controller.partitions[cluster.group("t")].traffic
+    await calls[0].responses.aclose()
+    reads.clear()
+    await calls[0].append(b"b")
+    assert [await each.read() for each in calls[1:]] == [[(1, [b"b"])], [(2, [b"b"])]]
+    await settle()
+    assert reads == [2]
+    assert traffic.fetched_records == 3 + 2
+
+
+async def test_an_error_ends_the_subscriptions_of_all_calls(cluster, calls):
+    await cluster.lead("t", "b")
+    assert [await each.read() for each in calls] == [[(number, None)] for number in range(3)]
+
+
+async def test_a_bug_ends_all_calls_that_share_the_read(cluster, calls):
+    cluster.broker.fetch = None
+    await calls[0].append(b"b")
+    await settle()
+    for each in calls:
+        with pytest.raises(TypeError):
+            await each.read()
+
+
+async def test_a_call_that_does_not_read_stops_no_other_and_misses_nothing(calls, monkeypatch):
+    monkeypatch.setattr(tail_stream, "MAX_UNSENT_BYTES", 1500)
+    values = [bytes([number]) * 1000 for number in range(6)]
+    for value in values:
+        await calls[0].append(value)
+        assert [await each.read() for each in calls[1:]] == [[(1, [value])], [(2, [value])]]
+    received = [value for _, some in await calls[0].read() for value in some]
+    assert received == values[:2]
+    while len(received) < len(values):
+        received += [value for _, some in await calls[0].read() for value in some]
+    assert received == values
+
+
+async def test_each_call_reads_for_itself_once_there_is_a_quota(cluster, reads, calls):
+    limits = [{"name": "read_bytes_s", "value": 1 << 30}]
+    await cluster.propose(set_quota={"subject": "prefix:t", "limits": limits})
+    for offset, value in enumerate((b"b", b"c"), 2):
+        await calls[0].append(value)
+        assert [await each.read() for each in calls] == [[(at, [value])] for at in range(3)]
+        await settle()
+        assert reads.count(offset) == 3
+
+
+async def test_many_calls_get_commits_together_and_a_new_call_joins_them(
+    cluster, reads, calls, monkeypatch
+):
+    monkeypatch.setattr(tail_readings, "PACED_CALLS", 3)
+    monkeypatch.setattr(tail_readings, "PAUSE_PER_CALL_S", 1.0)
+    now_s = asyncio.get_running_loop().time
+    began_s = now_s()
+    await calls[0].append(b"b")
+    assert [await each.read() for each in calls] == [[(at, [b"b"])] for at in range(3)]
+    assert now_s() < began_s + 1
+    await calls[0].append(b"c")
+    late = Call(cluster, calls[0].service)
+    async with aclosing(late.responses):
+        late.subscribe(3, offset=2)
+        assert await late.read() == [(3, [b"c"])]
+        await calls[0].append(b"d")
+        assert [await each.read() for each in calls] == [[(at, [b"c", b"d"])] for at in range(3)]
+        assert await late.read() == [(3, [b"d"])]
+        await calls[0].append(b"e")
+        assert await late.read() == [(3, [b"e"])]
+        assert reads.count(4) == 1

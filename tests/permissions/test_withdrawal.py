@@ -108,6 +108,30 @@ async def test_every_waiting_call_ends(node, operator, channel, how, monkeypatch
         assert (text or "app may not read") in str(error)
 
 
+async def test_a_shared_read_continues_without_the_call_that_has_begun_it(node, operator, channel):
+    async def next_offset(call):
+        (delivery,) = pb.TailResponse.FromString(await call.read()).deliveries
+        return pb.FetchResponse.FromString(delivery.response).next_offset
+
+    await turn_on(operator)
+    consume = pb.ConsumeRequest(topic="T", start=pb.Start(offset=0), follow=True)
+    calls = []
+    async with operator.producer("T") as producer:
+        await producer.send(b"a")
+        for name in ("first", "second"):
+            token = await token_for(operator, name, ("read", "topic:T"))
+            call = channel.stream_stream("/quorumlog.v1.Log/Tail")(metadata=bearer(token))
+            await call.write(pb.TailRequest(id=1, consume=consume).SerializeToString())
+            assert await next_offset(call) == 1
+            calls.append(call)
+        await operator.permissions.revoke_token("first")
+        await producer.send(b"b")
+    assert await next_offset(calls[1]) == 2
+    with pytest.raises(grpc.aio.AioRpcError) as raised:
+        await calls[0].read()
+    assert type(error_from_rpc(raised.value)) is Unauthenticated
+
+
 @pytest.mark.slow
 async def test_an_idle_stream_of_writes_ends_without_denying_its_earlier_requests(
     node, operator, channel

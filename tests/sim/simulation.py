@@ -9,9 +9,12 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Any, Final
+from unittest.mock import patch
 
+from quorumlog.api import tail_readings
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
 from quorumlog.broker.reconcilers.retention import RetentionConfig
@@ -108,8 +111,15 @@ def run(seed: int, echo: Callable[[str], None] | None = None) -> Result:
     """
     # When the garbage collector is enabled again, the simulation is no longer referenced. So the
     # collector does not scan it repeatedly.
-    with garbage_collector_disabled():
+    with garbage_collector_disabled(), _pacing(seed):
         return Simulation(swarm_of(seed), echo).run()
+
+
+def _pacing(seed: int) -> AbstractContextManager[object]:
+    """In every third seed, nodes pace two clients of a partition as they do a thousand."""
+    if seed % 3:
+        return nullcontext()
+    return patch.multiple(tail_readings, PACED_CALLS=2, PAUSE_PER_CALL_S=0.03)
 
 
 def swarm_of(seed: int) -> Swarm:

@@ -470,6 +470,14 @@ class Broker:
             machine.traffic.count_fetch(fetch.next_offset - offset, len(fetch.data))
         return fetch
 
+    def count_fetch(
+        self, topic: str, partition: int, topic_id: TopicId, records: int, size_bytes: int
+    ) -> None:
+        """Count the result of a :meth:`fetch` that further clients get. Raises as that does."""
+        group = self.metadata.partition(topic, partition, topic_id).group
+        if (machine := self._controller.partitions.get(group)) is not None:
+            machine.traffic.count_fetch(records, size_bytes)
+
     async def _scan(
         self,
         replica: Replica,
