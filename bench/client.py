@@ -47,6 +47,11 @@ def measure_client(directory: Path, scale: Scale) -> list[Figure]:
                 lambda: runner.run(_send_rate(async_client, count)),
                 lambda: runner.run(_rate_of(submit_each(_submit_bare, _VALUE, count), count)),
             )
+            produced = in_turns(
+                scale.repeats,
+                lambda: runner.run(_produce_rate(async_client, count)),
+                lambda: runner.run(_send_rate(async_client, count)),
+            )
             read = in_turns(
                 scale.repeats,
                 lambda: runner.run(_read_rate(async_client, count)),
@@ -67,6 +72,13 @@ def measure_client(directory: Path, scale: Scale) -> list[Figure]:
             f"{_CONFIGURED}; `submit`, every future is awaited, at most {IN_FLIGHT:,} in flight",
             sent,
             "a coroutine that only returns a future, which the event loop completes",
+            200_000,
+        ),
+        _figure(
+            "Produce, a callback for each record",
+            f"{_CONFIGURED}; `produce`",
+            produced,
+            "`submit`",
             200_000,
         ),
         _figure(
@@ -116,6 +128,25 @@ async def _send_rate(client: AsyncClient, count: int) -> float:
     async with client.producer(_TOPIC) as producer:
         await producer.send(_VALUE)
         return await _rate_of(submit_each(producer.submit, _VALUE, count), count)
+
+
+async def _produce_rate(client: AsyncClient, count: int) -> float:
+    answers = 0
+
+    def on_delivery(outcome: object) -> None:
+        nonlocal answers
+        answers += 1
+
+    async def produce_all() -> None:
+        for _ in range(count):
+            await producer.produce(_VALUE, on_delivery)
+        await producer.flush()
+        if answers != count:
+            raise RuntimeError(f"{count} records have got {answers} answers")
+
+    async with client.producer(_TOPIC) as producer:
+        await producer.send(_VALUE)
+        return await _rate_of(produce_all(), count)
 
 
 async def _submit_bare(value: bytes) -> "asyncio.Future[int]":

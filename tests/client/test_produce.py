@@ -141,6 +141,27 @@ async def test_a_callback_may_raise_or_abort_the_producer():
     assert (len(outcomes), outcomes[0].offset, type(outcomes[-1])) == (50, 2, Closed)
 
 
+def test_a_producer_can_be_aborted_while_its_event_loop_does_not_run():
+    cluster = HookedCluster(nodes=1)
+    cluster.delay_s = 0.0
+    cluster.add_topic("t")
+    outcomes = []
+
+    async def begin():
+        client = client_of(cluster)
+        producer = client.producer("t")
+        await producer.send(b"a")
+        cluster.nodes["node1:7400"].hung = True
+        await producer.produce(b"b", outcomes.append)
+        return client, producer
+
+    with asyncio.Runner() as runner:
+        client, producer = runner.run(begin())
+        producer.abort()
+        runner.run(client.close())
+    assert [type(each) in (Closed, OutcomeUnknown) for each in outcomes] == [True]
+
+
 def test_a_producer_in_use_is_refused_in_another_event_loop():
     cluster = HookedCluster(nodes=1)
     cluster.delay_s = 0.0

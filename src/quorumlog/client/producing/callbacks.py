@@ -27,9 +27,9 @@ class DueCallbacks:
     def __init__(self) -> None:
         self._due: deque[Calls] = deque()
 
-    def add(self, calls: Calls) -> None:
+    def add(self, calls: Calls, loop: asyncio.AbstractEventLoop) -> None:
         self._due.append(calls)
-        asyncio.get_running_loop().call_soon(self.run)
+        loop.call_soon(self.run)
 
     def run(self) -> None:
         """Run all callbacks that are due. A callback may call this too."""

@@ -322,7 +322,7 @@ class PartitionSender:
         if (metrics := self._services.metrics) is not None:
             metrics.produced(self._topic, batch.record_count, batch.size_bytes)
         if calls := batch.acknowledge(self._topic, self._partition, base_offset, timestamp_ms):
-            self._owner._callbacks.add(calls)
+            self._owner._callbacks.add(calls, self._loop)
 
     def _handle_failure(self, batch: SealedBatch, error: QuorumlogError) -> None:
         """Decide how to continue after the first unacknowledged batch was refused."""
@@ -369,7 +369,7 @@ class PartitionSender:
             if (metrics := self._services.metrics) is not None:
                 metrics.not_produced(self._topic, batch.record_count, error.reason)
             if calls := batch.fail(error):
-                self._owner._callbacks.add(calls)
+                self._owner._callbacks.add(calls, self._loop)
 
     def _set_timer(self) -> None:
         """Start the timer for deadlines and stalls, if a batch is unacknowledged."""
