@@ -15,7 +15,8 @@ from typing import Final
 
 from quorumlog.broker.values import Fetch
 from quorumlog.log.batch import HEADER_SIZE, MAX_GAP, gap_batch
-from quorumlog.types import Buffer, Index, Offset, Term
+from quorumlog.runtime.heap import keep_freed_memory
+from quorumlog.types import MAX_PACKED_BYTES, Buffer, Index, Offset, Term
 
 _EXTENT: Final = struct.Struct("<8xII16xQ")
 """``body_length``, ``record_count`` and ``base_offset`` of a header, which the log has checked."""
@@ -53,6 +54,8 @@ class FetchMessage:
         return self._encoded
 
     def _encode(self) -> bytes:
+        if len(self.batches) > MAX_PACKED_BYTES:
+            keep_freed_memory()
         parts: list[Buffer] = []
         if self.batches:
             parts += (b"\x0a", _varint(len(self.batches)), self.batches)

@@ -225,8 +225,9 @@ def _decrypted(
 
 
 def _first_read(opened: OpenSegment, where: Range, begin: int, max_bytes: int) -> bytes:
-    """Read at most ``max_bytes`` from ``begin``, but at least a header."""
-    size_bytes = max(max_bytes, HEADER_SIZE)
+    """Read ``max_bytes`` from ``begin``, and the size of a header more. Producers fill bodies up to
+    the limit that readers have for whole batches, which would otherwise all be read twice."""
+    size_bytes = max(max_bytes, 0) + HEADER_SIZE
     if where.end:
         size_bytes = min(size_bytes, where.end - begin)
     return opened.file.read_at(begin, size_bytes)

@@ -79,6 +79,17 @@ def test_reading_many_records_reads_at_most_twice_their_size(filled: tuple[SimDi
     log.close()
 
 
+def test_a_batch_whose_body_fills_the_limit_of_a_fetch_is_read_once() -> None:
+    disk = SimDisk(Random(1))
+    log = open_log(disk, CONFIG)
+    body_bytes = append(log, 3, values=[b"x" * 100_000])[0].header.body_length
+    log.close()
+    log = open_log(disk, CONFIG)
+    assert log.fetch(0, body_bytes, 3).next_offset == 1
+    assert cost_of(disk, lambda: log.fetch(1, body_bytes, 3)) < 1.1 * body_bytes
+    log.close()
+
+
 def test_a_sequential_reader_needs_no_search_despite_other_readers() -> None:
     disk = SimDisk(Random(1))
     log = open_log(disk, CONFIG)

@@ -34,6 +34,7 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.backoff import Backoff
+from quorumlog.runtime.heap import keep_freed_memory
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
 from quorumlog.types import MAX_PACKED_BYTES
@@ -304,6 +305,8 @@ class PartitionReader:
             self._on_partitions(response.topic_partitions)
         end = self._options.end
         data = filtered_response(response.batches, response.is_filtered, self._options.read_filter)
+        if len(data) > MAX_PACKED_BYTES:
+            keep_freed_memory()
         for batch in batches_from(data, self._fetched_offset, self._topic, self.partition):
             start, next_offset = self._fetched_offset, batch.header.next_offset
             if has_records(batch, start, end):
