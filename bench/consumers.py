@@ -15,7 +15,7 @@ from bench.partitions import process_usage
 from examples.local_cluster import LocalCluster, NodeProcess
 from quorumlog import AsyncClient, Producer
 from quorumlog.client.consuming.tail import TailLink
-from quorumlog.client.grpc_transport import DuplexStream
+from quorumlog.client.grpc_transport import SWITCH_AFTER_RESPONSES, DuplexStream
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.system import raise_descriptor_limit
 
@@ -64,7 +64,7 @@ def _measure(
         f"one node, fsync always; {_RECORDS_S:,} records/s of {len(_VALUE)} B in total, "
         f"{_RECORDS_S * consumers // partitions:,} deliveries/s; the producer and the "
         f"{'bare subscriptions' if run.is_bare else 'consumers'} in one process; from when a "
-        "record is due to be sent",
+        "record is due to be sent" + f"; {run.on_tcp:,} clients on the stream port" * is_apart,
         latency_percentiles(list(run.latencies_s(warm_up))),
         f"CPU: the node {percent(node_share)} of a core, {delivery_us:,.2f} µs a delivery; the "
         f"clients {percent(own_share)}",
@@ -73,13 +73,18 @@ def _measure(
 
 
 async def _move_to_tcp(link: TailLink) -> None:
-    """Use the stream until it has left gRPC, as that of a client soon does. One process cannot read
-    a thousand busy streams of gRPC, and would be too busy to move them."""
-    stream = link._stream
-    while isinstance(stream, DuplexStream) and not stream.messages.uses_tcp:
+    """Use the stream until it has left gRPC, as that of a client soon does. This process would be
+    too busy for that later. A node with few file descriptors has no room for all streams."""
+    for _ in range(4 * SWITCH_AFTER_RESPONSES):
+        if _uses_tcp(link):
+            return
         once = link.subscribe(pb.ConsumeRequest(topic=_TOPIC, start=pb.Start(offset=0)))
         while await once.receive() is not None:
             pass
+
+
+def _uses_tcp(link: TailLink) -> bool:
+    return isinstance(link._stream, DuplexStream) and link._stream.messages.uses_tcp
 
 
 class _Run:
@@ -96,6 +101,7 @@ class _Run:
         self._records = records
         self._arrivals: list[list[tuple[int, float]]] = [[] for _ in range(consumers)]
         self._began_s = 0.0
+        self.on_tcp = 0
 
     async def follow(self, node: NodeProcess) -> tuple[float, float, float]:
         """Returns the CPU time of the node and of this process, and the elapsed time."""
@@ -140,6 +146,7 @@ class _Run:
             )
             if self._is_apart:
                 await _move_to_tcp(subscription.link)
+                self.on_tcp += _uses_tcp(subscription.link)
             while (response := await subscription.receive()) is not None:
                 yield response.next_offset
             raise RuntimeError("a subscription has ended")
