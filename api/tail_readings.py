@@ -20,15 +20,18 @@ from quorumlog.protocol.topic_id import TopicId
 
 PACED_CALLS: Final = 100
 PAUSE_PER_CALL_S: Final = 60e-6
+PAUSE_PER_SLOW_CALL_S: Final = 500e-6
 """After a response to at least ``PACED_CALLS`` calls, their partition is not read for this time for
-each of them, which is about twice what a message costs. Otherwise the node would use its whole core
-to send each commit in messages of its own."""
+each of them, which is about three times what a message costs. Otherwise the node would use its
+whole core to send each commit in messages of its own. A call is slow if it cannot send within one
+turn of the event loop, as on gRPC."""
 
 
 class Call(Protocol):
     """A Tail call, as its readings see it."""
 
     subscriptions: "dict[int, Reading]"
+    is_sending: bool
 
     @property
     def consume(self) -> Callable[[pb.ConsumeRequest], AsyncGenerator[FetchMessage]]:
@@ -118,7 +121,7 @@ class TailReadings:
                     self._separate(reading, member, offset)
                 is_at_end = offset >= message.high_watermark
                 if len(members) >= PACED_CALLS and is_at_end:
-                    self._pause(source, len(members) * PAUSE_PER_CALL_S)
+                    self._pause(source, list(members))
                 place = source, offset, first if self._rates.are_set else None
                 if not members or (can_share and self._join(reading, place)):
                     return
@@ -165,12 +168,17 @@ class TailReadings:
             del self._by_place[reading.place]
             reading.place = None
 
-    def _pause(self, source: Hashable, duration_s: float) -> None:
+    def _pause(self, source: Hashable, calls: list[Call]) -> None:
+        loop = asyncio.get_running_loop()
+
+        def set_timer() -> None:
+            slow = sum(call.is_sending for call in calls)
+            duration_s = (len(calls) - slow) * PAUSE_PER_CALL_S + slow * PAUSE_PER_SLOW_CALL_S
+            loop.call_at(began_s + duration_s, lambda: self._pauses.pop(source).set())
+
         if source not in self._pauses:
-            self._pauses[source] = asyncio.Event()
-            asyncio.get_running_loop().call_later(
-                duration_s, lambda: self._pauses.pop(source).set()
-            )
+            self._pauses[source], began_s = asyncio.Event(), loop.time()
+            loop.call_soon(set_timer)  # after the tasks of the calls
 
 
 def _pass_on_bug(reading: Reading, task: "asyncio.Task[None]") -> None:

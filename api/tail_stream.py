@@ -30,6 +30,7 @@ class TailStream:
     def __init__(self, readings: TailReadings, consume: Consume) -> None:
         self.consume = consume
         self.subscriptions: dict[int, Reading] = {}
+        self.is_sending = False
         self._readings = readings
         self._unsent: deque[tuple[list[int], bytes]] = deque()
         self._unsent_bytes = 0
@@ -52,7 +53,9 @@ class TailStream:
         try:
             while self._error is None and not reader.done():
                 if self._unsent:
+                    self.is_sending = True
                     yield self._next_message()
+                    self.is_sending = False
                 else:
                     self._has_room.set()
                     await self._wakeup.wait()

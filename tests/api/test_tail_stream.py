@@ -277,7 +277,7 @@ async def test_many_calls_get_commits_together_and_a_new_call_joins_them(
     cluster, reads, calls, monkeypatch
 ):
     monkeypatch.setattr(tail_readings, "PACED_CALLS", 3)
-    monkeypatch.setattr(tail_readings, "PAUSE_PER_CALL_S", 1.0)
+    monkeypatch.setattr(tail_readings, "PAUSE_PER_SLOW_CALL_S", 1.0)
     now_s = asyncio.get_running_loop().time
     began_s = now_s()
     await calls[0].append(b"b")
@@ -294,3 +294,21 @@ async def test_many_calls_get_commits_together_and_a_new_call_joins_them(
         await calls[0].append(b"e")
         assert await late.read() == [(3, [b"e"])]
         assert reads.count(4) == 1
+
+
+async def test_the_pause_is_shorter_for_calls_that_send_at_once(calls, monkeypatch):
+    async def read_twice(call):
+        await call.read()
+        return await call.read()
+
+    monkeypatch.setattr(tail_readings, "PACED_CALLS", 3)
+    monkeypatch.setattr(tail_readings, "PAUSE_PER_CALL_S", 0.1)
+    monkeypatch.setattr(tail_readings, "PAUSE_PER_SLOW_CALL_S", 1.0)
+    readers = asyncio.gather(*map(read_twice, calls[1:]))
+    await settle()
+    now_s = asyncio.get_running_loop().time
+    began_s = now_s()
+    await calls[0].append(b"b")
+    await calls[0].append(b"c")
+    assert await readers == [[(1, [b"c"])], [(2, [b"c"])]]
+    assert now_s() - began_s == pytest.approx(1.2, abs=0.09)  # in virtual time

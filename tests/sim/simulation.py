@@ -119,7 +119,9 @@ def _pacing(seed: int) -> AbstractContextManager[object]:
     """In every third seed, nodes pace two clients of a partition as they do a thousand."""
     if seed % 3:
         return nullcontext()
-    return patch.multiple(tail_readings, PACED_CALLS=2, PAUSE_PER_CALL_S=0.03)
+    return patch.multiple(
+        tail_readings, PACED_CALLS=2, PAUSE_PER_CALL_S=0.01, PAUSE_PER_SLOW_CALL_S=0.05
+    )
 
 
 def swarm_of(seed: int) -> Swarm:
