@@ -27,7 +27,7 @@ from quorumlog.api.fetch_message import FetchMessage
 from quorumlog.api.produce_stream import METHOD as PRODUCE_STREAM
 from quorumlog.api.produce_stream import ProduceStream
 from quorumlog.api.selection_stream import SelectionStream
-from quorumlog.api.tail_readings import TailReadings
+from quorumlog.api.tail_readings import TailMessage, TailReadings
 from quorumlog.api.tail_stream import TailStream
 from quorumlog.api.write_attempts import in_its_epoch
 from quorumlog.broker.access.call_rules import rule_of
@@ -169,7 +169,7 @@ class LogService:
 
     async def Tail(
         self, requests: AsyncIterable[quorumlog_pb2.TailRequest], caller: Caller
-    ) -> AsyncIterator[quorumlog_pb2.TailResponse]:
+    ) -> AsyncIterator[TailMessage]:
         stream = TailStream(
             self._tails, lambda request: self._consume(request, TopicId(request.topic_id), caller)
         )

@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Hashable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from quorumlog.api.fetch_message import FetchMessage
 from quorumlog.broker.broker import Broker
@@ -17,6 +17,8 @@ from quorumlog.broker.quotas.rates import Rates
 from quorumlog.errors import QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_id import TopicId
+from quorumlog.runtime.heap import keep_freed_memory
+from quorumlog.runtime.turn_cache import TurnCache
 
 PACED_CALLS: Final = 100
 PAUSE_PER_CALL_S: Final = 60e-6
@@ -25,6 +27,22 @@ PAUSE_PER_SLOW_CALL_S: Final = 500e-6
 each of them, which is about three times what a message costs. Otherwise the node would use its
 whole core to send each commit in messages of its own. A call is slow if it cannot send within one
 turn of the event loop, as on gRPC."""
+
+
+class TailMessage(NamedTuple):
+    """An encoded ``quorumlog.v1.TailResponse``."""
+
+    encoded: bytes
+
+    @staticmethod
+    def of(deliveries: list[tuple[list[int], bytes]]) -> "TailMessage":
+        message = pb.TailResponse()
+        for numbers, response in deliveries:
+            message.deliveries.add(ids=numbers, response=response)
+        return TailMessage(message.SerializeToString())
+
+    def SerializeToString(self) -> bytes:
+        return self.encoded
 
 
 class Call(Protocol):
@@ -66,6 +84,7 @@ class TailReadings:
         self._by_place: dict[Hashable, Reading] = {}
         """The readings that others can join, by what they read and their next offset."""
         self._pauses: dict[Hashable, asyncio.Event] = {}
+        self._messages: TurnCache[tuple[int, ...], tuple[bytes, TailMessage]] = TurnCache()
 
     def begin(self, call: Call, numbers: dict[int, None], request: pb.ConsumeRequest) -> None:
         reading = Reading(request, {call: numbers})
@@ -84,6 +103,16 @@ class TailReadings:
         self._leave_place(reading)
         reading.task.cancel()
         return reading.task
+
+    def message_of(self, deliveries: list[tuple[list[int], bytes]]) -> TailMessage:
+        """Many clients have chosen the same ids, so they can get the same message."""
+        if len(deliveries) > 1 or not self._pauses:
+            return TailMessage.of(deliveries)
+        numbers, response = deliveries[0]
+        key = (id(response), *numbers)
+        # With `response`, so that no other object gets its id.
+        shared = self._messages.get(key)
+        return (shared or self._messages.put(key, (response, TailMessage.of(deliveries))))[1]
 
     async def _serve(self, reading: Reading, call: Call) -> None:
         try:
@@ -177,6 +206,7 @@ class TailReadings:
             loop.call_at(began_s + duration_s, lambda: self._pauses.pop(source).set())
 
         if source not in self._pauses:
+            keep_freed_memory()
             self._pauses[source], began_s = asyncio.Event(), loop.time()
             loop.call_soon(set_timer)  # after the tasks of the calls
 

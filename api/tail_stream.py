@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, AsyncIterable, Callable
 from typing import Final
 
 from quorumlog.api.fetch_message import FetchMessage
-from quorumlog.api.tail_readings import Reading, TailReadings
+from quorumlog.api.tail_readings import Reading, TailMessage, TailReadings
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.runtime.tasks import Wakeup
@@ -40,7 +40,7 @@ class TailStream:
 
     async def responses(
         self, requests: AsyncIterable[pb.TailRequest]
-    ) -> AsyncGenerator[pb.TailResponse]:
+    ) -> AsyncGenerator[TailMessage]:
         """Iterate over the responses until ``requests`` ends. Close the iterator to stop reading.
 
         Raises:
@@ -106,11 +106,11 @@ class TailStream:
             )
         self._readings.begin(self, {number: None}, request)
 
-    def _next_message(self) -> pb.TailResponse:
-        message, size_bytes = pb.TailResponse(), 0
+    def _next_message(self) -> TailMessage:
+        deliveries, size_bytes = [], 0
         while self._unsent and size_bytes < MAX_PACKED_BYTES:
             numbers, encoded = self._unsent.popleft()
-            message.deliveries.add(ids=numbers, response=encoded)
+            deliveries.append((numbers, encoded))
             size_bytes += len(numbers) * _ID_BYTES + len(encoded)
         self._unsent_bytes -= size_bytes
-        return message
+        return self._readings.message_of(deliveries)

@@ -40,7 +40,7 @@ class Call:
 
     async def read(self):
         """Return the ids and values in the next message. None: the subscription has ended."""
-        message = await anext(self.responses)
+        message = pb.TailResponse.FromString((await anext(self.responses)).SerializeToString())
         return [
             (number, values_of(pb.FetchResponse.FromString(encoded)) if encoded else None)
             for delivery in message.deliveries
@@ -312,3 +312,21 @@ async def test_the_pause_is_shorter_for_calls_that_send_at_once(calls, monkeypat
     await calls[0].append(b"c")
     assert await readers == [[(1, [b"c"])], [(2, [b"c"])]]
     assert now_s() - began_s == pytest.approx(1.2, abs=0.09)  # in virtual time
+
+
+async def test_paced_calls_share_a_message_only_if_their_ids_are_equal(calls, monkeypatch):
+    monkeypatch.setattr(tail_readings, "PACED_CALLS", 3)
+    calls[1].requests.put_nowait(pb.TailRequest(id=1))
+    calls[1].subscribe(0, offset=1)
+    await settle()
+    await calls[0].append(b"b")
+    await asyncio.gather(*(each.read() for each in calls))
+    messages = asyncio.gather(*(anext(each.responses) for each in calls))
+    await settle()
+    await calls[0].append(b"c")
+    first, same, other = await messages
+    assert first is same
+    for message, number in ((first, 0), (other, 2)):
+        (delivery,) = pb.TailResponse.FromString(message.SerializeToString()).deliveries
+        assert delivery.ids == [number]
+        assert values_of(pb.FetchResponse.FromString(delivery.response)) == [b"c"]
