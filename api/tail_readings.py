@@ -24,7 +24,7 @@ PACED_CALLS: Final = 100
 PAUSE_PER_CALL_S: Final = 60e-6
 PAUSE_PER_SLOW_CALL_S: Final = 500e-6
 """After a response to at least ``PACED_CALLS`` calls, their partition is not read for this time for
-each of them, which is about three times what a message costs. Otherwise the node would use its
+each of them, which is two to three times what a message costs. Otherwise the node would use its
 whole core to send each commit in messages of its own. A call is slow if it cannot send within one
 turn of the event loop, as on gRPC."""
 
