@@ -1,5 +1,5 @@
 """One node with one worker and with two, under a load generator that takes little CPU time; and
-what a worker costs without load.
+the costs from which docs/operations/capacity.md is worked out.
 
 The generator sends the same ready-made message again and again, on one produce stream for each
 worker. Its batches have no producer id, so the node appends each of them.
@@ -10,6 +10,7 @@ import os
 import shutil
 import statistics
 import time
+from collections.abc import Sequence
 from functools import partial
 from itertools import permutations
 from pathlib import Path
@@ -29,8 +30,8 @@ from quorumlog.types import RecordData
 
 _TOPIC: Final = "load"
 _PARTITIONS: Final = 2
-_RECORD_BYTES: Final = 100
-_BATCH_RECORDS: Final = (10, 100)
+_BATCHES: Final = ((10, 100), (100, 100), (16, 1024))
+"""The number of records, and the bytes of each. The last one is measured only with replicas."""
 _PACKED: Final = 64
 """Requests in one message, as a client with many producers sends them."""
 _WINDOW: Final = 4 * _PACKED
@@ -57,13 +58,10 @@ def measure_workers(directory: Path, scale: Scale) -> list[Figure]:
     with asyncio.Runner() as runner:
         once = partial(_once, runner, directory, scale)
         rounds = in_turns(scale.repeats, partial(once, 1), partial(once, 2))
-    figures = []
-    for records in _BATCH_RECORDS:
-        one, two = ([each[records] for each in runs] for runs in rounds)
-        configured = (
-            f"1 node, {_PARTITIONS} partitions, fsync always, {_RECORD_BYTES} B, "
-            f"batches of {records}"
-        )
+        figures = _replicated(runner, directory / "cluster", scale)
+    for number, (records, size) in enumerate(_BATCHES[:-1]):
+        one, two = ([each[number] for each in runs] for runs in rounds)
+        configured = f"1 node, {_PARTITIONS} partitions, batches of {records} x {size} B"
         rates = [[each.records_s for each in runs] for runs in (two, one)]
         costs = [[each.node_cpu_us for each in runs] for runs in (two, one)]
         generator = statistics.median(each.generator_cores for each in two)
@@ -85,6 +83,20 @@ def measure_workers(directory: Path, scale: Scale) -> list[Figure]:
             ),
         ]
     return [*figures, *(_idle(directory / f"idle-{it}", it, scale) for it in _IDLE_WORKERS)]
+
+
+def _replicated(runner: asyncio.Runner, directory: Path, scale: Scale) -> list[Figure]:
+    with LocalCluster(directory) as cluster:
+        runs = runner.run(_measure(cluster.nodes, _BATCHES * scale.repeats, scale))
+    return [
+        Figure(
+            "CPU time of all three replicas",
+            f"3 nodes, {_PARTITIONS} partitions, batches of {records} x {size} B",
+            f"{statistics.median(it.node_cpu_us for it in runs[at :: len(_BATCHES)]):.2f} µs "
+            "a record",
+        )
+        for at, (records, size) in enumerate(_BATCHES)
+    ]
 
 
 def _idle(directory: Path, workers: int, scale: Scale) -> Figure:
@@ -110,7 +122,7 @@ def _idle(directory: Path, workers: int, scale: Scale) -> Figure:
     )
 
 
-def _once(runner: asyncio.Runner, directory: Path, scale: Scale, workers: int) -> dict[int, _Run]:
+def _once(runner: asyncio.Runner, directory: Path, scale: Scale, workers: int) -> list[_Run]:
     place = directory / "node"
     listen, gossip = free_address(workers), free_address(workers)
     node = NodeProcess(
@@ -119,26 +131,31 @@ def _once(runner: asyncio.Runner, directory: Path, scale: Scale, workers: int) -
     node.start()
     try:
         node.wait_serving()
-        return runner.run(_measure(node, scale))
+        return runner.run(_measure([node], _BATCHES[:-1], scale))
     finally:
         node.terminate()
         shutil.rmtree(place)
 
 
-async def _measure(node: NodeProcess, scale: Scale) -> dict[int, _Run]:
-    async with AsyncClient(node.listen) as client:
-        topic = await client.create_topic(_TOPIC, partitions=_PARTITIONS)
+async def _measure(
+    nodes: Sequence[NodeProcess], batches: Sequence[tuple[int, int]], scale: Scale
+) -> list[_Run]:
+    async with AsyncClient(nodes[0].listen) as client:
+        topic = await client.create_topic(_TOPIC, partitions=_PARTITIONS, replicas=len(nodes))
         async with client.producer(_TOPIC) as producer:  # waits for the leaders
             for number in range(_PARTITIONS):
                 await producer.send(b"", partition=number)
         addresses = {each.id: each.address for each in workers_of(await client.cluster_status())}
     leaders = [addresses[each.replicas[0]] for each in topic.partitions]
-    return {it: await _load(node, leaders, it, _SEND_S * scale.factor) for it in _BATCH_RECORDS}
+    pids = [node.pid for node in nodes]
+    return [await _load(pids, leaders, *each, _SEND_S * scale.factor) for each in batches]
 
 
-async def _load(node: NodeProcess, leaders: list[str], records: int, duration_s: float) -> _Run:
+async def _load(
+    pids: list[int], leaders: list[str], records: int, size: int, duration_s: float
+) -> _Run:
     rng = Random(0)
-    body = encode_body(RecordData(value=rng.randbytes(_RECORD_BYTES)) for _ in range(records))
+    body = encode_body(RecordData(value=rng.randbytes(size)) for _ in range(records))
     batch = pb.Batch(body=body, record_count=records, body_crc=Draft.of(body).body_crc)
     acknowledged = [0] * len(leaders)
     tasks = [
@@ -149,7 +166,7 @@ async def _load(node: NodeProcess, leaders: list[str], records: int, duration_s:
     async def after(delay_s: float) -> tuple[float, ...]:
         for ended in (await asyncio.wait(tasks, timeout=delay_s, return_when="FIRST_EXCEPTION"))[0]:
             ended.result()
-        return time.perf_counter(), sum(acknowledged), _cpu_s(node.pid), time.process_time()
+        return time.perf_counter(), sum(acknowledged), sum(map(_cpu_s, pids)), time.process_time()
 
     try:
         before, end = await after(_WARM_UP_S), await after(duration_s)
