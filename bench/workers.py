@@ -39,10 +39,9 @@ _WINDOW: Final = 4 * _PACKED
 _WARM_UP_S: Final = 1.0
 _SEND_S: Final = 2.5
 
-_IDLE_NODES: Final = 3
-_IDLE_WORKERS: Final = (1, 3, 6)
+_IDLE_CLUSTERS: Final = ((3, 1), (3, 6), (18, 1))
+"""The number of nodes, and the workers of each."""
 _IDLE_PARTITIONS: Final = 300
-"""So many that each worker shares one with each worker of the other nodes."""
 _IDLE_S: Final = 15.0
 
 
@@ -82,7 +81,7 @@ def measure_workers(directory: Path, scale: Scale) -> list[Figure]:
                 "at most 1.1 x",
             ),
         ]
-    return [*figures, *(_idle(directory / f"idle-{it}", it, scale) for it in _IDLE_WORKERS)]
+    return [*figures, *(_idle(directory, *each, scale) for each in _IDLE_CLUSTERS)]
 
 
 def _replicated(runner: asyncio.Runner, directory: Path, scale: Scale) -> list[Figure]:
@@ -99,12 +98,13 @@ def _replicated(runner: asyncio.Runner, directory: Path, scale: Scale) -> list[F
     ]
 
 
-def _idle(directory: Path, workers: int, scale: Scale) -> Figure:
-    places = [Place(free_address(workers), free_address(workers)) for _ in range(_IDLE_NODES)]
+def _idle(directory: Path, nodes: int, workers: int, scale: Scale) -> Figure:
+    directory /= f"idle-{nodes}-{workers}"
+    places = [Place(free_address(workers), free_address(workers)) for _ in range(nodes)]
     environment = {"QUORUMLOG_WORKERS": str(workers)}
     with LocalCluster(directory, environment=environment, places=places) as cluster:
         with Client(*cluster.servers) as client:
-            topic = client.create_topic(_TOPIC, partitions=_IDLE_PARTITIONS, replicas=_IDLE_NODES)
+            topic = client.create_topic(_TOPIC, partitions=_IDLE_PARTITIONS, replicas=3)
             client.offsets(_TOPIC)  # waits for the leaders
         pids, watched_s = [node.pid for node in cluster.nodes], _IDLE_S * scale.factor
         time.sleep(watched_s)
@@ -112,11 +112,11 @@ def _idle(directory: Path, workers: int, scale: Scale) -> Figure:
         time.sleep(watched_s)
         cores = (sum(map(_cpu_s, pids)) - before_s) / watched_s
         memory_bytes = sum(map(_memory_bytes, pids))
-    count = _IDLE_NODES * workers
+    count = nodes * workers
     pairs = {pair for each in topic.partitions for pair in permutations(each.replicas, 2)}
     return Figure(
-        f"An idle worker, one of {count}",
-        f"{_IDLE_NODES} nodes, {_IDLE_PARTITIONS} partitions; each worker shares some with "
+        f"An idle worker, one of {nodes} x {workers}",
+        f"{nodes} nodes, {_IDLE_PARTITIONS} partitions; each worker shares some with "
         f"{len(pairs) / count:.1f} others",
         f"{100 * cores / count:.1f} % of a core, {memory_bytes / count / 1e6:.0f} MB",
     )
