@@ -391,7 +391,10 @@ _SHUTDOWN_S: Final = 2.0
 _IN_USE: Final = frozenset({"AioChannel", "AioServer", "_AioCall"})
 """The types of ``grpc.aio`` that keep gRPC in use."""
 
-_NATIVE_THREADS: Final = frozenset({"event_engine", "grpc_global_tim", "lifeguard"})
+_NATIVE_THREADS: Final = frozenset(
+    {"event_engine", "grpc_global_tim", "lifeguard", "grpc_shutdown"}
+)
+"""The last one holds the lock of gRPC's start, for which a forked process would wait for ever."""
 
 
 def _polls() -> bool:
