@@ -39,7 +39,7 @@ _WINDOW: Final = 4 * _PACKED
 _WARM_UP_S: Final = 1.0
 _SEND_S: Final = 2.5
 
-_IDLE_CLUSTERS: Final = ((3, 1), (3, 6), (18, 1))
+_IDLE_CLUSTERS: Final = ((3, 1), (9, 1), (9, 2))
 """The number of nodes, and the workers of each."""
 _IDLE_PARTITIONS: Final = 300
 _IDLE_S: Final = 15.0
