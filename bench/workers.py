@@ -10,15 +10,15 @@ import os
 import shutil
 import statistics
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
-from itertools import permutations
 from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
 
 from bench.figures import Figure, Scale, in_turns, median_ratio, percent
-from examples.local_cluster import LocalCluster, NodeProcess, Place, free_address
+from examples.local_cluster import LocalCluster, Place, free_address
 from quorumlog import AsyncClient, Client
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.member_views import workers_of
@@ -36,75 +36,94 @@ _PACKED: Final = 64
 """Requests in one message, as a client with many producers sends them."""
 _WINDOW: Final = 4 * _PACKED
 """Unanswered requests of each partition."""
-_WARM_UP_S: Final = 1.0
-_SEND_S: Final = 2.5
+_WARM_UP_S: Final = 0.25
+_SEND_S: Final = 0.75
+_TURNS: Final = 3
+"""In each round. They are short, because the speed of a virtual machine changes within seconds."""
 
-_IDLE_CLUSTERS: Final = ((3, 1), (9, 1), (9, 2))
-"""The number of nodes, and the workers of each."""
+_IDLE_CLUSTERS: Final = ((3, 1, 50), (9, 1, 50), (9, 2, 50), (9, 2, 250))
+"""The number of nodes, the workers of each, and ``heartbeat_ms``."""
 _IDLE_PARTITIONS: Final = 300
-_IDLE_S: Final = 15.0
+_IDLE_S: Final = 10.0
 
 
 class _Run(NamedTuple):
     records_s: float
     node_cpu_us: float
-    """For each record, of all processes of the node."""
+    """For each record, of all processes of the nodes."""
     generator_cores: float
+
+
+class _Target(NamedTuple):
+    pids: list[int]
+    leaders: list[str]
+    """The address for each partition."""
 
 
 def measure_workers(directory: Path, scale: Scale) -> list[Figure]:
     # One loop: grpcio reports the end of a cancelled stream later, and to the loop that opened it.
     with asyncio.Runner() as runner:
-        once = partial(_once, runner, directory, scale)
-        rounds = in_turns(scale.repeats, partial(once, 1), partial(once, 2))
-        figures = _replicated(runner, directory / "cluster", scale)
-    for number, (records, size) in enumerate(_BATCHES[:-1]):
-        one, two = ([each[number] for each in runs] for runs in rounds)
-        configured = f"1 node, {_PARTITIONS} partitions, batches of {records} x {size} B"
-        rates = [[each.records_s for each in runs] for runs in (two, one)]
-        costs = [[each.node_cpu_us for each in runs] for runs in (two, one)]
-        generator = statistics.median(each.generator_cores for each in two)
-        figures += [
-            Figure(
-                "Produce, two workers",
-                configured,
-                f"{statistics.median(rates[0]):,.0f} records/s; the generator takes "
-                f"{percent(generator)} of a core",
-                f"{median_ratio(*rates):.2f} x one worker's {statistics.median(rates[1]):,.0f}",
-                "at least 1.6 x",
-            ),
-            Figure(
-                "CPU time of the node, two workers",
-                configured,
-                f"{statistics.median(costs[0]):.2f} µs a record",
-                f"{median_ratio(*costs):.2f} x one worker's {statistics.median(costs[1]):.2f}",
-                "at most 1.1 x",
-            ),
-        ]
+        figures = [*_two_workers(runner, directory, scale), *_replicated(runner, directory, scale)]
     return [*figures, *(_idle(directory, *each, scale) for each in _IDLE_CLUSTERS)]
 
 
-def _replicated(runner: asyncio.Runner, directory: Path, scale: Scale) -> list[Figure]:
-    with LocalCluster(directory) as cluster:
-        runs = runner.run(_measure(cluster.nodes, _BATCHES * scale.repeats, scale))
-    return [
-        Figure(
+def _two_workers(runner: asyncio.Runner, directory: Path, scale: Scale) -> Iterator[Figure]:
+    for records, size in _BATCHES[:-1]:
+        with ExitStack() as stack:
+            single, double, other = (
+                runner.run(_target(stack.enter_context(_cluster(directory / name, 1, workers))))
+                for name, workers in (("single", 1), ("double", 2), ("other", 1))
+            )
+            # Two nodes that share nothing show what the machine allows.
+            apart = _Target(single.pids + other.pids, [single.leaders[0], other.leaders[1]])
+            send = partial(_run, runner, records, size)
+            loads = [partial(send, each) for each in (single, double, apart)]
+            one, two, best = in_turns(_TURNS * scale.repeats, *loads)
+        configured = f"1 node, {_PARTITIONS} partitions, batches of {records} x {size} B"
+        rates = [[each.records_s for each in runs] for runs in (one, two, best)]
+        costs = [[each.node_cpu_us for each in runs] for runs in (one, two, best)]
+        generator = statistics.median(each.generator_cores for each in two)
+        yield Figure(
+            "Produce, two workers",
+            configured,
+            f"{statistics.median(rates[1]):,.0f} records/s; the generator takes "
+            f"{percent(generator)} of a core",
+            _compared(*rates),
+            "at least 1.6 x",
+        )
+        yield Figure(
+            "CPU time of the node, two workers",
+            configured,
+            f"{statistics.median(costs[1]):.2f} µs a record",
+            _compared(*costs),
+            "at most 1.1 x",
+        )
+
+
+def _compared(one: list[float], two: list[float], apart: list[float]) -> str:
+    return (
+        f"{median_ratio(two, one):.2f} x one worker; "
+        f"two separate nodes: {median_ratio(apart, one):.2f} x"
+    )
+
+
+def _replicated(runner: asyncio.Runner, directory: Path, scale: Scale) -> Iterator[Figure]:
+    with _cluster(directory / "cluster", 3, 1) as cluster:
+        target = runner.run(_target(cluster))
+        loads = [partial(_run, runner, *each, target) for each in _BATCHES]
+        rounds = in_turns(scale.repeats, *loads)
+    for (records, size), runs in zip(_BATCHES, rounds, strict=True):
+        yield Figure(
             "CPU time of all three replicas",
             f"3 nodes, {_PARTITIONS} partitions, batches of {records} x {size} B",
-            f"{statistics.median(it.node_cpu_us for it in runs[at :: len(_BATCHES)]):.2f} µs "
-            "a record",
+            f"{statistics.median(each.node_cpu_us for each in runs):.2f} µs a record",
         )
-        for at, (records, size) in enumerate(_BATCHES)
-    ]
 
 
-def _idle(directory: Path, nodes: int, workers: int, scale: Scale) -> Figure:
-    directory /= f"idle-{nodes}-{workers}"
-    places = [Place(free_address(workers), free_address(workers)) for _ in range(nodes)]
-    environment = {"QUORUMLOG_WORKERS": str(workers)}
-    with LocalCluster(directory, environment=environment, places=places) as cluster:
+def _idle(directory: Path, nodes: int, workers: int, heartbeat_ms: int, scale: Scale) -> Figure:
+    with _cluster(directory / "idle", nodes, workers, heartbeat_ms) as cluster:
         with Client(*cluster.servers) as client:
-            topic = client.create_topic(_TOPIC, partitions=_IDLE_PARTITIONS, replicas=3)
+            client.create_topic(_TOPIC, partitions=_IDLE_PARTITIONS, replicas=3)
             client.offsets(_TOPIC)  # waits for the leaders
         pids, watched_s = [node.pid for node in cluster.nodes], _IDLE_S * scale.factor
         time.sleep(watched_s)
@@ -113,47 +132,45 @@ def _idle(directory: Path, nodes: int, workers: int, scale: Scale) -> Figure:
         cores = (sum(map(_cpu_s, pids)) - before_s) / watched_s
         memory_bytes = sum(map(_memory_bytes, pids))
     count = nodes * workers
-    pairs = {pair for each in topic.partitions for pair in permutations(each.replicas, 2)}
     return Figure(
-        f"An idle worker, one of {nodes} x {workers}",
-        f"{nodes} nodes, {_IDLE_PARTITIONS} partitions; each worker shares some with "
-        f"{len(pairs) / count:.1f} others",
+        f"An idle worker, one of {count}",
+        f"{nodes} nodes, {_IDLE_PARTITIONS} partitions, `heartbeat_ms` {heartbeat_ms}",
         f"{100 * cores / count:.1f} % of a core, {memory_bytes / count / 1e6:.0f} MB",
     )
 
 
-def _once(runner: asyncio.Runner, directory: Path, scale: Scale, workers: int) -> list[_Run]:
-    place = directory / "node"
-    listen, gossip = free_address(workers), free_address(workers)
-    node = NodeProcess(
-        "node", place, listen=listen, gossip=gossip, arguments=["--workers", str(workers)]
-    )
-    node.start()
-    try:
-        node.wait_serving()
-        return runner.run(_measure([node], _BATCHES[:-1], scale))
-    finally:
-        node.terminate()
-        shutil.rmtree(place)
+@contextmanager
+def _cluster(
+    directory: Path, nodes: int, workers: int, heartbeat_ms: int = 50
+) -> Iterator[LocalCluster]:
+    places = [Place(free_address(workers), free_address(workers)) for _ in range(nodes)]
+    environment = {
+        "QUORUMLOG_WORKERS": str(workers),
+        "QUORUMLOG_HEARTBEAT_MS": str(heartbeat_ms),
+        "QUORUMLOG_ELECTION_TIMEOUT_MS": str(6 * heartbeat_ms),
+    }
+    with LocalCluster(directory, environment=environment, places=places) as cluster:
+        yield cluster
+    shutil.rmtree(directory)
 
 
-async def _measure(
-    nodes: Sequence[NodeProcess], batches: Sequence[tuple[int, int]], scale: Scale
-) -> list[_Run]:
-    async with AsyncClient(nodes[0].listen) as client:
-        topic = await client.create_topic(_TOPIC, partitions=_PARTITIONS, replicas=len(nodes))
+async def _target(cluster: LocalCluster) -> _Target:
+    async with AsyncClient(*cluster.servers) as client:
+        replicas = len(cluster.nodes)
+        topic = await client.create_topic(_TOPIC, partitions=_PARTITIONS, replicas=replicas)
         async with client.producer(_TOPIC) as producer:  # waits for the leaders
             for number in range(_PARTITIONS):
                 await producer.send(b"", partition=number)
         addresses = {each.id: each.address for each in workers_of(await client.cluster_status())}
     leaders = [addresses[each.replicas[0]] for each in topic.partitions]
-    pids = [node.pid for node in nodes]
-    return [await _load(pids, leaders, *each, _SEND_S * scale.factor) for each in batches]
+    return _Target([node.pid for node in cluster.nodes], leaders)
 
 
-async def _load(
-    pids: list[int], leaders: list[str], records: int, size: int, duration_s: float
-) -> _Run:
+def _run(runner: asyncio.Runner, records: int, size: int, target: _Target) -> _Run:
+    return runner.run(_load(*target, records, size))
+
+
+async def _load(pids: list[int], leaders: list[str], records: int, size: int) -> _Run:
     rng = Random(0)
     body = encode_body(RecordData(value=rng.randbytes(size)) for _ in range(records))
     batch = pb.Batch(body=body, record_count=records, body_crc=Draft.of(body).body_crc)
@@ -169,7 +186,7 @@ async def _load(
         return time.perf_counter(), sum(acknowledged), sum(map(_cpu_s, pids)), time.process_time()
 
     try:
-        before, end = await after(_WARM_UP_S), await after(duration_s)
+        before, end = await after(_WARM_UP_S), await after(_SEND_S)
     finally:
         for task in tasks:
             task.cancel()
