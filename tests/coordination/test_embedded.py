@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 import threading
-from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
 from random import Random
@@ -31,7 +30,7 @@ from quorumlog import (
 from quorumlog.coordination import embedded
 from quorumlog.embedded import opening
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.runtime.background_loop import BackgroundLoop
+from quorumlog.runtime.background_loop import BackgroundLoop, _Call
 from sim.disk import SimDisk
 from support.coordinators import queue_length, use_virtual_time
 from support.virtual_time import simulated
@@ -254,29 +253,32 @@ def test_ctrl_c_while_acquiring_leaves_no_lease_in_the_queue(monkeypatch, is_gra
     def queued():
         return tables._background.run(queue_length(tables._tables, "l"))
 
-    def interrupted(future):
+    def interrupted(call):
         monkeypatch.undo()
-        wait_for("the lease", future.done if is_granted else lambda: queued() == 2)
+        if is_granted:
+            call.wait()
+        else:
+            wait_for("the lease", lambda: queued() == 2)
         signal.raise_signal(signal.SIGINT)
 
     with quorumlog.open_tables(None) as tables:
         lock = tables.semaphore("l", 2 if is_granted else 1, ttl_s=1000)
         lock.acquire()
-        monkeypatch.setattr(Future, "result", interrupted)
+        monkeypatch.setattr(_Call, "wait", interrupted)
         with pytest.raises(KeyboardInterrupt):
             lock.acquire()
         wait_for("the end of the lease", lambda: queued() == 1)
 
 
 def test_ctrl_c_while_polling_loses_no_change(monkeypatch):
-    def interrupted(future):
+    def interrupted(call):
         monkeypatch.undo()
-        future.result()
+        call.wait()
         signal.raise_signal(signal.SIGINT)
 
     with quorumlog.open_tables(None) as tables, tables.table("t").watch() as watch:
         tables.table("t").put("a", b"")
-        monkeypatch.setattr(Future, "result", interrupted)
+        monkeypatch.setattr(_Call, "wait", interrupted)
         with pytest.raises(KeyboardInterrupt):
             watch.poll()
         assert [each.key for each in watch.poll()] == ["a"]

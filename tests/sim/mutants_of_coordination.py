@@ -63,10 +63,10 @@ def _token_does_not_grow(token: Any) -> Any:
 
 
 def _renewed_in_memory(serve_write: Any) -> Any:
-    async def mutant(self: Any, request: pb.WriteRequest) -> pb.WriteResponse:
+    async def mutant(self: Any, request: pb.WriteRequest, caller: Any) -> pb.WriteResponse:
         """A node that has led the table confirms renewals that it cannot commit."""
         try:
-            response = await serve_write(self, request)
+            response = await serve_write(self, request, caller)
         except QuorumlogError:
             if hasattr(self, "has_led") and all(command.renew for command in request.commands):
                 return pb.WriteResponse(results=[pb.Result(revision=1) for _ in request.commands])
@@ -194,7 +194,7 @@ COORDINATION_MUTANTS: Final = (
     Mutant(
         "lease kept by a deposed leader",
         TableService,
-        "_serve_write",
+        "Write",
         _renewed_in_memory,
         _WITHIN,
         shape=_with(_LOCKERS, "isolate", "pause_leader"),

@@ -103,7 +103,7 @@ class BackgroundLoop:
             coroutine.close()
             raise
         try:
-            call.running.acquire()
+            call.wait()
         except BaseException:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(call.cancel)
@@ -191,19 +191,22 @@ class _Call(Generic[T]):
     """A coroutine for which a thread waits. This costs half as much as a ``concurrent.futures``
     future that is chained to a task."""
 
-    __slots__ = ("_coroutine", "running", "task")
+    __slots__ = ("_coroutine", "_running", "task")
 
     task: "asyncio.Task[T]"
 
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
         self._coroutine = coroutine
-        self.running = threading.Lock()
+        self._running = threading.Lock()
         """Held until the task has ended."""
-        self.running.acquire()
+        self._running.acquire()
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
         self.task = loop.create_task(self._coroutine)
         self.task.add_done_callback(self._end)
+
+    def wait(self) -> None:
+        self._running.acquire()
 
     def cancel(self) -> None:
         self.task.cancel()
@@ -211,7 +214,7 @@ class _Call(Generic[T]):
     def _end(self, task: "asyncio.Task[T]") -> None:
         if not task.cancelled():
             task.exception()  # the thread may be gone, and asyncio would log an unread error
-        self.running.release()
+        self._running.release()
 
 
 async def _next_items(source: AsyncGenerator[T, None]) -> tuple[list[T], Exception | None]:
