@@ -39,13 +39,14 @@ many large batches would take longer than a client waits."""
 
 
 class EncodedRecords(Sequence[VersionedRecord]):
-    """The records of some batches. Each is decoded whenever it is used, so a reader that needs only
-    some fields can take them from ``encoded``."""
+    """The records of some batches. They are decoded on demand, so a reader that needs only some
+    fields can take them from ``encoded``. It equals their list, which release 0.2 returned."""
 
-    __slots__ = ("_parts",)
+    __slots__ = ("_list", "_parts")
 
     def __init__(self) -> None:
         self._parts: list[tuple[Sequence[bytes], Sequence[int], int, Sequence[int]]] = []
+        self._list: list[VersionedRecord] = []
 
     def add(self, header: BatchHeader, body: Buffer, start: int) -> None:
         """Add the records of a batch from offset ``start``. Errors as :func:`decode_versioned`."""
@@ -84,7 +85,14 @@ class EncodedRecords(Sequence[VersionedRecord]):
         return starmap(decoded, self.encoded)
 
     def __getitem__(self, at: Any) -> Any:
-        return [*self][at]
+        if len(self._list) != len(self):
+            self._list = [*self]
+        return self._list[at]
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self[:] == other)
+
+    __hash__ = None  # type: ignore[assignment]
 
 
 def decode_versioned(header: BatchHeader, body: Buffer, start: int = 0) -> list[VersionedRecord]:

@@ -118,6 +118,10 @@ def _groups(client: Any, name: str) -> None:
     name += "-jobs"
     client.create_topic(name)
     client.append_at(name, 0, 0, [b"a", b"b"])
+    client.create_topic(name + "-each")
+    with client.producer(name + "-each") as producer:
+        for _ in range(2):  # the second call knows the topic, and takes another path
+            producer.produce(b"a", lambda _: None, partition=0, timestamp=PAST)
     with client.group_consumer([name], name + "-g", start=PAST, auto_commit_s=None) as consumer:
         assert _values(consumer.getmany(LONG_S)) == [b"a", b"b"]
         consumer.pause(name, 0)
@@ -356,6 +360,7 @@ def _nodes(sweep: Sweep, directory: Path) -> None:
         listen="127.0.0.1:0",
         gossip="127.0.0.1:0",
         bootstrap_expect=1,
+        workers=1,
         stream_port=0,
         election_timeout_ms=50,
         heartbeat_ms=10,
@@ -422,7 +427,7 @@ ReplicaInfo RestoreInfo RestoredNode RunMetadata SendSummary StopInfo SubmittedR
 MultiTopicConsumer SyncSubmittedRun Totals Aggregate BalanceInfo MoveInfo ClientsInfo
 ConnectedClient QuotaInfo RatesInfo"""
 """Programs get instances of these classes, and do not create them."""
-_INTERNAL = "Group.propose Group.read KeyRing.random_bytes Resolver.addresses"
+_INTERNAL = "EncodedRecords.add Group.propose Group.read KeyRing.random_bytes Resolver.addresses"
 """Methods that quorumlog calls, and those of protocols."""
 
 

@@ -5,6 +5,7 @@ from itertools import product
 
 import pytest
 
+import quorumlog
 from quorumlog import RecordData
 from quorumlog.eventstore import EventTypes
 from quorumlog.eventstore.selection import EventFilter
@@ -47,3 +48,11 @@ def test_both_ways_give_the_same_events(wanted, prefix):
 def test_an_encrypted_event_is_never_cut():
     records = [RecordData(b"1", b"a", USUAL), RecordData(b"1", b"a", USUAL | {"subject": b"ada"})]
     assert EventFilter(EventTypes(), None, "").plain_events(encoded(records)) is None
+
+
+def test_a_reader_of_release_0_2_returns_what_equals_a_list():
+    with quorumlog.open(None, key_index=True) as log:
+        log.append_batch([b"a", b"b"])
+        records, expected = log.open_reader(0).read(wait=False), list(log.read_versioned(0))
+        assert (records, records[-1], records[:1]) == (expected, expected[1], expected[:1])
+        assert records != expected[:1]

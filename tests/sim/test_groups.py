@@ -14,7 +14,7 @@ from support.faults.group_programs import COPIERS, ORDERED
 
 @pytest.mark.slow
 def test_copiers_and_workers_get_their_guarantees_and_finish_all_records() -> None:
-    swarm = with_members(Swarm.drawn(10), COPIERS, COPIERS, ORDERED, ORDERED)
+    swarm = with_members(Swarm.drawn(13), COPIERS, COPIERS, ORDERED, ORDERED)
     counts = Simulation(replace(swarm, fault_duration_s=2.0)).run().coordination
     for name in ("assignments", "jobs", "dead letters"):
         assert counts[name] > 0

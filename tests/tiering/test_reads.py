@@ -18,6 +18,7 @@ from quorumlog.errors import (
 from quorumlog.log.batch import Draft, iterate_batches
 from quorumlog.log.config import LogConfig
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.log.key_ring import KeyRing
 from quorumlog.log.records import decode_records, encode_body
@@ -146,7 +147,7 @@ async def offsets_of_key(broker, key, *, reverse=False):
     offsets, version = [], MAX_VERSION if reverse else 0
     while version >= 0:
         page = await broker.read_key("t", 0, key, version, reverse=reverse)
-        records = page.records
+        records = [decoded(*each) for each in page.records]
         offsets += [each.offset for each in records]
         assert all(each.value == value_of(each.offset) for each in records)
         if not page.has_more:
