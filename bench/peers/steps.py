@@ -212,6 +212,7 @@ async def offered_latencies(send: Single, topic: str, value: bytes, seconds: flo
 
     try:
         await asyncio.to_thread(_tick, schedule, partial(loop.call_soon_threadsafe, begin), stopped)
+        await asyncio.sleep(0)  # the last calls of begin may still be queued
         acknowledged = await asyncio.gather(*sends)
     finally:
         stopped.set()
