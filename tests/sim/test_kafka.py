@@ -35,3 +35,8 @@ def test_a_run_does_not_depend_on_hashes_addresses_or_the_real_time() -> None:
     seeds = list(KAFKA_SEEDS[1:4])
     code = f"from sim.simulation import run; print([run(seed).digest for seed in {seeds}])"
     assert len(outputs_of(code)) == 1
+
+
+@pytest.mark.slow
+def test_a_first_commit_can_be_repeated_while_one_node_leaves_and_another_is_down() -> None:
+    Simulation(swarm_of(135_000_193)).run()

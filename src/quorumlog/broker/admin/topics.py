@@ -170,15 +170,15 @@ def creation(
         Unavailable: the cluster has enough nodes, but not all of them are up.
     """
     candidates = broker.alive_nodes()
-    up = len(machines_of(candidates))
-    known = machines_of(
-        [*broker.cluster_status().roles, *(it.id for it in broker.metadata.nodes())]
-    )
-    replicas = wanted_replicas or max(1, min(DEFAULT_REPLICAS, len(known)))
-    if up < replicas <= len(known):
+    known = [*broker.cluster_status().roles, *(it.id for it in broker.metadata.nodes())]
+    replicas = wanted_replicas or max(1, min(DEFAULT_REPLICAS, len(machines_of(known))))
+    # Nodes that are drained or leave get no replicas, whether they are up or not.
+    eligible = broker.metadata.eligible_nodes
+    up, active = (len(machines_of(eligible(each))) for each in (candidates, known))
+    if up < replicas <= active:
         raise Unavailable(
             f"{replicas} replicas need {replicas} live nodes, but only {up} of "
-            f"{len(known)} are up: try again when the others are up, or ask for fewer replicas"
+            f"{active} are up: try again when the others are up, or ask for fewer replicas"
         )
     command = metadata_pb2.CreateTopic(
         name=name,
