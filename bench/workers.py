@@ -126,9 +126,9 @@ def _idle(directory: Path, nodes: int, workers: int, heartbeat_ms: int, scale: S
             client.create_topic(_TOPIC, partitions=_IDLE_PARTITIONS, replicas=3)
             client.offsets(_TOPIC)  # waits for the leaders
         pids, watched_s = [node.pid for node in cluster.nodes], _IDLE_S * scale.factor
-        time.sleep(watched_s)
+        time.sleep(watched_s)  # until the leaders have settled and their groups have quiesced
         before_s = sum(map(_cpu_s, pids))
-        time.sleep(watched_s)
+        time.sleep(watched_s)  # the interval that is measured
         cores = (sum(map(_cpu_s, pids)) - before_s) / watched_s
         memory_bytes = sum(map(_memory_bytes, pids))
     count = nodes * workers

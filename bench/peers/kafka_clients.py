@@ -173,7 +173,7 @@ class PythonClients:
 async def _flush(producer: Any) -> None:
     # It blocks, so the tasks of other topics must queue their last records first.
     await asyncio.sleep(0)
-    while producer.flush(0.1):  # noqa: ASYNC110 (flush does the waiting)
+    while producer.flush(0.1):  # noqa: ASYNC110  # flush waits, and librdkafka has no event
         await asyncio.sleep(0)
 
 

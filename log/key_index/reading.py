@@ -92,8 +92,6 @@ class EncodedRecords(Sequence[VersionedRecord]):
     def __eq__(self, other: object) -> bool:
         return bool(self[:] == other)
 
-    __hash__ = None  # type: ignore[assignment]
-
 
 def decode_versioned(header: BatchHeader, body: Buffer, start: int = 0) -> list[VersionedRecord]:
     """The records of a batch from offset ``start``. Raises InvalidBatch and CodecUnavailable."""
