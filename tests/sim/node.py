@@ -30,7 +30,7 @@ from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import NodeReport
 from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.tiering.storage import TieringConfig
-from quorumlog.errors import NotLeader, QuorumlogError, StorageError
+from quorumlog.errors import NotLeader, OutcomeUnknown, QuorumlogError, StorageError, Unavailable
 from quorumlog.log.config import LogConfig
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.replication import saved_state
@@ -49,7 +49,7 @@ from sim.loop import SimLoop, SimulationError
 from sim.membership import CLUSTER_ID, Roster
 from sim.network import SimNetwork
 from sim.process import Process, State
-from sim.rpc import RpcFabric, RpcServer
+from sim.rpc import REFUSED, RpcFabric, RpcServer
 from sim.trace import Trace
 from sim.worker import SimWorker, WorkerSpeed
 
@@ -121,9 +121,15 @@ class SimPeerCalls:
 
     async def propose(self, peer: NodeId, command: bytes) -> bytes:
         request = peer_pb2.ProposeRequest(command=command)
-        reply = await self._connector.connect(self._address_of(peer)).unary(
-            "/quorumlog.peer.v1.Peer/Propose", request, peer_pb2.ProposeReply, 12.0
-        )
+        connection = self._connector.connect(self._address_of(peer))
+        try:
+            reply = await connection.unary(
+                "/quorumlog.peer.v1.Peer/Propose", request, peer_pb2.ProposeReply, 12.0
+            )
+        except Unavailable as error:
+            if error.is_answer or str(error) == REFUSED:
+                raise
+            raise OutcomeUnknown(str(error)) from error  # as `GrpcPeerCalls.propose`
         return bytes(reply.result)
 
     async def require_level(self, peer: NodeId, level: tuple[int, int], is_trial: bool) -> None:

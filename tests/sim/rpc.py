@@ -27,6 +27,9 @@ from sim.pipe import Pipe
 from sim.process import Process
 from support.handler_calls import Aborted
 
+REFUSED: Final = "connection refused"
+"""The message of a call that has certainly not arrived."""
+
 KEEPALIVE_S: Final = 2.0
 """Both sides close a connection without messages after this time."""
 
@@ -137,7 +140,7 @@ class Session:
         self.responses = Pipe(network, server.process.name if server else "", client)
         if server is None or not server.process.alive:
             self.requests = Pipe(network, client.name, client)
-            self.responses.finish(Unavailable("connection refused"))
+            self.responses.finish(Unavailable(REFUSED))
             return
         self.requests = Pipe(network, client.name, server.process)
         if not self._passes(client.name, server.process.name):
