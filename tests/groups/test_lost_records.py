@@ -57,6 +57,15 @@ async def test_a_group_beyond_the_end_raises_until_a_new_leader_moves_it_back(cl
 
 
 @on_nodes(1)
+async def test_a_leader_keeps_the_first_position_that_it_has_stored_itself(cluster, client):
+    """Kafka's clients may commit any offset, and expect to read it back."""
+    await fill(client, "in", 1, 3)
+    await store_position(cluster, client, "quorumlog-group.g", 10)
+    await asyncio.sleep(60)
+    assert await positions(client) == [10]
+
+
+@on_nodes(1)
 async def test_a_position_that_the_topic_has_passed_again_is_reported(cluster, client):
     await read_all(client)
     with capture_logs() as logs:

@@ -14,6 +14,10 @@ WAIT_S = 90
 def test_each_node_sets_positions_and_describes_the_group():
     with Cluster(3, kafka="auto") as cluster, cluster.client() as client:
         client.create_topic("orders", 2)
+        # First, because a new leader of the group moves back a position beyond the end.
+        with client.producer("orders") as producer:
+            for _ in range(7):
+                producer.send(b"", partition=1)
         admins = [AdminClient({"bootstrap.servers": it.kafka_address}) for it in cluster.nodes]
 
         def describe(admin):
@@ -28,9 +32,6 @@ def test_each_node_sets_positions_and_describes_the_group():
             stored = admins[0].list_consumer_group_offsets([whole])["billing"].result(WAIT_S)
             assert stored.topic_partitions[0].offset == offset
         assert {describe(admin).state for admin in admins} == {ConsumerGroupState.EMPTY}
-        with client.producer("orders") as producer:
-            for _ in range(7):
-                producer.send(b"", partition=1)
         with client.consumer("orders", group="billing") as consumer:
             assert next(iter(consumer)).offset == 5
             assert [len(describe(admin).members) for admin in admins] == [1, 1, 1]

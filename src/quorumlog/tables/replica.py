@@ -44,6 +44,8 @@ class TableReplica:
         self.log = log
         self.term = 0
         """Not 0 while this replica leads, and has read all that earlier leaders have committed."""
+        self.inherited_revision = 0
+        """While it leads: later revisions are from its own term."""
         self.courier = Courier(name, group, targets)
         self._name = name
         self._new_courier = partial(Courier, name, group, targets)
@@ -153,7 +155,7 @@ class TableReplica:
         raise self.log.not_leader()
 
     def _take_over(self, term: int) -> None:
-        self.term = term
+        self.term, self.inherited_revision = term, self.state.end
         self.clock.take_over()
         self.courier = self._new_courier()
         for revision, stored in sorted(self.state.parts.items()):

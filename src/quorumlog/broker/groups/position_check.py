@@ -27,7 +27,10 @@ _KEYS_PER_BATCH: Final = 500
 
 
 class PositionCheck:
-    """Each new leader of the group's table checks all positions once."""
+    """Each new leader of the group's table checks once the positions that it has inherited.
+
+    It leaves those that it has created: Kafka's clients may commit an offset beyond the end.
+    """
 
     def __init__(self, table: str, replica: TableReplica, topics: Topics) -> None:
         self._table = table
@@ -43,7 +46,9 @@ class PositionCheck:
         replica = self._replica
         if self._term != replica.term:
             found = (
-                key.removeprefix(keys.POSITION) for key, _ in rows_of(replica.state, keys.POSITION)
+                key.removeprefix(keys.POSITION)
+                for key, row in rows_of(replica.state, keys.POSITION)
+                if row.created_revision <= replica.inherited_revision
             )
             self._term = replica.term
             self._unchecked = dict.fromkeys(filter(None, map(Source.parse, found)))
