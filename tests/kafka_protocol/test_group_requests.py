@@ -1,11 +1,14 @@
 """Single requests about groups, to a node in this process."""
 
+import asyncio
+from contextlib import asynccontextmanager
 from datetime import timedelta
 
 import pytest
 
 from quorumlog import AsyncClient, Node, NodeConfig
 from quorumlog.errors import UnsafeChange
+from quorumlog.kafka.groups import calls
 from quorumlog.kafka.wire.codes import Code
 from support.kafka_wire import batch_of, connected, schema
 from support.permissions import token_for, token_settings, turn_on
@@ -41,7 +44,6 @@ async def wire(node, client):
 
 
 async def fill(wire):
-    """The leader of a new group moves a position back that is beyond the end."""
     for partition in range(2):
         await wire.produce("orders", batch_of(*[b"x"] * 9), partition=partition)
 
@@ -51,8 +53,8 @@ async def find(wire, key="g", key_type=0):
     return await wire.call(pb.FindCoordinatorRequest(key=key, key_type=key_type))
 
 
-async def join(wire, group="g"):
-    pb = schema("join_group", 3)
+async def join(wire, group="g", instance=None):
+    pb = schema("join_group", 5 if instance else 3)
     request = pb.JoinGroupRequest(
         group_id=group,
         session_timeout=MINUTE,
@@ -60,12 +62,13 @@ async def join(wire, group="g"):
         member_id="",
         protocol_type="consumer",
         protocols=(pb.JoinGroupRequestProtocol(name="range", metadata=ORDERS),),
+        **({"group_instance_id": instance} if instance else {}),
     )
     return await wire.call(request)
 
 
-async def become_member(wire):
-    joined, pb = await join(wire), schema("sync_group", 3)
+async def become_member(wire, instance=None):
+    joined, pb = await join(wire, instance=instance), schema("sync_group", 3)
     assert joined.error_code == Code.NONE
     member = {"generation_id": joined.generation_id, "member_id": joined.member_id}
     request = pb.SyncGroupRequest(group_id="g", group_instance_id=None, assignments=(), **member)
@@ -242,6 +245,44 @@ async def test_a_native_member_waits_for_kafkas_members_and_then_keeps_them_out(
         assert (await join(wire)).error_code == Code.INCONSISTENT_GROUP_PROTOCOL
         assert await commit(wire, 0, 0) == Code.UNKNOWN_MEMBER_ID
         assert len((await describe(wire)).members) == 1
+
+
+@asynccontextmanager
+async def abandoned(node, monkeypatch, send):
+    """librdkafka sends a request that waits for the group's table, and closes its connection
+    because it has heard of another coordinator. The request continues after the block."""
+    create, has_arrived, may_continue = calls.create_if_missing, asyncio.Future(), asyncio.Event()
+
+    async def slowly(call, table):
+        if not has_arrived.done():
+            has_arrived.set_result(asyncio.current_task())
+            await may_continue.wait()
+        return await create(call, table)
+
+    monkeypatch.setattr(calls, "create_if_missing", slowly)
+    async with connected(node.kafka_address) as wire:
+        software = {"client_software_name": "librdkafka", "client_software_version": "2"}
+        await wire.call(schema("api_versions", 3).ApiVersionsRequest(**software))
+        sending = asyncio.create_task(send(wire))
+        session = await has_arrived
+        sending.cancel()
+    yield
+    may_continue.set()
+    await asyncio.wait([session])
+
+
+@pytest.mark.parametrize("instance", [None, "one"])
+async def test_an_abandoned_join_does_not_disturb_the_next_one(node, wire, monkeypatch, instance):
+    async with abandoned(node, monkeypatch, lambda first: join(first, instance=instance)):
+        member = await become_member(wire, instance)
+    group = await describe(wire)
+    assert (group.group_state, [it.member_id for it in group.members]) == ("Stable", [member[1]])
+
+
+async def test_an_abandoned_commit_does_not_replace_the_next_one(node, wire, monkeypatch):
+    async with abandoned(node, monkeypatch, lambda first: commit(first, 0, 1)):
+        assert await commit(wire, 0, 2) == Code.NONE
+    assert await committed(wire) == {0: (2, -1, "")}
 
 
 async def test_a_member_continues_after_a_restart_of_the_node(tmp_path):

@@ -88,6 +88,7 @@ class Peer:
         mechanism: that of its SASL handshake.
         is_refused: the connection ends after the present response.
         is_librdkafka: as its ApiVersions request has said.
+        has_left: it has closed the connection, and may have sent later requests on another one.
     """
 
     credentials: Credentials
@@ -95,6 +96,7 @@ class Peer:
     is_refused: bool = False
     client: AsyncClient | None = None
     is_librdkafka: bool = False
+    has_left: bool = False
 
 
 @dataclass(slots=True)

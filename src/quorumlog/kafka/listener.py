@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import ssl
+from collections.abc import Callable
 from typing import Final
 
 from quorumlog.broker.access.callers import credentials_of_http
@@ -20,6 +21,20 @@ _LOG_INTERVAL_S: Final = 10.0
 _TLS_HANDSHAKE: Final = b"\x16"
 
 _log = get_logger(__name__)
+
+
+class _Reader(asyncio.StreamReader):
+    """Reports the end of the connection while a request is handled, and nothing reads."""
+
+    on_end: Callable[[], None] = staticmethod(lambda: None)
+
+    def feed_eof(self) -> None:
+        self.on_end()
+        super().feed_eof()
+
+    def set_exception(self, exc: Exception) -> None:
+        self.on_end()
+        super().set_exception(exc)
 
 
 class Listener:
@@ -81,7 +96,7 @@ class Listener:
             self._free.release()
 
     async def _run_session(self, accepted: socket.socket, origin: str, port: int) -> None:
-        reader = asyncio.StreamReader(_BUFFER_BYTES)
+        reader = _Reader(_BUFFER_BYTES)
         protocol = asyncio.StreamReaderProtocol(reader)
         try:
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -110,10 +125,12 @@ class Listener:
         is_required = bool(context) and not self._accepts_clear_text
         needs_permissions = is_required and not (certificate or self._uses_tokens)
         credentials = credentials_of_http("", certificate, origin)
+        session = Session(
+            self._node, credentials, reader.readexactly, send, needs_permissions, port
+        )
+        reader.on_end = session.on_hangup
         try:
-            await Session(
-                self._node, credentials, reader.readexactly, send, needs_permissions, port
-            ).run()
+            await session.run()
         finally:
             transport.abort()
 

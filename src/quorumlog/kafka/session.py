@@ -70,6 +70,10 @@ class Session:
         self._pacing = Pacing(node.tenants.rates)
         self._answers: asyncio.Queue[_Answer] = asyncio.Queue(MAX_UNANSWERED)
 
+    def on_hangup(self) -> None:
+        """Call this when the client closes the connection, also if requests are still unread."""
+        self._peer.has_left = True
+
     async def run(self) -> None:
         """Serve until the connection has to end.
 

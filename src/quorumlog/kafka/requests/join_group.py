@@ -4,7 +4,7 @@ from typing import Final
 
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.kafka.call import CHECKED, Api, Call
-from quorumlog.kafka.groups.calls import checked_table, create_if_missing
+from quorumlog.kafka.groups import calls
 from quorumlog.kafka.groups.names import group_code
 from quorumlog.kafka.groups.rebalance import Member, MemberIdRequired, check_member
 from quorumlog.kafka.wire.messages.join_group import (
@@ -19,7 +19,7 @@ _REQUIRES_ID_FROM: Final = 4
 
 
 async def _handle(call: Call, request: JoinGroupRequest) -> JoinGroupResponse:
-    table, groups = checked_table(call, WRITE, request.group_id), call.node.groups
+    table, groups = calls.checked_table(call, WRITE, request.group_id), call.node.groups
     session_ms, rebalance_ms = request.session_timeout_ms, request.rebalance_timeout_ms
     member = Member(
         request.member_id,
@@ -31,9 +31,12 @@ async def _handle(call: Call, request: JoinGroupRequest) -> JoinGroupResponse:
         {each.name: bytes(each.metadata) for each in request.protocols},
     )
     check_member(member, request.protocol_type)
-    await create_if_missing(call, table)
+    await calls.create_if_missing(call, table)
     if (led := await groups.find(table)) is None:
         raise Unavailable(f"this node does not know table {table!r} yet")
+    if call.peer.has_left:
+        # This join could fence the next one of its client, or add a member that never syncs.
+        raise Unavailable("the client has closed its connection")
     groups.check_room(member.subscription_bytes)
     try:
         with groups.using(led):

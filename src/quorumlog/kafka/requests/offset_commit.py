@@ -110,15 +110,16 @@ async def _replaceable(
 
     Only the coordinator knows the order of commits, so others only add positions. But the admin
     client of librdkafka never asks again for the coordinator that it was told before the table
-    existed. It may replace what is stored when its request arrives.
+    existed. It may replace what is stored when its request arrives, unless it has given that up.
     """
     if not call.peer.is_librdkafka:
         return {}
     try:
         async with asyncio.timeout(_ARRIVAL_S):
-            return await positions.revisions(list(commits))
+            revisions = await positions.revisions(list(commits))
     except TimeoutError as error:
         raise Unavailable("the coordinator of the group does not respond") from error
+    return {} if call.peer.has_left else revisions
 
 
 def _response(request: OffsetCommitRequest, code: Code) -> OffsetCommitResponse:
