@@ -161,6 +161,8 @@ class Checker(ConvergenceChecks):
                         if batch.header.index <= core.commit_index
                     )
             return
+        if seen.replica is not replica and log.is_closed:
+            return  # it was opened and closed before its topic was brought back
         self.checked += 1
         tracked.checked_state = tracked.state()
         was_leader = seen.led_in == core.term and seen.replica is replica
