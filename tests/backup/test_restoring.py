@@ -43,6 +43,26 @@ async def test_each_time_has_the_records_and_topics_from_before_it(site):
         assert (restored.topics, restored.notes) == (1 + count, ())
 
 
+@at_a_site
+async def test_a_time_after_a_backup_has_all_of_it_also_if_a_clock_was_ahead(site):
+    await site.client.create_topic("orders")
+
+    async def set_clocks(skew_ms):
+        for node in site.cluster.nodes.values():
+            node.clock.skew_ms = skew_ms
+        await asyncio.sleep(30)  # until the nodes have compared their clocks
+
+    await set_clocks(600_000)
+    await site.send("orders", b"one")
+    await set_clocks(0)
+    await site.back_up()
+    time_ms = await site.moment()
+    await site.send("orders", b"two")
+    await site.back_up()
+    assert (await site.records("orders"))[0].timestamp_ms > time_ms
+    assert await stored_values(site.archive, "orders", time_ms=time_ms) == [b"one"]
+
+
 @pytest.mark.parametrize(
     ("keep_s", "expected"), [(3600, [b"one", b"two"]), (0, [b"one"])], ids=["kept", "purged"]
 )

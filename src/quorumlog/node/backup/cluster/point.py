@@ -133,6 +133,7 @@ class LogAtPoint:
         self._point = point
         self._name = name
         self._base = point.earlier.logs.get(group) if point.earlier else None
+        self._earlier_next_index = self._base.end.next_index if self._base else 0
         self._is_base_later = False
         self._rest: list[LogEntry | None] = []
         for entry in (each.logs.get(group) for each in point.later):
@@ -183,7 +184,10 @@ class LogAtPoint:
         return decode_snapshot(encoded, stored.name)
 
     def _is_in_time(self, batch: Batch) -> bool:
-        return batch.header.timestamp_ms <= self._point.time_ms
+        # What the earlier backup has is from before the point, whatever its leader's clock said.
+        header = batch.header
+        was_copied = header.next_index <= self._earlier_next_index
+        return was_copied or header.timestamp_ms <= self._point.time_ms
 
     def _passed(self, batches: list[Batch]) -> list[Batch]:
         if batches:
