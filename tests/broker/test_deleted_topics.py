@@ -154,6 +154,19 @@ async def test_replicas_of_removed_nodes_are_replaced_if_a_majority_is_left(remo
 
 
 @simulated
+async def test_a_topic_stays_deleted_while_its_majority_needs_a_leaving_node_that_is_down():
+    """It could elect no leader, and the removal of that node would wait for it."""
+    async with keeping("abcde") as (brokers, topics):
+        await topics.delete("t", 0)
+        for node in "bc":
+            await brokers.propose(remove_node={"node": node, "candidates": [*"ade"]})
+        brokers.broker.alive_nodes = lambda: [*"ade"]
+        with pytest.raises(UnsafeChange, match="needs b, c, which"):
+            await topics.undelete("t", 0, "")
+        assert brokers.metadata.is_kept(1)
+
+
+@simulated
 async def test_a_node_that_gets_a_snapshot_learns_what_was_purged(monkeypatch):
     monkeypatch.setattr(deleted, "MAX_KEPT", 1)
     async with keeping() as (brokers, topics):

@@ -67,9 +67,10 @@ class Machines:
         """
         lost = {node.node_id for node in self.nodes.values() if node.is_lost} | {name}
         metadata = self.metadata
+        topics = [*metadata.topics(), *(each.topic for each in metadata.deleted_topics())]
         electorates = [
             metadata.voters,
-            *(each.target for topic in metadata.topics() for each in topic.partitions),
+            *(each.target for topic in topics for each in topic.partitions),
         ]
         for node in self.members:
             for replica in node.host.replicas.values() if node.host else ():

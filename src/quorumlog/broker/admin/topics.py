@@ -13,11 +13,12 @@ from quorumlog.broker.metadata.deleted import (
     DeletedTopic,
     check_deletable,
     check_not_reserved,
+    check_survives,
     is_staged,
 )
 from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS
 from quorumlog.broker.metadata.levels import LEVEL_0_3
-from quorumlog.broker.metadata.model import Topic
+from quorumlog.broker.metadata.model import MembershipStatus, Topic
 from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.reconcilers.purge import purge_command
 from quorumlog.broker.status.safety import check_reassignments
@@ -111,10 +112,13 @@ class TopicAdmin:
         deleted = (await self._deleted(name, topic_id))[-1]
         if is_staged(deleted.topic):
             raise InvalidArgument(f"{name!r} is an unfinished restore: purge it, and restore again")
+        metadata, alive = self._broker.metadata, self._broker.alive_nodes()
+        leaving = {it.id for it in metadata.nodes() if it.status is MembershipStatus.LEAVING}
+        check_survives(deleted.topic, metadata.is_removed, leaving.difference(alive))
         command = metadata_pb2.UndeleteTopic(
             first_group=deleted.first_group,
             name=new_name,
-            candidates=eligible_nodes(self._broker, self._broker.alive_nodes(), 1),
+            candidates=eligible_nodes(self._broker, alive, 1),
         )
         await apply_command(self._broker, metadata_pb2.Command(undelete_topic=command))
         return self._broker.metadata.topic(new_name)

@@ -1,6 +1,6 @@
 """The deleted topics that can be brought back (decision 0054)."""
 
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass
 from typing import Final
 
@@ -76,12 +76,21 @@ def check_deletable(topic: Topic) -> None:
         )
 
 
-def check_survives(topic: Topic, removed: Container[NodeId]) -> None:
-    """Raise UnsafeChange if a partition could never elect a leader without the ``removed``."""
+def check_survives(
+    topic: Topic, is_removed: Callable[[NodeId], bool], given_up: Container[NodeId] = ()
+) -> None:
+    """Raise UnsafeChange if a partition could not elect a leader without the removed nodes, and
+    without the ``given_up``, which are down and being removed."""
     for partition in topic.partitions:
         for voters in filter(None, (partition.replicas, partition.pending_replicas)):
-            if 2 * sum(node in removed for node in voters) >= len(voters):
+            removed, down = sum(map(is_removed, voters)), [it for it in voters if it in given_up]
+            if 2 * removed >= len(voters):
                 raise UnsafeChange(
                     f"partition {partition.partition} has no majority, because its nodes were "
                     "removed after the deletion: restore the topic from a backup"
+                )
+            if 2 * (removed + len(down)) >= len(voters):
+                raise UnsafeChange(
+                    f"partition {partition.partition} needs {', '.join(down)}, which the cluster "
+                    "is removing: start what is down, or restore the topic from a backup"
                 )

@@ -630,7 +630,7 @@ class MetadataState:
             raise NotFound("the deleted topic is not kept any more: restore it from a backup")
         topic = replace(self._deleted.topics[group].topic, name=message.name)
         self._check_room(topic, len(topic.partitions))
-        check_survives(topic, self._nodes.removed)
+        check_survives(topic, self.is_removed)
         # The removal of a node has moved only the replicas of the topics that existed.
         eligible = self._nodes.eligible_nodes(message.candidates)
         leaving = {node.id for node in self.nodes() if node.status is MembershipStatus.LEAVING}
