@@ -83,7 +83,7 @@ async def _idle_shares(members: Sequence[MemberProcess], watched_s: float) -> li
     """Each one's share of a core, in percent."""
     await asyncio.sleep(_SETTLED_S)
     before, began_s = [member.cpu_s for member in members], time.monotonic()
-    await asyncio.sleep(watched_s)
+    await asyncio.sleep(watched_s)  # the interval that is measured
     after, took_s = [member.cpu_s for member in members], time.monotonic() - began_s
     return [(b - a) / took_s * 100 for a, b in zip(before, after, strict=True)]
 
@@ -166,6 +166,6 @@ def _idle_nodes(nodes: Sequence[NodeProcess], watched_s: float) -> list[float]:
     """Each one's share of a core, in percent."""
     time.sleep(_SETTLED_S)
     before, began_s = [process_usage(node.pid).cpu_s for node in nodes], time.monotonic()
-    time.sleep(watched_s)
+    time.sleep(watched_s)  # the interval that is measured
     after, took_s = [process_usage(node.pid).cpu_s for node in nodes], time.monotonic() - began_s
     return [(b - a) / took_s * 100 for a, b in zip(before, after, strict=True)]

@@ -27,6 +27,7 @@ from quorumlog.protocol.names import LOCKS_TABLE
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, text_of, topic_id_of
 from quorumlog.protocol.workers import machines_of
+from quorumlog.types import NodeId
 
 Settings = Mapping[str, Any]
 """Some fields of ``TopicConfig``, by name."""
@@ -176,14 +177,10 @@ def creation(
     candidates = broker.alive_nodes()
     known = [*broker.cluster_status().roles, *(it.id for it in broker.metadata.nodes())]
     replicas = wanted_replicas or max(1, min(DEFAULT_REPLICAS, len(machines_of(known))))
-    # Nodes that are drained or leave get no replicas, whether they are up or not.
+    # A drained node that is down may be in a rolling restart. One that is up gets no replicas.
+    _check_enough_are_up(replicas, candidates, known)
     eligible = broker.metadata.eligible_nodes
-    up, active = (len(machines_of(eligible(each))) for each in (candidates, known))
-    if up < replicas <= active:
-        raise Unavailable(
-            f"{replicas} replicas need {replicas} live nodes, but only {up} of "
-            f"{active} are up: try again when the others are up, or ask for fewer replicas"
-        )
+    _check_enough_are_up(replicas, eligible(candidates), eligible(known))
     command = metadata_pb2.CreateTopic(
         name=name,
         partitions=partitions or 1,
@@ -196,3 +193,12 @@ def creation(
         # All principals share the table of locks.
         command.owner = "" if name == LOCKS_TABLE else owner
     return metadata_pb2.Command(create_topic=command)
+
+
+def _check_enough_are_up(replicas: int, alive: list[NodeId], known: list[NodeId]) -> None:
+    up, machines = len(machines_of(alive)), len(machines_of(known))
+    if up < replicas <= machines:
+        raise Unavailable(
+            f"{replicas} replicas need {replicas} live nodes, but only {up} of "
+            f"{machines} are up: try again when the others are up, or ask for fewer replicas"
+        )
