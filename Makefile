@@ -75,7 +75,6 @@ check: setup ## Lint, types, import contracts, generated code
 	PYTHONPATH=src $(BIN)/lint-imports --no-cache
 	PYTHON="$(BIN)/python" bash tools/proto.sh --check
 	$(BIN)/python tools/blocking.py --check
-	$(BIN)/python tools/kafka_messages.py --check
 
 .PHONY: pages
 pages: setup ## Write the pages and the classes for threads, which are generated from the code
@@ -86,7 +85,6 @@ pages: setup ## Write the pages and the classes for threads, which are generated
 	$(BIN)/python tools/permissions_page.py
 	$(BIN)/python tools/dashboard.py
 	$(BIN)/python tools/blocking.py
-	$(BIN)/python tools/kafka_messages.py
 
 .PHONY: docs
 docs: pages ## Build the site of the documentation in site/, and install its generator first
@@ -195,6 +193,11 @@ bench: setup ## Measure, and write docs/benchmarks.md: ONLY=storage, eventstore,
 .PHONY: proto
 proto: setup ## Generate the protobuf code again, after a change of a .proto
 	PYTHON="$(BIN)/python" bash tools/proto.sh
+
+.PHONY: codecs
+codecs: setup ## Generate the codecs of Kafka's messages again. Needs Maven, which downloads Kafka's jars
+	@bash tools/kafka.sh
+	$(BIN)/python tools/kafka_messages.py
 
 .PHONY: clean
 clean: ## Remove .venv, caches and what the demo left; data of `serve` and `dev` stays
