@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
+from quorumlog import __version__
 from quorumlog.ports import Member, MemberState
 from quorumlog.types import NodeId
 from sim.loop import SimLoop
@@ -25,7 +26,7 @@ _FAILED_AFTER_S: Final = 1.0
 
 def member(node_id: NodeId, address: str, cluster_id: str = CLUSTER_ID) -> Member:
     host, _, port = address.partition(":")
-    tags = {"id": node_id, "cluster": cluster_id, "rpc": address, "ver": "0.3.0"}
+    tags = {"id": node_id, "cluster": cluster_id, "rpc": address, "ver": __version__}
     return Member(node_id, host, int(port), MemberState.ALIVE, tags)
 
 

@@ -11,7 +11,8 @@ import pytest
 
 RELEASE_0_1: Final = "c6cea4ed"
 RELEASE_0_2: Final = "7de5bd52"
-RELEASES: Final = {(0, 1): RELEASE_0_1, (0, 2): RELEASE_0_2}
+RELEASE_0_3: Final = "a40b4d6c"
+RELEASES: Final = {(0, 1): RELEASE_0_1, (0, 2): RELEASE_0_2, (0, 3): RELEASE_0_3}
 
 _PARTS: Final = ("src", "api", "log", "replication", "discovery", "tests/sim")
 _ROOT: Final = Path(__file__).parents[2]

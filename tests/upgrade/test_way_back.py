@@ -94,7 +94,7 @@ def test_release_0_2_runs_on_a_directory_until_the_level_is_raised(new_node, tmp
         use(node, number)
     quorumlog.back_up_node(node.data, tmp_path / "before")
     assert "quorumlog cluster raise-level" in succeed([node.listen], "cluster", "status")
-    assert succeed_json([node.listen], "cluster", "raise-level") == {"feature_level": "0.3"}
+    assert succeed_json([node.listen], "cluster", "raise-level") == {"feature_level": "0.4"}
     assert "raise-level" not in succeed([node.listen], "cluster", "status")
     quorumlog.back_up_node(node.data, tmp_path / "after")
     node.kill()
@@ -131,7 +131,7 @@ def test_a_node_that_has_gone_back_prevents_the_raise_and_cannot_join_later(new_
         with pytest.raises(UnsafeChange, match=r"old runs 0\.2\.0"):
             client.raise_feature_level()
         restart(old)
-        wait_for("the upgrade", lambda: client.cluster_status().available_feature_level == "0.3")
+        wait_for("the upgrade", lambda: client.cluster_status().available_feature_level == "0.4")
     # The metadata has no chance to learn of this before the raise.
     first.pause()
     old.kill()
@@ -146,14 +146,14 @@ def test_a_node_that_has_gone_back_prevents_the_raise_and_cannot_join_later(new_
         wait_for("the raise", lambda: is_raised(client), 60)
         late = new_node("late", "--join", first.gossip)
         late.start(settings_of(RELEASE_0_2))
-        wait_for("the refusal", lambda: "has feature level 0.3" in late.last_output(), 90)
+        wait_for("the refusal", lambda: "has feature level 0.4" in late.last_output(), 90)
         assert {node.name for node in client.cluster_status().nodes} == {"first", "old"}
     restart(late)
 
 
 def is_raised(client):
     try:
-        return client.raise_feature_level() == "0.3"
+        return client.raise_feature_level() == "0.4"
     except UnsafeChange:
         return False
 
@@ -226,5 +226,5 @@ def test_both_releases_use_directories_without_a_level_in_turn(tmp_path):
     quorumlog.backup(table, tmp_path / "backup")
     shutil.rmtree(table)
     quorumlog.restore(tmp_path / "backup", table)
-    assert use_with(RELEASE_0_2) == ["32"] * 3
-    assert use_with(None) == ["323"] * 3
+    assert use_with(RELEASE_0_2) == ["42"] * 3
+    assert use_with(None) == ["424"] * 3

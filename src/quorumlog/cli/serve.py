@@ -131,7 +131,7 @@ from quorumlog.runtime.system import SystemDisk, require_posix
 @click.option(
     "--initial-feature-level",
     metavar="LEVEL",
-    help="Form a new cluster at this feature level. 0.2: nodes of release 0.2 can join it. "
+    help="Form a new cluster at this feature level. 0.3: nodes of release 0.3 can join it. "
     "[default: that of this release]",
 )
 @click.option(

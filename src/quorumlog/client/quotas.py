@@ -6,12 +6,11 @@ from typing import Final
 
 from quorumlog.client.admin import AdminClient
 from quorumlog.client.arguments import checks_arguments, count_of
+from quorumlog.client.transport import QUOTAS_SERVICE
 from quorumlog.errors import NotFound
 from quorumlog.protocol._pb import quotas_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.quotas import LOWEST, check_limits
-
-_SERVICE: Final = "/quorumlog.quotas.v1.Quotas/"
 
 _SURVEY_S: Final = 2.0
 """A node waits this time for the others."""
@@ -95,14 +94,14 @@ class QuotaClient(AdminClient):
         check_limits(subject, limits)
         request = pb.SetQuotaRequest(subject=subject, limits=limits)
         timeout_s = self._request_timeout_s
-        await self._nodes.write(_SERVICE + "SetQuota", request, pb.QuotaChanged, timeout_s)
+        await self._nodes.write(QUOTAS_SERVICE + "SetQuota", request, pb.QuotaChanged, timeout_s)
 
     async def delete_quota(self, subject: str) -> None:
         """Delete a quota. Raises NotFound."""
         request, timeout_s = pb.DeleteQuotaRequest(subject=subject), self._request_timeout_s
         with Doubt() as doubt:
             try:
-                method = _SERVICE + "DeleteQuota"
+                method = QUOTAS_SERVICE + "DeleteQuota"
                 await self._nodes.call(method, request, pb.QuotaChanged, timeout_s, doubt)
             except NotFound:
                 if not doubt.exists:  # otherwise an earlier attempt has deleted it
@@ -111,7 +110,7 @@ class QuotaClient(AdminClient):
     async def list_quotas(self) -> list[QuotaInfo]:
         """Return all quotas with their use, and up to 1000 principals that use the default."""
         found = await self._nodes.call(
-            _SERVICE + "ListQuotas",
+            QUOTAS_SERVICE + "ListQuotas",
             pb.ListQuotasRequest(),
             pb.ListQuotasResponse,
             self._request_timeout_s,
@@ -133,7 +132,7 @@ class QuotaClient(AdminClient):
                 ``cluster`` instead of ``manage``.
         """
         found = await self._nodes.call(
-            _SERVICE + "ListClients",
+            QUOTAS_SERVICE + "ListClients",
             pb.ListClientsRequest(limit=count_of(limit, "limit"), principal=principal),
             pb.ListClientsResponse,
             self._request_timeout_s,

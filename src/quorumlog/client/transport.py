@@ -18,6 +18,8 @@ LOG_SERVICE: Final = "/quorumlog.v1.Log/"
 TABLES_SERVICE: Final = "/quorumlog.tables.v1.Tables/"
 ADMIN_SERVICE: Final = "/quorumlog.v1.Admin/"
 PERMISSIONS_SERVICE: Final = "/quorumlog.permissions.v1.Permissions/"
+QUOTAS_SERVICE: Final = "/quorumlog.quotas.v1.Quotas/"
+BACKUPS_SERVICE: Final = "/quorumlog.backup.v1.Backups/"
 
 
 class Stream(Protocol[ResponseT_co]):

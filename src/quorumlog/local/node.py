@@ -12,7 +12,7 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.audit import AuditLog
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.limits import Limits
-from quorumlog.broker.metadata.levels import NEWEST
+from quorumlog.broker.metadata.levels import NEWEST, parse_level
 from quorumlog.errors import OwnedByNode, QuorumlogError, Unavailable
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Machine, NodeCore, failure_of, load_keys, replication_config
@@ -143,7 +143,9 @@ class LocalNode:
             # `quorumlog serve` completes the seat.
             seats = (Seat(identity.node_id, "", ""),)
             formed = replace(identity, cluster_id=self._new_id(), voters=seats, accepted=None)
-            self._data.save(replace(formed, level=NEWEST, first_level=NEWEST))
+            initial = self._config.initial_feature_level
+            level = parse_level(initial) if initial else NEWEST
+            self._data.save(replace(formed, level=level, first_level=level))
 
     def _check_alone(self, nodes: Iterable[NodeId]) -> None:
         if any(node != self._data.identity.node_id for node in nodes):

@@ -176,8 +176,8 @@ class NodeConfig:
     """File to which administrative calls and refusals are appended, as lines of JSON. Empty: they
     go to the log of the node."""
     initial_feature_level: str = field(default="", kw_only=True)
-    """Feature level of a cluster that this node forms: see docs/operations/upgrade.md. ``0.2``:
-    nodes of release 0.2 can join it. Empty: that of this release. It has no effect on an existing
+    """Feature level of a cluster that this node forms: see docs/operations/upgrade.md. ``0.3``:
+    nodes of release 0.3 can join it. Empty: that of this release. It has no effect on an existing
     cluster."""
     kafka: str = field(default="", kw_only=True)
     """HOST:PORT at which the node serves Kafka's clients: see docs/guides/kafka.md. Port 0 takes a
@@ -340,7 +340,7 @@ def _check_auth_mode(config: NodeConfig) -> None:
 def _check_initial_level(value: str) -> None:
     known = [level_text(level) for level in LEVELS[1:]]
     if value and value not in known:
-        raise ConfigError(f"initial_feature_level must be {' or '.join(known)}, not {value!r}")
+        raise ConfigError(f"initial_feature_level must be one of {', '.join(known)}, not {value!r}")
 
 
 def _check_http_address(value: str) -> None:

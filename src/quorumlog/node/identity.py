@@ -3,7 +3,8 @@ node.
 
 ``node.json`` is replaced atomically and durably. The node writes it when it is created, when it
 accepts or drops a bootstrap proposal, when it enters a cluster, and before the feature level is
-raised. From level 0.3 on it has format 2, so releases 0.1 and 0.2 refuse the directory.
+raised. From level 0.3 on it has format 2, so releases 0.1 and 0.2 refuse the directory. Later
+releases refuse a ``level`` that they do not know.
 While `quorumlog cluster recover` replaces the logs, it has format 3, on which no node starts.
 """
 

@@ -121,7 +121,7 @@ def roll(nodes, client, programs):
             rollout.stop(node, kill=node is nodes[1])
             rollout.start(node, commit)
     assert client.cluster_status().feature_level == "0.2"
-    assert client.raise_feature_level() == "0.3"
+    assert client.raise_feature_level() == "0.4"
     rollout.wait_for_progress()
 
     node = nodes[0]

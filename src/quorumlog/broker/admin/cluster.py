@@ -9,6 +9,7 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.commands import BARRIER
+from quorumlog.broker.metadata.level_raise import available_level
 from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, NEWEST, raise_command
 from quorumlog.broker.metadata.model import (
     MAX_NAMED_VOTERS,
@@ -189,9 +190,13 @@ class ClusterAdmin:
         return self._broker.metadata.settings
 
     async def raise_feature_level(self) -> Level:
+        """Raise the level as far as the releases of all nodes allow, and return it."""
         metadata = self._broker.metadata
         if not metadata.has_level(NEWEST):
-            await apply_command(self._broker, raise_command(NEWEST))
+            level = available_level(metadata)
+            if metadata.has_level(level):
+                level = NEWEST  # Its refusal names the nodes that need an upgrade.
+            await apply_command(self._broker, raise_command(level))
         return metadata.level
 
     async def transfer_leadership(

@@ -19,8 +19,9 @@ LEVEL_0_1: Final = (0, 1)
 LEVEL_0_2: Final = (0, 2)
 """A cluster has it as soon as every node runs release 0.2, which has no command to raise it."""
 LEVEL_0_3: Final = (0, 3)
+LEVEL_0_4: Final = (0, 4)
 
-LEVELS: Final = (LEVEL_0_1, LEVEL_0_2, LEVEL_0_3)
+LEVELS: Final = (LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, LEVEL_0_4)
 NEWEST: Final = LEVELS[-1]
 
 FIELDS: Final[dict[str, dict[Level, str]]] = {

@@ -13,8 +13,10 @@ from google.protobuf.message import Message
 
 from quorumlog.client.transport import (
     ADMIN_SERVICE,
+    BACKUPS_SERVICE,
     LOG_SERVICE,
     PERMISSIONS_SERVICE,
+    QUOTAS_SERVICE,
     TABLES_SERVICE,
 )
 from quorumlog.errors import NodeTooOld
@@ -42,9 +44,16 @@ _RELEASED_CALLS: Final = {
         "Deliver Get GetStream History List ListLocks ReadLock Receive Settle Watch Write "
         "WriteStream"
     ),
+    ((0, 3), ADMIN_SERVICE): "PlanBalance PurgeTopic RaiseFeatureLevel UndeleteTopic",
+    ((0, 3), BACKUPS_SERVICE): (
+        "ActivateTopic DescribeCluster NoteBackup ReadLog StageTopic WriteLog"
+    ),
+    ((0, 3), LOG_SERVICE): "AppendKeyedGroupStream AppendKeyedStream ConsumeSelected ReadKeyStream",
+    ((0, 3), QUOTAS_SERVICE): "DeleteQuota ListClients ListQuotas NodeClients NodeUse SetQuota",
+    ((0, 3), TABLES_SERVICE): "Seal",
 }
 """The calls that each release has added. All others are of ``_NEXT_RELEASE``."""
-_NEXT_RELEASE: Final = (0, 3)
+_NEXT_RELEASE: Final = (0, 4)
 
 CHECKED_SERVICES: Final = (ADMIN_SERVICE, PERMISSIONS_SERVICE)
 """Their calls are rare, so that a further round trip does no harm, and no node forwards them."""

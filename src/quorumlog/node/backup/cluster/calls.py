@@ -9,13 +9,12 @@ from google.protobuf.message import Message
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.routing.retry import can_retry, gave_up
-from quorumlog.client.transport import MessageT
+from quorumlog.client.transport import BACKUPS_SERVICE, MessageT
 from quorumlog.errors import NotFound, NotLeader, QuorumlogError, Unavailable, WrongCluster
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
-_SERVICE: Final = "/quorumlog.backup.v1.Backups/"
 _FIRST_ATTEMPT_S: Final = 5.0
 """Each further attempt gets this much more, for slow networks."""
 
@@ -45,7 +44,7 @@ class ClusterCalls:
 
     async def call(self, method: str, request: Message, kind: type[MessageT]) -> MessageT:
         """At any node."""
-        return await self._nodes.call(_SERVICE + method, request, kind, self._timeout_s)
+        return await self._nodes.call(BACKUPS_SERVICE + method, request, kind, self._timeout_s)
 
     async def describe(self) -> None:
         """Raises WrongCluster: another cluster responds than before."""
@@ -94,7 +93,11 @@ class ClusterCalls:
         )
         limit_s = _FIRST_ATTEMPT_S if state else self._timeout_s
         found = await self._nodes.call_once(
-            self._address_of(node), _SERVICE + "ReadLog", request, pb.ReadLogResponse, limit_s
+            self._address_of(node),
+            BACKUPS_SERVICE + "ReadLog",
+            request,
+            pb.ReadLogResponse,
+            limit_s,
         )
         self.is_encrypted |= found.encrypted
         return found
@@ -134,7 +137,9 @@ class ClusterCalls:
             left, limit_s = list(dict.fromkeys(addresses())), limit_s + _FIRST_ATTEMPT_S
             for address in left:
                 try:
-                    call = self._nodes.call_once(address, _SERVICE + method, request, kind, limit_s)
+                    call = self._nodes.call_once(
+                        address, BACKUPS_SERVICE + method, request, kind, limit_s
+                    )
                     return address, await call
                 except QuorumlogError as error:
                     if not is_transient(error):
