@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module
 
-from quorumlog.broker.partition import client_state, client_state_commands, start_command
+from quorumlog.broker.partition import client_state, client_state_commands, snapshot, start_command
 from quorumlog.errors import ProtocolError
 from quorumlog.log.batch import Kind
 from quorumlog.log.key_index import truncation
@@ -25,6 +25,9 @@ def names() -> Iterator[str]:
         for value in vars(module).values():
             if isinstance(value, bytes) and value.startswith(b"QL"):
                 yield f"command {value[:3].decode()} {value[3]}"
+    for value in vars(snapshot).values():
+        if isinstance(value, bytes) and value.startswith(b"QLN"):
+            yield f"state QLN {value[3]}"
     for what in range(256):
         for name in (b"", b"name"):
             with suppress(ProtocolError):

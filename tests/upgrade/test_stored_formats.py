@@ -1,7 +1,7 @@
 """What this release adds to the logs of partitions and tables has a feature level, or needs none.
 
-The commands of the metadata have their own table, in ``broker/metadata/levels.py``. Those of level
-0.2 must keep their effects.
+The commands of the metadata have their own table, in ``broker/metadata/levels.py``. Those of
+earlier levels must keep their effects.
 """
 
 import os
@@ -10,13 +10,19 @@ import subprocess
 import sys
 from random import Random
 
+import pytest
+
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.metadata.levels import LEVEL_0_2, check_level
+from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, check_level, raise_command
 from quorumlog.broker.metadata.state import MetadataState
 from upgrade import stored_formats
-from upgrade.release import RELEASE_0_2, source_of
+from upgrade.release import RELEASE_0_2, RELEASE_0_3, RELEASES, source_of
 
-NEEDS_LEVEL_0_3 = {"seal checkpoint", "command QLS 4", "field Record.event_time_ms"}
+NEEDS_LEVEL_0_4: set[str] = set()
+
+IGNORED_BY_RELEASE_0_3: set[str] = set()
+
+NEEDS_LEVEL_0_3 = {"seal checkpoint", "command QLS 4", "state QLN 4", "field Record.event_time_ms"}
 
 IGNORED_BY_RELEASE_0_2 = {
     "field Header.stamp",
@@ -46,16 +52,21 @@ pickle.dump(found, sys.stdout.buffer)
 """
 
 
-def run_release_0_2(*arguments, stdin=b""):
-    environment = os.environ | {"PYTHONPATH": str(source_of(RELEASE_0_2))}
+def run_release(commit, *arguments, stdin=b""):
+    environment = os.environ | {"PYTHONPATH": str(source_of(commit))}
     return subprocess.check_output([sys.executable, *arguments], env=environment, input=stdin)
 
 
-def test_everything_that_release_0_2_does_not_know_is_listed():
-    printed = run_release_0_2(stored_formats.__file__).decode()
-    old, new = set(printed.splitlines()), set(stored_formats.names())
-    assert old <= new
-    assert new - old == NEEDS_LEVEL_0_3 | IGNORED_BY_RELEASE_0_2
+def names_of(commit):
+    return set(run_release(commit, stored_formats.__file__).decode().splitlines())
+
+
+def test_everything_that_an_earlier_release_does_not_know_is_listed():
+    of_0_2, of_0_3 = names_of(RELEASE_0_2), names_of(RELEASE_0_3)
+    present = set(stored_formats.names())
+    assert of_0_2 <= of_0_3 <= present
+    assert of_0_3 - of_0_2 == NEEDS_LEVEL_0_3 | IGNORED_BY_RELEASE_0_2
+    assert present - of_0_3 == NEEDS_LEVEL_0_4 | IGNORED_BY_RELEASE_0_3
 
 
 def random_command(rng, state):
@@ -85,16 +96,44 @@ def random_command(rng, state):
         "set_voters": {"voters": nodes, "voters_index": state.voters_index},
         "set_cluster": {"metadata_voters": rng.randrange(6)},
     }
+    if state.has_level(LEVEL_0_3):
+        commands |= commands_of_level_0_3(rng, state, topic)
     kind = rng.choice(sorted(commands))
     return metadata_pb2.Command(**{kind: commands[kind]})
 
 
-def test_at_level_0_2_the_same_commands_give_both_releases_the_same_metadata():
+def commands_of_level_0_3(rng, state, topic):
+    name, nodes = topic["name"], topic["candidates"]
+    group = rng.randrange(max(1, state.next_group - 8), state.next_group + 1)
+    partition = state.group(group)
+    move = {"group": group, "present": partition.target if partition else [], "wanted": nodes}
+    deletions = [
+        {"first_group": each.first_group, "kept_until_ms": each.kept_until_ms}
+        for each in state.deleted_topics()
+    ]
+    deletion = rng.choice([*deletions, {"first_group": group}])
+    limit = {"name": "partitions", "value": rng.randrange(1, 20)}
+    return {
+        "create_topic": topic | {"target_replicas": rng.randrange(4), "owner": "ann"},
+        "delete_topic": {"name": name, "kept_until_ms": rng.randrange(3)},
+        "undelete_topic": {"first_group": deletion["first_group"], "name": name},
+        "purge_topics": {"deletions": [deletion]},
+        "assign_replicas": {"group": group, "wanted": nodes, "pin": rng.random() < 0.5},
+        "balance_replicas": {"moves": [move]},
+        "set_quota": {"subject": "principal:ann", "limits": rng.choice([[], [limit]])},
+        "note_backup": {"time_ms": state.applied_index, "max_age_s": 60},
+    }
+
+
+@pytest.mark.parametrize("level", [LEVEL_0_2, LEVEL_0_3], ids=str)
+def test_at_its_level_the_same_commands_give_an_earlier_release_the_same_metadata(level):
     rng, state, commands, found = Random(1), MetadataState(), [], []
     for index in range(1, 2000):
-        command = random_command(rng, state)
-        check_level(command, LEVEL_0_2)
+        is_raised_now = index == 200 and level > LEVEL_0_2
+        command = raise_command(level) if is_raised_now else random_command(rng, state)
+        check_level(command, level)
         commands.append(command.SerializeToString())
         found.append((state.apply(commands[-1], index).error, state.snapshot()))
     assert sum(not error for error, _ in found) > 500
-    assert pickle.loads(run_release_0_2("-c", APPLY, stdin=pickle.dumps(commands))) == found
+    answer = run_release(RELEASES[level], "-c", APPLY, stdin=pickle.dumps(commands))
+    assert pickle.loads(answer) == found
