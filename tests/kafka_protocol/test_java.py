@@ -12,7 +12,7 @@ import pytest
 from examples.local_cluster import free_address
 from quorumlog.protocol.names import GROUP_TABLE
 from quorumlog.testing import Cluster
-from support.kafka_java import compile_programs, java, needs_java, output_of, running, tool
+from support.kafka_java import compiled_programs, java, needs_java, output_of, running, tool
 from support.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(600), needs_java]
@@ -34,10 +34,8 @@ def client(cluster):
 
 
 @pytest.fixture(scope="module")
-def classes(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("classes")
-    compile_programs(directory)
-    return directory
+def classes():
+    return compiled_programs()
 
 
 def properties(path, settings):

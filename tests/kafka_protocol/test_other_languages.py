@@ -1,16 +1,12 @@
-"""Kafka's clients for Go and Node.js, which tools/kafka_clients.sh builds, and kcat."""
+"""Kafka's clients for Go and Node.js, kafka-python 2.0 and kcat, beside native clients."""
 
-import os
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 
 from quorumlog.testing import Cluster
-
-ROOT = Path(__file__).parents[2]
-BUILT = ROOT / ".cache" / "kafka-clients"
+from support.kafka_clients import WAIT_S, Record, each_client
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(300)]
 
@@ -23,61 +19,58 @@ def cluster():
         yield cluster
 
 
-def sarama(servers, name):
-    """Returns the commands that produce and consume. The topic and the group have this name."""
-    program = [BUILT / "sarama_client", servers]
-    return [*program, "produce", name], [*program, "consume", name, name, str(COUNT)]
+class Kcat:
+    """The command kcat, with two methods of a ``KafkaClient``."""
+
+    name = "kcat"
+
+    async def produce(self, servers, topic, records):
+        lines = "".join(f"{key}:{value}\n" for key, value in records)
+        self._run("-b", servers, "-P", "-t", topic, "-K:", "-z", "zstd", lines=lines)
+        return []
+
+    async def consume_in_group(self, servers, topic, group, count):
+        reading = ["-X", "auto.offset.reset=earliest", "-c", str(count), "-f", r"%p %o %k %s\n"]
+        lines = self._run("-b", servers, *reading, "-G", group, topic).splitlines()
+        return [
+            Record(int(partition), int(offset), key, value)
+            for partition, offset, key, value in map(str.split, lines)
+        ]
+
+    def _run(self, *arguments, lines=""):
+        return subprocess.check_output(["kcat", *arguments], input=lines, text=True, timeout=WAIT_S)
 
 
-def kafkajs(servers, name):
-    program = ["node", ROOT / "tests" / "support" / "kafkajs_client" / "main.js", servers]
-    return [*program, "produce", name], [*program, "consume", name, name, str(COUNT)]
+@each_client("sarama", "kafka-go", "kafkajs", "kafka-python-2.0")
+async def test_a_client_produces_and_its_group_resumes_at_its_commits(cluster, kafka_client):
+    await produce_and_resume(cluster, kafka_client)
 
 
-def kcat(servers, name):
-    program = ["kcat", "-b", servers]
-    reading = ["-X", "auto.offset.reset=earliest", "-c", str(COUNT), "-f", r"%p %o %k:%s\n"]
-    return [*program, "-P", "-t", name, "-K:", "-z", "zstd"], [*program, *reading, "-G", name, name]
+@pytest.mark.skipif(not shutil.which("kcat"), reason="needs kcat")
+async def test_kcat_produces_and_its_group_resumes_at_its_commits(cluster):
+    await produce_and_resume(cluster, Kcat())
 
 
-def needing(commands, is_there, what):
-    return pytest.param(commands, marks=pytest.mark.skipif(not is_there, reason=f"needs {what}"))
-
-
-def run(command, lines=()):
-    environment = os.environ | {"NODE_PATH": str(BUILT / "node_modules")}
-    text = "".join(f"{line}\n" for line in lines)
-    output = subprocess.check_output(command, input=text, text=True, env=environment, timeout=90)
-    return output.splitlines()
-
-
-@pytest.mark.parametrize(
-    "commands",
-    [
-        needing(sarama, (BUILT / "sarama_client").exists(), "tools/kafka_clients.sh"),
-        needing(kafkajs, (BUILT / "node_modules" / "kafkajs").exists(), "tools/kafka_clients.sh"),
-        needing(kcat, shutil.which("kcat"), "kcat"),
-    ],
-)
-def test_a_client_produces_and_its_group_resumes_at_its_commits(cluster, commands):
-    name = commands.__name__
-    produce, consume = commands(cluster.kafka_servers, name)
-    with cluster.client() as client:
-        client.create_topic(name, partitions=3)
+async def produce_and_resume(cluster, kafka_client):
+    name, servers = kafka_client.name, cluster.kafka_servers
+    async with cluster.async_client() as client:
+        await client.create_topic(name, partitions=3)
+        await client.offsets(name)  # waits for the leaders
         read = []
         for turn in range(2):
-            lines = [f"key{it}:value{it}" for it in range(turn * COUNT, (turn + 1) * COUNT)]
-            run(produce, lines)
-            read += run(consume)
-            assert sorted(it.split()[2] for it in read[turn * COUNT :]) == sorted(lines)
+            sent = [(f"key{n}", f"value{n}") for n in range(turn * COUNT, (turn + 1) * COUNT)]
+            assert await kafka_client.produce(servers, name, sent) == []
+            new = await kafka_client.consume_in_group(servers, name, name, COUNT)
+            assert sorted((it.key, it.value) for it in new) == sorted(sent)
+            read += new
 
-            with client.consumer(name, follow=False) as consumer:
-                stored = list(consumer)
+            async with client.consumer(name, follow=False) as consumer:
+                stored = [record async for record in consumer]
             assert sorted(read) == sorted(
-                f"{it.partition} {it.offset} {it.key.decode()}:{it.value.decode()}" for it in stored
+                (it.partition, it.offset, it.key.decode(), it.value.decode()) for it in stored
             )
             ends = {it.partition: it.offset + 1 for it in stored}
-            group = client.group(name).describe()
+            group = await client.group(name).describe()
             assert {it.partition: it.position for it in group.partitions} == ends
             assert len(ends) == 3
             assert not group.members

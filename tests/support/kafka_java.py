@@ -1,8 +1,11 @@
 """Runs Kafka's own programs, and those in kafka_programs/, with the jars of tools/kafka.sh."""
 
+import atexit
 import shutil
 import subprocess
+import tempfile
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -11,17 +14,15 @@ _ROOT = Path(__file__).parents[2]
 _JARS = _ROOT / ".cache" / "kafka"
 _NAMES = (_ROOT / "tools" / "kafka" / "sha256sums").read_text().split()[1::2]
 
-needs_java = pytest.mark.skipif(
-    not (shutil.which("java") and all((_JARS / name).exists() for name in _NAMES)),
-    reason="needs java and tools/kafka.sh",
-)
+HAS_JAVA = bool(shutil.which("java")) and all((_JARS / name).exists() for name in _NAMES)
+needs_java = pytest.mark.skipif(not HAS_JAVA, reason="needs java and tools/kafka.sh")
 
 # These options shorten the start, which is most of the time of a test.
 _JAVA = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 
 
 def java(main, *arguments, classes=None):
-    """The command for a class of Kafka, or for one that ``compile_programs`` put in ``classes``."""
+    """The command for a class of Kafka, or for one in the directory ``classes``."""
     path = f"{_JARS}/*" if classes is None else f"{_JARS}/*:{classes}"
     return [*_JAVA, "-Dlog4j2.level=WARN", "-cp", path, main, *map(str, arguments)]
 
@@ -31,13 +32,18 @@ def tool(cluster, name, *arguments):
     return java(main, "--bootstrap-server", cluster.kafka_servers, *arguments)
 
 
-def compile_programs(classes):
+@cache
+def compiled_programs():
+    """Return a directory with the classes of kafka_programs/. A process compiles them once."""
+    classes = Path(tempfile.mkdtemp(prefix="kafka-programs-"))
+    atexit.register(shutil.rmtree, classes)
     # Debian's JRE has the compiler's module, but not the command javac.
     compiler = [*_JAVA, "--module", "jdk.compiler/com.sun.tools.javac.Main", "-proc:none"]
     jars = ":".join(str(_JARS / name) for name in _NAMES)
     sources = Path(__file__).with_name("kafka_programs")
     output_of([*compiler, "-cp", jars, "-d", classes, *sources.glob("*.java")])
     shutil.copytree(sources / "META-INF", classes / "META-INF")
+    return classes
 
 
 def output_of(command):
