@@ -190,7 +190,7 @@ async def test_a_key_stays_deleted_if_its_tombstone_came_and_went_between_backup
     await site.client.create_topic("users", config=config)
     await site.client.append_at("users", 0, 0, [RecordData(b"1", b"gone"), RecordData(b"1", b"b")])
     await site.back_up()
-    await site.client.append_at("users", 0, 2, [RecordData(None, b"gone")])
+    await site.client.append_at("users", 0, 2, [RecordData(None, b"gone"), RecordData(b"2", b"b")])
     while len(await site.records("users")) > 1:
         await asyncio.sleep(0.5)
     await site.back_up()

@@ -48,6 +48,11 @@ class Topic:
             for key, value in records:
                 await producer.send(value, key=key)
 
+    async def let_tombstones_go(self) -> None:
+        """Append a record without a key, because the last record of a partition always stays."""
+        async with self.client.producer(TOPIC) as producer:
+            await producer.send(b"last at %d" % self.replica("n1").log.end_offset)
+
     def replica(self, node: str) -> Replica:
         return self.cluster.replica(self.cluster.nodes[NodeId(node)], self.cluster.group)
 
@@ -91,12 +96,26 @@ def with_topic(test: Callable[[Topic], Coroutine[Any, Any, None]]) -> Callable[[
 @with_topic
 async def test_all_replicas_of_an_idle_partition_keep_the_newest_records(topic: Topic) -> None:
     await topic.write((b"a", b"a1"), (b"b", b"b1"), (b"a", b"a2"), (b"c", b"c1"), (b"c", None))
+    await topic.let_tombstones_go()
     await topic.configure(**AT_ONCE)
     await topic.until_stored((b"b", b"b1"), (b"a", b"a2"))
     async with topic.client.consumer(TOPIC, follow=False) as consumer:
         offsets = [record.offset async for record in consumer]
-        assert offsets == [*range(RECORDS), RECORDS + 1, RECORDS + 2]
-        assert consumer.position(0) == RECORDS + 5
+        assert offsets == [*range(RECORDS), RECORDS + 1, RECORDS + 2, RECORDS + 5]
+        assert consumer.position(0) == RECORDS + 6
+
+
+@with_topic
+async def test_a_tombstone_stays_while_it_is_the_last_record(topic: Topic) -> None:
+    await topic.configure(**AT_ONCE)
+    await topic.write((b"a", b"a1"), (b"b", b"b1"), (b"a", None), (b"b", None))
+    await topic.until_stored((b"b", None))
+    last_index = topic.replica("n1").log.last_index
+    await asyncio.sleep(ENOUGH_S)
+    assert [topic.stored(node) for node in ("n1", "n2", "n3")] == [[(b"b", None)]] * 3
+    assert topic.replica("n1").log.last_index == last_index
+    await topic.write((b"c", b"c1"))
+    await topic.until_stored((b"c", b"c1"))
 
 
 @with_topic
@@ -132,21 +151,24 @@ async def test_a_tombstone_waits_for_its_time_and_for_checkpoints_up_to_a_limit(
 ) -> None:
     await topic.configure(**AT_ONCE | {"tombstone_retention_ms": 3000})
     await topic.write((b"a", b"a1"), (b"a", None))
+    await topic.let_tombstones_go()
     await topic.until_stored((b"a", None))
     await asyncio.sleep(2.5)
     assert topic.stored("n1") == [(b"a", None)]
     await topic.until_stored()
 
     await topic.configure(tombstone_retention_ms=0)
-    await topic.client.commit_checkpoint(TOPIC, "reader", {0: RECORDS + 2})
+    await topic.client.commit_checkpoint(TOPIC, "reader", {0: RECORDS + 3})
     await topic.write((b"b", None))
+    await topic.let_tombstones_go()
     await asyncio.sleep(ENOUGH_S)
     assert topic.stored("n1") == [(b"b", None)]
-    await topic.client.commit_checkpoint(TOPIC, "reader", {0: RECORDS + 3})
+    await topic.client.commit_checkpoint(TOPIC, "reader", {0: RECORDS + 4})
     await topic.until_stored()
 
     await topic.configure(max_tombstone_retention_ms=6000)
     await topic.write((b"c", None))
+    await topic.let_tombstones_go()
     await asyncio.sleep(5.0)
     assert topic.stored("n1") == [(b"c", None)]
     await topic.until_stored()
@@ -189,6 +211,7 @@ async def test_a_former_replica_is_added_again_only_with_an_empty_log(topic: Top
     await cluster.until(lambda: "n3" not in cluster.partition.holders)
     await topic.configure(**AT_ONCE)
     await topic.write((b"a", None))
+    await topic.let_tombstones_go()
     await topic.until_stored((b"b", b"b1"), nodes="n1 n2 n4")
     await cluster.move("n1", "n2", "n3")
     cluster.restart(former)

@@ -40,25 +40,28 @@ def test_all_replicas_end_with_the_newest_record_of_each_key(tmp_path: Path) -> 
         down.kill()
         for number in range(ROUNDS):
             last = client.append_keyed("t", [(key, b"%200d" % number) for key in KEYS])
-        client.append_keyed("t", [(b"deleted", None)])
+        # The last record of a partition always stays, so another one follows the tombstone.
+        client.append_keyed("t", [(b"deleted", None), (b"last", b"")])
         value = b"%200d" % (ROUNDS - 1)
         expected = [(last.offset + number, key, value) for number, key in enumerate(KEYS)]
         tombstone = (last.offset + len(KEYS), b"deleted", None)
+        final = (last.offset + len(KEYS) + 1, b"last", b"")
 
         def read() -> list[tuple[int, bytes | None, bytes | None]]:
             with client.consumer("t", follow=False) as consumer:
                 return [(record.offset, record.key, record.value) for record in consumer]
 
-        wait_for("compaction without one replica", lambda: read() == [*expected, tombstone])
+        wait_for("compaction without one replica", lambda: read() == [*expected, tombstone, final])
         down.restart()
         directories = sorted((tmp_path / "cluster").glob("*/groups/1"))
         assert len(directories) == 3
         wait_for(
-            "removal of the tombstone", lambda: all(stored_in(d) == expected for d in directories)
+            "removal of the tombstone",
+            lambda: all(stored_in(d) == [*expected, final] for d in directories),
         )
 
         leader.kill()
-        assert sorted(client.list_keys("t")) == sorted(KEYS)
+        assert sorted(client.list_keys("t")) == sorted([*KEYS, b"last"])
         assert [record.version for record in client.read_key("t", KEYS[0])] == [ROUNDS - 1]
         assert client.append_keyed("t", [(b"deleted", b"new"), (KEYS[0], b"")]).versions == (
             0,

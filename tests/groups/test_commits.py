@@ -9,6 +9,7 @@ from quorumlog import JSON, Closed, InvalidArgument, OffsetOutOfRange, Undecodab
 from support.coordinators import new_client, on_nodes
 from support.group_members import Reader, fill, positions, records_of, send
 from support.virtual_time import block
+from support.last_tombstones import remove_last_tombstones
 from support.waiting import until
 
 
@@ -171,8 +172,10 @@ async def test_lag_reaches_zero_when_compaction_has_removed_all_records(cluster,
 
     config = {"tombstone_retention_ms": 1, "min_compaction_lag_ms": 0, "max_compaction_lag_ms": 1}
     await fill(client, "in", 1, cleanup="compact", config=config)
-    await send(client, "in", [(b"k", b""), (b"k", None)])
-    await until(is_empty, 80)
+    with pytest.MonkeyPatch.context() as patch:
+        remove_last_tombstones(patch)
+        await send(client, "in", [(b"k", b""), (b"k", None)])
+        await until(is_empty, 80)
     async with Reader(client, auto_commit_s=0.1), client.queue("in", "q") as queue:
         with pytest.raises(TimeoutError):
             await queue.get(1)

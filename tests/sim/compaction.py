@@ -211,7 +211,8 @@ class CompactedTopic:
             if any(state) and (work is None or work.replica is not replica or work.done != state):
                 return False
         if self._swarm.cleanup == "compact":
-            return all(each.value is not None for each in self._expected())
+            last = len(self._history().records) - 1
+            return all(each.value is not None or each.offset == last for each in self._expected())
         return True
 
     def check(self, nodes: Mapping[NodeId, SimNode]) -> None:
@@ -220,6 +221,9 @@ class CompactedTopic:
             return
         expected = self._expected()
         start = self._history().starts[-1].offset
+        last = len(self._history().records) - 1
+        if last >= start and last not in (each.offset for each in expected):
+            raise Violation(f"compaction has removed the last record, at offset {last}")
         for node in self._holders(nodes):
             self._check_replica(node, expected)
         newest = {each.key: each for each in expected}

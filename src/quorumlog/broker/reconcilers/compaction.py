@@ -9,6 +9,9 @@ deleted in three steps:
    checkpoints have passed it, or when it is ``max_tombstone_retention_ms`` old.
 
 A partition has one horizon at a time. Otherwise new tombstones would postpone the removal.
+
+The last record of a partition stays, also if it is a tombstone (docs/decisions/0066). The horizon
+then remains, so that the tombstone can be removed as soon as another record follows.
 """
 
 import asyncio
@@ -148,10 +151,13 @@ class CompactionReconciler:
     def _release_tombstones(self, partition: OpenPartition) -> bool:
         """Let the replicas remove the tombstones before the horizon, if that is due."""
         _, config, replica, machine = partition
-        offset = machine.compaction.horizon_offset
-        horizon = _Records(offset, machine.compaction.horizon_ms)
+        state = machine.compaction
+        offset = min(state.horizon_offset, _first_kept_offset(partition))
+        if offset <= state.tombstones_before:
+            return False
+        horizon = _Records(state.horizon_offset, state.horizon_ms)
         is_old, is_overdue = (
-            self._ages.is_older(replica, limit, _seconds(age_ms), offset)(horizon)
+            self._ages.is_older(replica, limit, _seconds(age_ms), state.horizon_offset)(horizon)
             for limit, age_ms in (
                 ("tombstones", config.tombstone_retention_ms),
                 ("max tombstones", config.max_tombstone_retention_ms),
@@ -191,6 +197,15 @@ class CompactionReconciler:
             self._on_committed()
 
         outcome.add_done_callback(ended)
+
+
+def _first_kept_offset(partition: OpenPartition) -> Offset:
+    """The offset from which tombstones stay, however old they are.
+
+    Programs that restore their state through Kafka's protocol wait for the record before the high
+    watermark. They cannot read tables."""
+    end = partition.replica.high_watermark.value
+    return end if partition.config.table else Offset(end - 1)
 
 
 def _seconds(setting_ms: int) -> float | None:
