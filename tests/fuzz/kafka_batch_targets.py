@@ -23,7 +23,7 @@ def _check_batch(data: bytes) -> None:
     stored = join_batches([draft.stamp(1, 1, 0, 0)])
     try:
         _LIMITS.checked(draft)
-        fetched, end = finished(outgoing.translate(stored, 0, draft.record_count, 1))
+        fetched, end = finished(outgoing.translate(stored, 0, 1))
     except QuorumlogError as error:
         raise WrongResult(f"an accepted batch is valid, but: {error}") from error
     expect(end == draft.record_count, "consumers get all offsets")

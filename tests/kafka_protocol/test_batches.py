@@ -18,7 +18,7 @@ from quorumlog.broker.limits import Limits
 from quorumlog.errors import CodecUnavailable, InvalidBatch, ProtocolError, RecordTooLarge
 from quorumlog.kafka.batches import incoming, outgoing
 from quorumlog.kafka.batches.layout import read_varint, varint
-from quorumlog.log.batch import CODEC_ZSTD, MAX_GAP, Draft, Kind, join_batches
+from quorumlog.log.batch import CODEC_ZSTD, Draft, Kind, join_batches
 from quorumlog.log.compression import compress
 from quorumlog.log.filtering.matching import given_times
 from quorumlog.log.key_index.versions import with_versions
@@ -67,8 +67,7 @@ def stored(*drafts):
 
 
 def fetched(batches, offset=0, max_bytes=1 << 30):
-    end = batches[-1].header.next_offset
-    return finished(outgoing.translate(join_batches(batches), offset, end, max_bytes))
+    return finished(outgoing.translate(join_batches(batches), offset, max_bytes))
 
 
 def native(*records):
@@ -140,16 +139,16 @@ def test_a_large_batch_is_translated_in_slices_and_a_small_one_at_once(compressi
     assert not list(incoming.translate(small, 1000, MAX_BATCH_BYTES))
     batches = stored(drafted(large))
     assert fetched(batches)[0][61:] == built(records)[61:]
-    assert len(list(outgoing.translate(join_batches(batches), 0, 17_000, 1))) >= 17
-    assert not list(outgoing.translate(join_batches(stored(drafted(small))), 0, 100, 1))
+    assert len(list(outgoing.translate(join_batches(batches), 0, 1))) >= 17
+    assert not list(outgoing.translate(join_batches(stored(drafted(small))), 0, 1))
 
 
 def test_many_headers_and_many_batches_are_translated_in_slices():
     batch = built([Sent(headers=(("", None),) * 10_000)])
     assert len(list(incoming.translate(batch, 1000, MAX_BATCH_BYTES))) >= 10
-    assert len(list(outgoing.translate(join_batches(stored(drafted(batch))), 0, 1, 1))) >= 10
+    assert len(list(outgoing.translate(join_batches(stored(drafted(batch))), 0, 1))) >= 10
     small = join_batches(stored(*[native(RecordData(b"v"))] * 1000))
-    assert len(list(outgoing.translate(small, 0, 1000, 1 << 20))) >= 10
+    assert len(list(outgoing.translate(small, 0, 1 << 20))) >= 10
 
 
 ONE = built([Sent()])
@@ -283,18 +282,18 @@ def test_damaged_batches_are_not_passed_on():
             fetched(stored(Draft.of(body, count)))
 
 
-def test_only_removed_offsets_at_the_end_need_a_batch_without_records():
+def test_removed_offsets_get_no_batch():
     data = join_batches(stored(*[native(RecordData(b"v"))] * 5)[1::2])
-    result, end = finished(outgoing.translate(data, 0, 9, 1000))
+    result, end = finished(outgoing.translate(data, 0, 1000))
     ranges = [(it.base_offset, it.next_offset, it.leader_epoch) for it in batches_in(result)]
-    assert (ranges, end) == ([(1, 2, 7), (3, 4, 7), (4, 9, -1)], 9)
-    assert finished(outgoing.translate(data, 0, 9, len(result) - 1)) == (result[:-61], 4)
+    assert (ranges, end) == ([(1, 2, 7), (3, 4, 7)], 4)
+    assert finished(outgoing.translate(data, 6, 1000)) == (b"", 6)
 
 
-def test_a_gap_with_more_offsets_than_a_kafka_batch_is_split():
-    data, end = finished(outgoing.translate(b"", 5, MAX_GAP, 1000))
-    ranges = [(it.base_offset, it.next_offset) for it in batches_in(data)]
-    assert (ranges, end) == ([(5, 2**31 + 4), (2**31 + 4, MAX_GAP)], MAX_GAP)
+def test_a_marker_is_a_control_batch_that_commits():
+    (batch,) = batches_in(outgoing.marker(41))
+    assert (batch.is_control_batch, batch.base_offset, batch.next_offset) == (True, 41, 42)
+    assert [(it.offset, it.commit) for it in batch] == [(41, True)]
 
 
 @pytest.mark.parametrize("max_bytes", [1, 1 << 20])
@@ -318,10 +317,9 @@ def test_a_consumer_reaches_the_end_of_a_compacted_log_from_every_offset(max_byt
         offset, found = start, {}
         while offset < len(sent):
             read = log.fetch(offset, max_bytes, len(sent))
-            data, end = finished(
-                outgoing.translate(bytes(read.data), offset, read.next_offset, 500)
-            )
-            assert batches_in(data)[-1].next_offset == end > offset
-            offset = end
+            data, end = finished(outgoing.translate(bytes(read.data), offset, 500))
+            for batch in batches_in(data):
+                assert [it.offset for it in batch][-1] == batch.next_offset - 1 < end
+            offset = end if data else read.next_offset
             found |= records_in(data)
         assert found == {offset: sent[offset] for offset in kept if offset >= start}

@@ -12,7 +12,14 @@ from quorumlog.kafka.session import MAX_REQUEST_BYTES
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.ports import MemberState
 from support.brokers import Brokers
-from support.kafka_wire import batch_of, frame_of, produce_request, records_in, session_of
+from support.kafka_wire import (
+    batch_of,
+    fetch_request,
+    frame_of,
+    produce_request,
+    records_in,
+    session_of,
+)
 from support.virtual_time import simulated
 
 
@@ -132,6 +139,23 @@ async def test_a_response_exceeds_its_limit_only_by_its_first_batch():
         found = await wire.fetch("t", 0, 0, 0, max_bytes=100)
         assert [len(records_in(each)) for each in found] == [0, 1, 0]
         assert [each.high_watermark for each in found] == [0, 2, 1]
+
+
+@pytest.mark.parametrize("session_id", [-1, 0, 7])
+@simulated
+async def test_only_the_epoch_tells_whether_a_fetch_needs_a_session(session_id):
+    async with leading() as (_, wire):
+        await wire.produce("t", batch_of(b"x"))
+        for epoch in (-1, 0):
+            full = await wire.call(
+                fetch_request("t", 0, session_id=session_id, session_epoch=epoch)
+            )
+            assert (full.session_id, records_in(full.responses[0].partitions[0])) == (
+                0,
+                [(0, b"x")],
+            )
+        later = await wire.call(fetch_request("t", 0, session_id=session_id, session_epoch=1))
+        assert (later.error_code, later.responses) == (Code.FETCH_SESSION_ID_NOT_FOUND, ())
 
 
 @simulated

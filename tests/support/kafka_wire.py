@@ -110,20 +110,24 @@ def produce_request(topic, records, partition=0, acks=-1, timeout_s=20):
     return pb.ProduceRequest(acks=acks, timeout=timedelta(seconds=timeout_s), topic_data=topics)
 
 
-def fetch_request(topic, *offsets, epoch=-1, wait_s=0, min_bytes=1, max_bytes=1 << 20):
-    pb = schema("fetch", 12)
+def fetch_request(
+    topic, *offsets, epoch=-1, wait_s=0, min_bytes=1, max_bytes=1 << 20, version=12, **fields
+):
+    pb = schema("fetch", version)
+    with_epoch = {"current_leader_epoch": epoch} if version >= 9 else {}
     partitions = tuple(
-        pb.FetchPartition(
-            partition=n, current_leader_epoch=epoch, fetch_offset=it, partition_max_bytes=1 << 20
-        )
+        pb.FetchPartition(partition=n, fetch_offset=it, partition_max_bytes=1 << 20, **with_epoch)
         for n, it in enumerate(offsets)
     )
+    if version >= 7:
+        fields["forgotten_topics_data"] = ()
     return pb.FetchRequest(
+        replica_id=-1,
         max_wait=timedelta(seconds=wait_s),
         min_bytes=min_bytes,
         max_bytes=max_bytes,
         topics=(pb.FetchTopic(topic=topic, partitions=partitions),),
-        forgotten_topics_data=(),
+        **fields,
     )
 
 

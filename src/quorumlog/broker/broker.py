@@ -298,6 +298,14 @@ class Broker:
         replica, machine = self._leading(info), self._controller.partitions[info.group]
         return machine.epochs, replica.core.term, replica.high_watermark.value
 
+    def local_start(self, topic: str, partition: int) -> int:
+        """The offset from which :meth:`fetch` does not wait for a bucket. Raises NotLeader."""
+        return self._leading(self.metadata.partition(topic, partition)).log.start_offset
+
+    def compacted_to(self, topic: str, partition: int) -> int:
+        """The offset from which compaction has removed no record. Raises NotLeader."""
+        return self._led(topic, partition).machine.compaction.compacted_to
+
     async def append_keyed(
         self,
         topic: str,

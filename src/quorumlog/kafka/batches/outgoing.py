@@ -1,10 +1,11 @@
 """Translates stored batches into uncompressed Kafka batches.
 
-Each stored batch of records becomes one Kafka batch with the same last offset, also if compaction
-has removed that record. A fetch leaves out GAP batches. Consumers skip such offsets when a batch
-follows. Otherwise a batch without records covers them, or a consumer would never get past them.
+Each stored batch that has records becomes one Kafka batch, which ends with its last record. The
+offsets that compaction has removed get no batch: several clients loop or crash on one without
+records.
 """
 
+import struct
 from collections.abc import Generator, Sequence
 from typing import Final
 
@@ -16,30 +17,31 @@ from quorumlog.kafka.batches import layout
 from quorumlog.kafka.batches.layout import Encodings, read_varint, varint, zigzag
 from quorumlog.kafka.batches.work import BATCH, HEADER, RECORD, SLICE, Work
 from quorumlog.log._pb.record_pb2 import Record
-from quorumlog.log.batch import Batch, BatchHeader, Kind, iterate_batches
+from quorumlog.log.batch import BatchHeader, Kind, iterate_batches
 from quorumlog.log.record_cut import KEY_TAG, RECORD_TAG, VALUE_TAG, Unusual, cut_time
 from quorumlog.log.records import parse_body, plain_body, time_of
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS
+from quorumlog.types import Buffer
 
 _ZIGZAG: Final = Encodings(zigzag)
 _NULL: Final = zigzag(-1)
 _NO_HEADERS: Final = zigzag(0)
 _NO_ATTRIBUTES: Final = b"\x00"
 
-_MAX_OFFSETS: Final = 2**31 - 1
-"""The most offsets of a Kafka batch. A GAP can have more."""
-
 _NO_EPOCH: Final = -1
 
+_COMMIT_KEY: Final = struct.pack(">hh", 0, 1)
+"""The version of a control record, and its type."""
+_COMMIT_VALUE: Final = struct.pack(">hi", 0, 0)
+"""The version of a transaction marker, and the epoch of its coordinator."""
 
-def translate(
-    data: bytes, offset: int, next_offset: int, max_bytes: int
-) -> Generator[None, None, tuple[bytes, int]]:
-    """Return Kafka batches for the offsets from ``offset`` on, and the offset after the last one.
 
-    ``data`` and ``next_offset`` are the result of a fetch. The batches have at most ``max_bytes``,
-    unless the first one is larger. Records before ``offset`` are left out, because they may be
-    before the start of the log.
+def translate(data: bytes, offset: int, max_bytes: int) -> Generator[None, None, tuple[bytes, int]]:
+    """Return Kafka batches with the records from ``offset`` on, and the offset after the last one.
+
+    ``data`` is the result of a fetch. If it has no such record, the result is empty, with
+    ``offset``. The batches have at most ``max_bytes``, unless the first one is larger. Records
+    before ``offset`` are left out, because they may be before the start of the log.
 
     Raises:
         ProtocolError: a checksum is wrong.
@@ -55,18 +57,55 @@ def translate(
         if header.kind is not Kind.RECORDS or header.next_offset <= offset:
             continue
         if results and max_bytes < layout.HEADER_SIZE:
-            return b"".join(results), offset
-        result = yield from _with_records(batch, max(offset, header.base_offset), work)
+            break
+        deltas, body = plain_body(header, batch.body)
+        end = _end_of(header, deltas)
+        start = max(offset, header.base_offset)
+        if end <= start:
+            continue
+        try:
+            result = yield from _records(header, bytes(body), deltas, start, work)
+        except (IndexError, DecodeError) as error:
+            raise _mismatch(header) from error
         if results and max_bytes < len(result):
-            return b"".join(results), offset
+            break
         results.append(result)
-        offset, max_bytes = header.next_offset, max_bytes - len(result)
-    while offset < next_offset and (max_bytes >= layout.HEADER_SIZE or not results):
-        end = min(next_offset, offset + _MAX_OFFSETS)
-        # The fetch does not tell the term and the time of these offsets.
-        results.append(_batch(offset, end, _NO_EPOCH, 0, (layout.NO_TIME, layout.NO_TIME), 0, []))
-        offset, max_bytes = end, max_bytes - layout.HEADER_SIZE
+        offset, max_bytes = end, max_bytes - len(result)
     return b"".join(results), offset
+
+
+def end_of_records(data: Buffer) -> int:
+    """The offset after the last record in the result of a fetch, or 0 if it has none. Raises as
+    :func:`translate`."""
+    for batch in reversed(list(iterate_batches(data))):
+        if batch.header.kind is Kind.RECORDS:
+            deltas, _ = plain_body(batch.header, batch.body)
+            if deltas:
+                return _end_of(batch.header, deltas)
+    return 0
+
+
+def marker(offset: int) -> bytes:
+    """The control batch with which Kafka commits a transaction. A client that knows it moves its
+    position past ``offset``, and gives nothing to the program."""
+    no_deltas = zigzag(0) + zigzag(0)
+    key = zigzag(len(_COMMIT_KEY)) + _COMMIT_KEY
+    value = zigzag(len(_COMMIT_VALUE)) + _COMMIT_VALUE
+    record = _NO_ATTRIBUTES + no_deltas + key + value + _NO_HEADERS
+    return _batch(
+        start=offset,
+        end=offset + 1,
+        epoch=_NO_EPOCH,
+        attributes=layout.TRANSACTIONAL | layout.CONTROL,
+        times=(layout.NO_TIME, layout.NO_TIME),
+        count=1,
+        chunks=[zigzag(len(record)), record],
+    )
+
+
+def _end_of(header: BatchHeader, deltas: Sequence[int]) -> int:
+    """The offset after the last record that compaction has left of a batch."""
+    return header.base_offset + deltas[-1] + 1 if deltas else header.base_offset
 
 
 def _batch(
@@ -86,14 +125,6 @@ def _batch(
         length += len(chunk)
     prefix = layout.PREFIX.pack(start, length, epoch, layout.MAGIC, checksum)
     return b"".join((prefix, fields, *chunks))
-
-
-def _with_records(batch: Batch, start: int, work: Work) -> Generator[None, None, bytes]:
-    deltas, body = plain_body(batch.header, batch.body)
-    try:
-        return (yield from _records(batch.header, bytes(body), deltas, start, work))
-    except (IndexError, DecodeError) as error:
-        raise _mismatch(batch.header) from error
 
 
 def _records(
@@ -184,7 +215,7 @@ def _records(
     chunks.append(b"".join(parts))
     attributes = 0 if has_times else layout.LOG_APPEND_TIME
     times = (first_ms, largest_ms) if has_times else (append_time_ms, append_time_ms)
-    return _batch(start, header.next_offset, header.term, attributes, times, count, chunks)
+    return _batch(start, _end_of(header, deltas), header.term, attributes, times, count, chunks)
 
 
 def _headers(record: Record, work: Work) -> Generator[None, None, bytes]:

@@ -1,11 +1,15 @@
 """ListOffsets: the start or the end of a partition, or its first record from an event time on."""
 
+import asyncio
+from functools import partial
 from typing import Final
 
-from quorumlog.broker.values import Earliest
-from quorumlog.errors import OffsetOutOfRange, QuorumlogError
+from quorumlog.broker.values import Earliest, Fetch
+from quorumlog.errors import NotLeader, OffsetOutOfRange, QuorumlogError, Unavailable
+from quorumlog.kafka import holes
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
+from quorumlog.kafka.lookups import confirmed, run_lookups
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.list_offsets import (
     ListOffsetsPartition,
@@ -18,70 +22,103 @@ from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.records import decode_records
 from quorumlog.permissions.rules import DESCRIBE
+from quorumlog.types import Record
 
 _LATEST: Final = -1
 _EARLIEST: Final = -2
 _STEP_BYTES: Final = 256 * 1024
+_SEARCHES_AT_ONCE: Final = 16
 
 
 async def _handle(call: Call, request: ListOffsetsRequest) -> ListOffsetsResponse:
-    return ListOffsetsResponse(
-        topics=[
-            ListOffsetsTopicResponse(
-                name=topic.name,
-                partitions=[await _partition(call, topic.name, each) for each in topic.partitions],
+    listing = _Listing(call, request.isolation_level)
+    response = ListOffsetsResponse()
+    lookups = []
+    for topic in request.topics:
+        of_topic = ListOffsetsTopicResponse(name=topic.name)
+        response.topics.append(of_topic)
+        for asked in topic.partitions:
+            result = ListOffsetsPartitionResponse(
+                partition_index=asked.partition_index, timestamp=-1, offset=-1
             )
-            for topic in request.topics
-        ]
-    )
+            of_topic.partitions.append(result)
+            lookups.append(partial(listing.look_up, topic.name, asked, result))
+    await run_lookups(lookups)
+    return response
 
 
-async def _partition(
-    call: Call, topic: str, asked: ListOffsetsPartition
-) -> ListOffsetsPartitionResponse:
-    partition, time_ms = asked.partition_index, asked.timestamp
-    result = ListOffsetsPartitionResponse(partition_index=partition, timestamp=-1, offset=-1)
-    try:
-        await call.node.slices.pause_if_due()
-        call.topic(DESCRIBE, topic)
-        call.check_leader(topic, partition, asked.current_leader_epoch)
-        log = await call.node.broker.find_offset(topic, partition, Earliest())
-        if time_ms >= 0:
-            offsets = range(log.offset, log.high_watermark)
-            result.offset, result.timestamp = await _search(
-                call, topic, partition, offsets, time_ms
-            )
-        elif time_ms in (_EARLIEST, _LATEST):
-            result.offset = log.offset if time_ms == _EARLIEST else log.high_watermark
-        else:
-            raise Refusal(Code.UNSUPPORTED_VERSION, f"the special time {time_ms} is not supported")
-    except QuorumlogError as error:
-        result.error_code = call.failed(error)
-    return result
+class _Listing:
+    """The lookups of one request, which run concurrently."""
 
+    def __init__(self, call: Call, isolation_level: int) -> None:
+        self._call = call
+        self._broker = call.node.broker
+        self._needs_last_record = holes.needs_last_record(call.version, isolation_level)
+        self._searches = asyncio.Semaphore(_SEARCHES_AT_ONCE)
+        self._has_bucket_failed = False
 
-async def _search(
-    call: Call, topic: str, partition: int, offsets: range, time_ms: int
-) -> tuple[int, int]:
-    """The offset and the event time of the first record that is not older, or twice -1."""
-    offset, wanted = offsets.start, ReadFilter(since_ms=time_ms)
-    while offset < offsets.stop:
-        await call.node.slices.pause_if_due()
+    async def look_up(
+        self, topic: str, asked: ListOffsetsPartition, result: ListOffsetsPartitionResponse
+    ) -> None:
+        call, partition, time_ms = self._call, asked.partition_index, asked.timestamp
         try:
-            found = await call.node.broker.fetch(
-                topic, partition, offset, _STEP_BYTES, 0, wanted=wanted
-            )
-        except OffsetOutOfRange as error:
-            if offset >= error.start:
-                raise
-            offset = error.start  # retention has passed the search
-            continue
-        for batch in iterate_batches(found.data):
-            if batch.header.kind is Kind.RECORDS:
-                for record in decode_records(batch.header, batch.body, offset):
-                    return record.offset, record.event_time_ms
-        offset = found.next_offset
-    return -1, -1
+            await call.node.slices.pause_if_due()
+            call.topic(DESCRIBE, topic)
+            call.check_leader(topic, partition, asked.current_leader_epoch)
+            log = await confirmed(self._broker.find_offset(topic, partition, Earliest()))
+            offsets = range(log.offset, log.high_watermark)
+            if time_ms == _EARLIEST:
+                result.offset = offsets.start
+            elif time_ms == _LATEST:
+                result.offset = await self._end(topic, partition, offsets)
+            elif time_ms >= 0:
+                record = await self._search(topic, partition, offsets, time_ms)
+                if record is not None:
+                    result.offset, result.timestamp = record.offset, record.event_time_ms
+            else:
+                message = f"the special time {time_ms} is not supported"
+                raise Refusal(Code.UNSUPPORTED_VERSION, message)
+        except QuorumlogError as error:
+            result.error_code = call.failed(error)
+
+    async def _end(self, topic: str, partition: int, offsets: range) -> int:
+        if self._needs_last_record:
+            return await holes.end_of_records(self._call.node, topic, partition, offsets)
+        return offsets.stop
+
+    async def _search(
+        self, topic: str, partition: int, offsets: range, time_ms: int
+    ) -> Record | None:
+        """The first record whose event time is not before ``time_ms``."""
+        offset, wanted = offsets.start, ReadFilter(since_ms=time_ms)
+        async with self._searches:
+            while offset < offsets.stop:
+                await self._call.node.slices.pause_if_due()
+                try:
+                    found = await self._step(topic, partition, offset, wanted)
+                except OffsetOutOfRange as error:
+                    if offset >= error.start:
+                        raise
+                    offset = error.start  # retention has passed the search
+                    continue
+                for batch in iterate_batches(found.data):
+                    if batch.header.kind is Kind.RECORDS:
+                        for record in decode_records(batch.header, batch.body, offset):
+                            return record
+                offset = found.next_offset
+        return None
+
+    async def _step(self, topic: str, partition: int, offset: int, wanted: ReadFilter) -> Fetch:
+        """A request waits for a silent bucket once, and not once for each of its partitions."""
+        is_uploaded = offset < self._broker.local_start(topic, partition)
+        if is_uploaded and self._has_bucket_failed:
+            raise Unavailable("the records are in object storage, which has just failed")
+        try:
+            return await self._broker.fetch(topic, partition, offset, _STEP_BYTES, 0, wanted=wanted)
+        except Unavailable as error:
+            if is_uploaded and not isinstance(error, NotLeader):
+                self._has_bucket_failed = True
+            raise
 
 
 API: Final = Api(ListOffsetsRequest, CHECKED, _handle)

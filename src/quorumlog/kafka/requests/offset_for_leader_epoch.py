@@ -1,10 +1,12 @@
 """OffsetForLeaderEpoch: where the records of a term end. After an election, a consumer checks by
 this that what it has read is still in the log."""
 
+from functools import partial
 from typing import Final
 
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
+from quorumlog.kafka.lookups import confirmed, run_lookups
 from quorumlog.kafka.wire.messages.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
@@ -16,29 +18,32 @@ from quorumlog.permissions.rules import DESCRIBE
 
 
 async def _handle(call: Call, request: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse:
-    return OffsetForLeaderEpochResponse(
-        topics=[
-            OffsetForLeaderTopicResult(
-                topic=topic.topic,
-                partitions=[await _partition(call, topic.topic, each) for each in topic.partitions],
-            )
-            for topic in request.topics
-        ]
-    )
+    response = OffsetForLeaderEpochResponse()
+    lookups = []
+    for topic in request.topics:
+        of_topic = OffsetForLeaderTopicResult(topic=topic.topic)
+        response.topics.append(of_topic)
+        for asked in topic.partitions:
+            result = EpochEndOffset(partition=asked.partition, leader_epoch=-1, end_offset=-1)
+            of_topic.partitions.append(result)
+            lookups.append(partial(_look_up, call, topic.topic, asked, result))
+    await run_lookups(lookups)
+    return response
 
 
-async def _partition(call: Call, topic: str, asked: OffsetForLeaderPartition) -> EpochEndOffset:
-    result = EpochEndOffset(partition=asked.partition, leader_epoch=-1, end_offset=-1)
+async def _look_up(
+    call: Call, topic: str, asked: OffsetForLeaderPartition, result: EpochEndOffset
+) -> None:
+    broker = call.node.broker
     try:
         await call.node.slices.pause_if_due()
         call.topic(DESCRIBE, topic)
         call.check_leader(topic, asked.partition, asked.current_leader_epoch)
-        end = await call.node.broker.end_of_term(topic, asked.partition, asked.leader_epoch)
+        end = await confirmed(broker.end_of_term(topic, asked.partition, asked.leader_epoch))
         if end is not None:
             result.leader_epoch, result.end_offset = end
     except QuorumlogError as error:
         result.error_code = call.failed(error)
-    return result
 
 
 API: Final = Api(OffsetForLeaderEpochRequest, CHECKED, _handle)

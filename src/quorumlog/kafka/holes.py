@@ -1,0 +1,82 @@
+"""What clients are told about a partition that ends in a hole (docs/decisions/0066).
+
+A hole is a run of offsets whose records compaction has removed. Compaction keeps the last record of
+a partition, but that of release 0.3 and that of embedded logs remove a last tombstone. Programs
+that wait for the end of such a partition get there in one of two ways:
+
+- A fetch in the hole returns a transaction marker at the last offset.
+- The partition is reported to end after its last remaining record.
+
+Each way harms some clients, so the version of the request decides.
+"""
+
+from typing import Final
+
+from quorumlog.errors import OffsetOutOfRange
+from quorumlog.kafka.batches import outgoing
+from quorumlog.kafka.call import KafkaNode
+
+STEP_BYTES: Final = 64 * 1024
+"""Of one read in a hole, which may contain many headers and commands."""
+
+_FETCH_WITH_MARKERS: Final = 11
+_LIST_OFFSETS_WITH_EPOCHS: Final = 4
+_READ_COMMITTED: Final = 1
+
+
+def skips_markers(fetch_version: int) -> bool:
+    """Whether a client hides a marker from its program. kafka-go and kafka-python 2.0, which use
+    older versions, deliver it as a record."""
+    return fetch_version >= _FETCH_WITH_MARKERS
+
+
+def needs_last_record(list_offsets_version: int, isolation_level: int) -> bool:
+    """Whether a client is told that a partition ends after its last remaining record.
+
+    Faust, for example, waits for a record, and a marker does not help it. But other programs take
+    an end before their position for a loss of data. They get the true end if they ask with leader
+    epochs, or for committed transactions, whose readers expect a marker at the end.
+    """
+    return list_offsets_version < _LIST_OFFSETS_WITH_EPOCHS and isolation_level != _READ_COMMITTED
+
+
+async def end_of_records(node: KafkaNode, topic: str, partition: int, offsets: range) -> int:
+    """The offset after the last record in ``offsets``, or their start if they have no record.
+
+    They end at the high watermark. Reads nothing unless the partition is compacted up to there.
+    Raises as ``Broker.fetch``.
+    """
+    if node.broker.compacted_to(topic, partition) < offsets.stop:
+        return offsets.stop
+    # A bisection. The end is at least `low`, and no record has an offset from `high` on.
+    low, high = offsets.start, offsets.stop
+    probe = high - 1  # almost always, this record is there
+    while low < high:
+        try:
+            found = await _end_of_next_records(node, topic, partition, range(probe, high))
+        except OffsetOutOfRange as error:
+            if probe >= error.start:
+                raise
+            found = error.start  # retention has passed the search
+        if found is None:
+            high = probe
+        else:
+            low = found
+        probe = (low + high) // 2
+    return min(low, offsets.stop)
+
+
+async def _end_of_next_records(
+    node: KafkaNode, topic: str, partition: int, offsets: range
+) -> int | None:
+    """The offset after some of the first records from the start of ``offsets`` on. None: they have
+    no record."""
+    offset = offsets.start
+    while offset < offsets.stop:
+        await node.slices.pause_if_due()
+        fetched = await node.broker.fetch(topic, partition, offset, STEP_BYTES, 0)
+        end = outgoing.end_of_records(fetched.data)
+        if end > offset:
+            return end
+        offset = fetched.next_offset
+    return None
