@@ -8,8 +8,8 @@ import pytest
 from quorumlog import JSON, Closed, InvalidArgument, OffsetOutOfRange, UndecodableValue
 from support.coordinators import new_client, on_nodes
 from support.group_members import Reader, fill, positions, records_of, send
-from support.virtual_time import block
 from support.last_tombstones import remove_last_tombstones
+from support.virtual_time import block
 from support.waiting import until
 
 
