@@ -1,9 +1,14 @@
 """The start of a partition's log: the command, its effect on the state, and both formats."""
 
+import struct
+import zlib
+from dataclasses import replace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorumlog.broker.partition.client_state import EMPTY
 from quorumlog.broker.partition.client_state_commands import (
     ClientStateCommand,
     ForgetCheckpoint,
@@ -11,11 +16,18 @@ from quorumlog.broker.partition.client_state_commands import (
     SetCheckpoint,
     client_state_draft,
 )
+from quorumlog.broker.partition.compaction_state import NOT_COMPACTED
 from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.partition.producer_snapshot import REMEMBERED_BATCHES
+from quorumlog.broker.partition.producer_snapshot import (
+    MAX_PRODUCERS,
+    MAX_TABLE_BYTES,
+    REMEMBERED_BATCHES,
+    join_entries,
+    with_batch,
+)
 from quorumlog.broker.partition.producers import Duplicate, ProducerTable
 from quorumlog.broker.partition.snapshot import PartitionState
-from quorumlog.broker.partition.start_command import StartCommand
+from quorumlog.broker.partition.start_command import StartCommand, sized
 from quorumlog.errors import (
     DuplicateSequence,
     InvariantViolation,
@@ -30,15 +42,20 @@ from quorumlog.types import Index, Offset
 class History:
     """A log whose batches are committed at once, and the state machine that applied them."""
 
-    def __init__(self, max_producers: int = 100) -> None:
+    def __init__(self, max_producers: int = 100, memory_s: int | None = None) -> None:
+        """A second passes with each batch."""
         self.max_producers = max_producers
+        self.memory_s = memory_s
         self.batches: list[Batch] = []
         self.machine = self.new_machine()
 
     def new_machine(self) -> PartitionMachine:
-        machine = PartitionMachine()
+        machine = PartitionMachine(remember_since_ms=self.remember_since_ms)
         machine.producers = ProducerTable(self.max_producers)
         return machine
+
+    def remember_since_ms(self) -> int | None:
+        return None if self.memory_s is None else 1000 * (len(self.batches) - self.memory_s)
 
     @property
     def end_offset(self) -> int:
@@ -146,10 +163,68 @@ def test_a_batch_that_spans_the_start_of_the_log_is_remembered() -> None:
         history.machine.producers.check(1, 0, 0, 10)
 
 
+def test_a_producer_is_remembered_for_the_stated_time_without_its_records() -> None:
+    history = History(memory_s=5)
+    for sequence in range(3):
+        history.produce(1, sequence)
+    history.produce(2, 0)
+    history.trim(4, 4)
+    rebuilt = history.new_machine()
+    rebuilt.apply(history.batches[-1])
+    for table in (history.machine.producers, rebuilt.producers):
+        assert [table.check(1, 0, n, 1) for n in range(4)] == [
+            *(Duplicate(n, 1000 * (n + 1)) for n in range(3)),
+            None,
+        ]
+        assert table.forgotten_through == 0
+    while len(history.batches) < 10:
+        history.trim(4, 4)
+    with pytest.raises(ProducerForgotten):
+        history.machine.producers.check(1, 0, 3, 1)
+    assert history.machine.producers.check(2, 0, 0, 1) == Duplicate(3, 4000)
+
+
+def test_a_command_from_before_a_deletion_forgets_none_of_its_producers() -> None:
+    history = History(memory_s=100)
+    history.produce(1, 0)
+    compaction = history.machine.compaction_draft(NOT_COMPACTED)
+    history.trim(1, 0)
+    history.add(compaction)
+    assert history.machine.producers.check(1, 0, 0, 1) == Duplicate(0, 1000)
+
+
+def test_the_bytes_of_a_command_with_producers_are_those_of_version_5() -> None:
+    entry = with_batch(b"", 9, 1, (3, 2, 4, 1000))
+    command = StartCommand(Offset(7), Index(5), 8, producers={9: entry})
+    head = b"QLS\x05" + struct.pack("<3Q", 7, 5, 8) + NOT_COMPACTED.encode() + sized(b"")
+
+    def with_table(compressed: bytes) -> bytes:
+        return head + sized(compressed) + EMPTY.encode()
+
+    table = zlib.compress(join_entries([entry]))
+    assert StartCommand.decode(with_table(table)) == command
+    assert command.encode().startswith(head)
+    assert StartCommand.decode(command.encode()) == command
+    for wrong in (b"", table[:-1], table + b"\0", zlib.compress(bytes(MAX_TABLE_BYTES + 2))):
+        with pytest.raises(ProtocolError):
+            StartCommand.decode(with_table(wrong))
+
+
+def test_a_command_with_all_producers_that_a_partition_can_have_fits_into_a_batch() -> None:
+    history = History(MAX_PRODUCERS, memory_s=10**6)
+    for sequence in range(REMEMBERED_BATCHES):
+        for producer in range(1, MAX_PRODUCERS + 1):
+            history.produce(producer, sequence)
+    body = history.machine.start_draft(history.end_offset, 0).body
+    assert len(StartCommand.decode(body).producers) == MAX_PRODUCERS
+    assert len(body) < 500_000
+
+
 steps = st.lists(
     st.one_of(
         st.tuples(st.just("produce"), st.integers(1, 6), st.integers(1, 3), st.integers(0, 1)),
         st.tuples(st.just("trim"), st.integers(0, 30), st.integers(0, 30), st.just(0)),
+        st.tuples(st.just("propose"), st.integers(0, 30), st.integers(0, 30), st.just(0)),
         st.tuples(st.just("fence"), st.integers(1, 9), st.just(0), st.just(0)),
         st.tuples(st.just("checkpoint"), st.integers(1, 3), st.integers(0, 9), st.integers(0, 1)),
         st.tuples(st.just("forget"), st.integers(1, 3), st.just(0), st.just(0)),
@@ -158,15 +233,25 @@ steps = st.lists(
 )
 
 
-@given(steps, st.sampled_from([2, 3, 100]), st.integers(1, 10))
+@given(steps, st.sampled_from([2, 3, 100]), st.integers(1, 10), st.none() | st.integers(0, 40))
 def test_a_state_rebuilt_from_the_rest_of_the_log_equals_the_original(
-    script: list[tuple[str, int, int, int]], max_producers: int, segment_batches: int
+    script: list[tuple[str, int, int, int]],
+    max_producers: int,
+    segment_batches: int,
+    memory_s: int | None,
 ) -> None:
-    history = History(max_producers)
+    history = History(max_producers, memory_s)
+    proposed: list[Draft] = []
     sequences: dict[tuple[int, int], int] = {}
     for what, first, second, epoch in script:
-        if what == "trim":
-            history.trim(min(first, history.end_offset), min(second, len(history.batches)))
+        if what in ("trim", "propose"):
+            # Other batches and commands may be committed between a proposal and its own commit.
+            offset, free_index = min(first, history.end_offset), min(second, len(history.batches))
+            proposed.append(history.machine.start_draft(offset, free_index))
+            while what == "trim" and proposed:
+                draft = StartCommand.decode(proposed.pop(0).body)
+                command = replace(draft, client_state=history.machine.client_state)
+                history.add(Draft.of(command.encode(), kind=Kind.COMMAND))
         elif what == "fence":
             history.note(RaiseFence(first))
         elif what == "checkpoint":

@@ -18,6 +18,7 @@ from quorumlog.broker.partition.client_state_commands import (
     decode_client_state_command,
 )
 from quorumlog.broker.partition.compaction_state import CompactionState
+from quorumlog.broker.partition.producer_snapshot import with_batch
 from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.errors import Corrupt, ProtocolError
@@ -130,7 +131,10 @@ def _start_commands() -> list[bytes]:
     with_client_state = replace(command, client_state=_CLIENT_STATE)
     with_compaction = replace(with_client_state, compaction=_COMPACTION)
     with_catalog = replace(with_client_state, catalog=CATALOG)
-    return [each.encode() for each in (command, with_client_state, with_compaction, with_catalog)]
+    producers = {3: with_batch(b"", 3, 0, (0, 2, 5, 1000))}
+    commands = [command, with_client_state, with_compaction, with_catalog]
+    commands += [replace(each, producers=producers) for each in (command, with_catalog)]
+    return [each.encode() for each in commands]
 
 
 def _client_state_commands() -> list[bytes]:

@@ -9,6 +9,7 @@ from datetime import timedelta
 import pytest
 
 from quorumlog import AsyncClient, Node, NodeConfig, Rule
+from quorumlog.kafka import session
 from quorumlog.kafka.apis import APIS
 from quorumlog.kafka.call import CHECKED
 from quorumlog.kafka.wire.codes import Code
@@ -120,6 +121,36 @@ async def test_a_wrong_password_is_refused_and_ends_the_connection(secured, mess
     async with connected(secured[0].kafka_address) as wire:
         assert (await wire.authenticate(message)).error_code == Code.SASL_AUTHENTICATION_FAILED
         assert await wire.reader.read() == b""
+
+
+@pytest.mark.parametrize(
+    ("mechanism", "message"), [("PLAIN", "\0app\0{}"), ("OAUTHBEARER", "n,,\1auth=Bearer {}\1\1")]
+)
+async def test_after_the_oldest_handshake_the_token_has_no_header(secured, mechanism, message):
+    node, operator = secured
+    token = await token_for(operator, "app", ("read", "topic:mine"))
+    handshake = schema("sasl_handshake", 0).SaslHandshakeRequest(mechanism=mechanism)
+    for sent in (token, "wrong"):
+        async with connected(node.kafka_address) as wire:
+            assert (await wire.call(handshake)).error_code == Code.NONE
+            frame = message.format(sent).encode()
+            wire.write(len(frame).to_bytes(4) + frame)
+            if sent == token:
+                assert await wire.reader.readexactly(4) == bytes(4)
+                assert [each.name for each in (await wire.metadata()).topics] == ["mine"]
+            else:
+                assert await wire.reader.read() == b""
+
+
+async def test_only_a_connection_with_credentials_outlasts_the_time_to_authenticate(
+    secured, monkeypatch
+):
+    node, operator = secured
+    token = await token_for(operator, "app", ("read", "topic:mine"))
+    monkeypatch.setattr(session, "ADMISSION_S", 2.0)
+    async with signed_in(node, token) as wire, connected(node.kafka_address) as later:
+        assert await later.reader.read() == b""
+        assert len((await wire.metadata()).topics) == 1
 
 
 async def test_without_credentials_a_caller_learns_nothing_and_can_send_little(secured):

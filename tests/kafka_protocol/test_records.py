@@ -67,22 +67,10 @@ async def test_a_batch_without_a_majority_times_out_and_cannot_be_read():
 
 
 @simulated
-async def test_a_producer_whose_records_were_deleted_can_begin_again():
-    async with leading() as (brokers, wire):
-        producer_id, _ = await brokers.broker.allocate_producer()
-        await wire.produce("t", batch_of(b"x", b"y", producer=(producer_id, 0, 0)))
-        await brokers.broker.delete_before("t", 0, 2)
-        result = await wire.produce("t", batch_of(b"z", producer=(producer_id, 0, 2)))
-        assert (result.error_code, result.log_start_offset) == (Code.UNKNOWN_PRODUCER_ID, 2)
-        again = batch_of(b"z", producer=(producer_id, 1, 0))
-        assert [(await wire.produce("t", again)).base_offset for _ in range(2)] == [2, 2]
-
-
-@simulated
 async def test_sequence_numbers_that_wrap_around_are_no_duplicates():
     async with leading() as (brokers, wire):
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(producers, "_KAFKA_SEQUENCES", 16)
+            patch.setattr(producers, "KAFKA_SEQUENCES", 16)
             for first in range(0, 60, 3):
                 batch = batch_of(b"a", b"b", b"c", producer=(7, 0, first % 16))
                 assert [(await wire.produce("t", batch)).base_offset for _ in "12"] == [first] * 2
@@ -212,6 +200,8 @@ async def test_a_node_without_a_replica_names_the_true_leader():
             assert seen.replica_nodes == tuple(map(broker_id, replicas))
 
             brokers.states[replicas[2]] = MemberState.FAILED
+            brokers.down.add(replicas[2])
+            await asyncio.sleep(1)
             response = await wire.metadata(["t", "none", "no name"])
             assert response.topics[0].partitions[0].error_code == Code.LEADER_NOT_AVAILABLE
             assert [each.error_code for each in response.topics[1:]] == [

@@ -18,7 +18,7 @@ from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
 from quorumlog.replication.trimmer import Trimmer
 from sim.mutant import Mutant
-from sim.swarm import Swarm
+from sim.swarm import LONG_MEMORY_S, Swarm
 
 # -- snapshots -----------------------------------------------------------------------------------
 
@@ -106,7 +106,8 @@ def _tokens_not_compared(admit: Any) -> Any:
 def _start_not_clamped(move_start: Any) -> Any:
     def mutant(self: PartitionMachine, header: Any, command: StartCommand) -> None:
         self._start = LogStart(command.start_offset, command.free_index)
-        self.producers.forget_before(command.start_offset, command.forgotten_through)
+        self.producers.forget_before(command.remembered_from, command.forgotten_through)
+        self.producers.remember(command.producers)
 
     return mutant
 
@@ -124,6 +125,18 @@ def _producers_not_pruned(forget_before: Any) -> Any:
         self.forgotten_through = max(self.forgotten_through, forgotten_through)
 
     return mutant
+
+
+def _producers_not_rebuilt(remember: Any) -> Any:
+    return lambda self, entries: None
+
+
+def _producers_forgotten_with_records(recent_before: Any) -> Any:
+    return lambda self, offset, since_ms: {}
+
+
+def _forgetful(drawn: Swarm) -> Swarm:
+    return replace(drawn, producer_memory_s=0.0)
 
 
 def _forgotten_treated_as_new(check: Any) -> Any:
@@ -155,6 +168,24 @@ def _with_many_producers(drawn: Swarm) -> Swarm:
         faults=("pause", "isolate", "kill", "reset"),
         fault_interval_s=0.15,
         fault_duration_s=5.0,
+    )
+
+
+def _with_many_forgotten_producers(drawn: Swarm) -> Swarm:
+    return _forgetful(_with_many_producers(drawn))
+
+
+def _with_many_remembered_producers(drawn: Swarm) -> Swarm:
+    return replace(_with_many_producers(drawn), producer_memory_s=LONG_MEMORY_S)
+
+
+def _with_rebuilt_producers(drawn: Swarm) -> Swarm:
+    """Replicas lose their first segments, and restart without a saved state."""
+    return replace(
+        _with_many_remembered_producers(drawn),
+        faults=("kill",),
+        segment_bytes=1024,
+        state_interval_bytes=1 << 26,
     )
 
 
@@ -234,6 +265,23 @@ STATE_MUTANTS: Final = (
         "forget_before",
         _producers_not_pruned,
         60,
+        shape=_forgetful,
+    ),
+    Mutant(
+        "producers forgotten with their records",
+        ProducerTable,
+        "recent_before",
+        _producers_forgotten_with_records,
+        60,
+        shape=_with_many_remembered_producers,
+    ),
+    Mutant(
+        "remembered producers lost in a restart",
+        ProducerTable,
+        "remember",
+        _producers_not_rebuilt,
+        60,
+        shape=_with_rebuilt_producers,
     ),
     Mutant(
         "forgotten producers treated as new",
@@ -241,7 +289,7 @@ STATE_MUTANTS: Final = (
         "check",
         _forgotten_treated_as_new,
         60,
-        shape=_with_many_producers,
+        shape=_with_many_forgotten_producers,
     ),
     Mutant(
         "files deleted before they are released",

@@ -606,7 +606,9 @@ def _settings(swarm: Swarm) -> NodeSettings:
         ),
         limits=Limits(),
         scrubs="corruption" in swarm.faults,
-        retention=RetentionConfig(interval_s=0.25, max_lag_s=swarm.max_lag_s),
+        retention=RetentionConfig(
+            interval_s=0.25, max_lag_s=swarm.max_lag_s, producer_memory_s=swarm.producer_memory_s
+        ),
         balance=BalanceConfig(interval_s=0.2, rest_s=0.2, settle_s=0.4),
         worker=swarm.worker,
         disk_bytes=swarm.disk_bytes or None,

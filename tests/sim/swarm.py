@@ -65,6 +65,9 @@ _CORRUPTION_SHARE = 0.2
 """The share of seeds in which synced data is lost."""
 
 
+LONG_MEMORY_S = 24 * 3600.0
+"""Longer than any run: partitions forget no producer."""
+
 _RECREATION_SHARE = 0.05
 """The share of seeds without reassignments in which a topic is deleted and created again."""
 
@@ -121,6 +124,8 @@ class Swarm:
     """The number of clients whose history is checked for linearizability."""
     holders: int
     """The number of clients with fencing tokens and checkpoints."""
+    producer_memory_s: float = LONG_MEMORY_S
+    """A partition remembers batches for this time, also without their records."""
     recreates_topic: bool = False
     """A topic is deleted, created again, and gets more partitions, while its clients continue."""
     keyed: int = 0
@@ -205,6 +210,7 @@ class Swarm:
             surveyors=rng_for(seed, "surveyors").choice((0, 0, 0, 1, 2, 3)),
             holders=rng_for(seed, "holders").choice((0, 0, 0, 0, 2, 3)),
             keyed=rng_for(seed, "keyed").choice((0, 0, 0, 0, 0, 0, 2, 3)),
+            producer_memory_s=rng_for(seed, "memory").choice((0.0, 0.5, LONG_MEMORY_S)),
             recreates_topic=not moves and rng_for(seed, "renewal").random() < _RECREATION_SHARE,
         )
         if moves:
@@ -226,8 +232,9 @@ class Swarm:
 
     @property
     def forgets_producers(self) -> bool:
-        """Whether the last batches of a producer may leave the log."""
-        return self.deletes or self.tiers
+        """Whether a partition may forget the last batches of a producer."""
+        may_expire = self.producer_memory_s < LONG_MEMORY_S or self.wrong_clocks
+        return may_expire and (self.deletes or self.tiers)
 
     @property
     def deletes(self) -> bool:

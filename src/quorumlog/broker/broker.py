@@ -170,13 +170,32 @@ class Broker:
         self, topic: str, partition: int, draft: Draft
     ) -> "asyncio.Future[ProduceAck]":
         """As :meth:`produce`, with Kafka's rules for sequence numbers: they wrap around, and a
-        producer that the partition may have forgotten can begin at 0, because it keeps its id."""
-        led = self._led(topic, partition)
-        next_sequence = led.machine.pending.next_sequence(draft.producer_id, draft.producer_epoch)
-        if next_sequence is None and draft.sequence == 0:
+        producer that the partition does not know can begin at any of them."""
+        next_sequence = self.next_sequence(
+            topic, partition, draft.producer_id, draft.producer_epoch
+        )
+        if next_sequence is None:
+            led = self._led(topic, partition)
             return self._append_records(led, self._with_versions(led, draft), 0)
-        sequence = unwrapped(draft.sequence, next_sequence or 0)
+        sequence = unwrapped(draft.sequence, next_sequence)
         return self.produce(topic, partition, replace(draft, sequence=sequence))
+
+    def next_sequence(self, topic: str, partition: int, producer_id: int, epoch: int) -> int | None:
+        """Where the next batch of a producer has to begin. None: the partition does not know the
+        producer. Raises UnknownTopic, PartitionOutOfRange, NotLeader."""
+        return self._led(topic, partition).machine.pending.next_sequence(producer_id, epoch)
+
+    def is_elected(self, topic: str, partition: int) -> bool:
+        """Whether this node is the leader, even if it accepts no batches at present: before its
+        first commit, or during a transfer."""
+        replica = self._host.replicas.get(self.metadata.partition(topic, partition).group)
+        return replica is not None and replica.takes_part and replica.core.leadership is not None
+
+    async def wait_for_commit(self, topic: str, partition: int, timeout_s: float) -> None:
+        """Wait until this node's replica has committed more records, or ``timeout_s`` has passed.
+        Raises UnknownTopic, PartitionOutOfRange, NotLeader, Closed."""
+        watermark = self._hosted(self.metadata.partition(topic, partition)).high_watermark
+        await watermark.wait_above(watermark.value, timeout_s)
 
     async def append_at(
         self,
@@ -724,8 +743,7 @@ class Broker:
 
     def cluster_time_ms(self) -> int:
         """By the clocks of all nodes, if they are known."""
-        found = self._host.cluster_time
-        return self._host.clock.wall_ms() if found is None else found.wall_ms
+        return self._controller.cluster_time_ms()
 
     async def plan_balance(self) -> Plan:
         self._controller.check_is_member()

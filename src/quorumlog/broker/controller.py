@@ -13,12 +13,13 @@ from typing import Final
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
-from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, LEVEL_0_3
+from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, LEVEL_0_4
 from quorumlog.broker.metadata.machine import MetadataMachine, trim_draft
 from quorumlog.broker.metadata.model import ClusterSettings
 from quorumlog.broker.metadata.past_groups import is_durable_here
 from quorumlog.broker.metadata.proposer import MetadataProposer
 from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.peer_calls import PeerCalls, Unreachable
 from quorumlog.broker.reconcilers.balance import BalanceReconciler
 from quorumlog.broker.reconcilers.bucket_upkeep import BucketUpkeep
@@ -214,6 +215,9 @@ class Controller:
             is_durable=partial(is_durable_here, self._host, self.metadata),
             is_confirmed=partial(self._freshness.is_confirmed, "deletion"),
             requeue=self._replica_loop.trigger,
+            new_machine=lambda: PartitionMachine(
+                lambda: self.metadata.next_producer_id, self._remember_producers_since_ms
+            ),
             capacity=capacity,
         )
         self.partitions = local_replicas.machines
@@ -230,6 +234,12 @@ class Controller:
             is_caught_up=lambda: self.caught_up,
         )
         self.key_indexes = self._key_indexes.indexes
+
+    def _remember_producers_since_ms(self) -> int | None:
+        """None: release 0.3 could not read the command that repeats their batches."""
+        if not self.metadata.has_level(LEVEL_0_4):
+            return None
+        return self.cluster_time_ms() - round(1000 * self._retention_config.producer_memory_s)
 
     def _create_cleanup(self, retention: RetentionConfig, compaction_worker: Worker) -> None:
         self._retention = RetentionReconciler(
@@ -460,6 +470,11 @@ class Controller:
     @property
     def has_bucket(self) -> bool:
         return self.bucket_reader.storage.config.bucket is not None
+
+    def cluster_time_ms(self) -> int:
+        """By the clocks of all nodes, if they are known."""
+        found = self._host.cluster_time
+        return self._host.clock.wall_ms() if found is None else found.wall_ms
 
     def unreachable_nodes(self) -> dict[NodeId, Unreachable]:
         """The running nodes that cannot be reached at the address that they advertise: by most of

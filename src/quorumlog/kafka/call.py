@@ -15,6 +15,7 @@ from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import QuorumlogError, UnknownTopic
+from quorumlog.kafka.appending import Appender
 from quorumlog.kafka.cluster import Cluster
 from quorumlog.kafka.errors import Refusal, code_of
 from quorumlog.kafka.groups.coordinator import Coordinator
@@ -85,14 +86,18 @@ class Peer:
     """The other end of a connection.
 
     Attributes:
+        appender: appends its batches.
         mechanism: that of its SASL handshake.
+        sends_bare_token: its next frame is a SASL message without a header.
         is_refused: the connection ends after the present response.
         is_librdkafka: as its ApiVersions request has said.
         has_left: it has closed the connection, and may have sent later requests on another one.
     """
 
     credentials: Credentials
+    appender: Appender
     mechanism: str = ""
+    sends_bare_token: bool = False
     is_refused: bool = False
     client: AsyncClient | None = None
     is_librdkafka: bool = False

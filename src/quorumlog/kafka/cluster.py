@@ -1,40 +1,52 @@
-"""The cluster as Kafka's clients see it: brokers with numbers, and the leaders of partitions."""
+"""The cluster as Kafka's clients see it: brokers with numbers, and the leaders of partitions.
+
+A client replaces its list of brokers and leaders by what one node tells it, and asks the same node
+again while the connection works. So a node that may know less than the others gives no answer. It
+ends the connection, and the client asks another node (decision 0065).
+"""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from hashlib import sha256
 from typing import Final, NamedTuple
 
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.model import PartitionInfo
-from quorumlog.broker.reports.replica_states import ReplicaStates
 from quorumlog.broker.status.gossip_view import KAFKA_TAG, RUNNING, GossipView
-from quorumlog.errors import ConfigError
+from quorumlog.errors import ConfigError, Unavailable
+from quorumlog.kafka.leaders import Leader, Leaders
 from quorumlog.net.addresses import parse_address
+from quorumlog.ports import MemberState
 from quorumlog.types import NodeId
 
 NO_BROKER: Final = -1
 
 _ID_BITS: Final = 30
 """Java's client names its connection to a coordinator 2**31 - 1 minus the broker id."""
-_SURVEY_WAIT_S: Final = 0.3
-"""A node that hangs delays a survey. After this time, the previous one is used."""
+_START_WAIT_S: Final = 3.0
+"""For a node that has just started to load the metadata, and to learn the addresses of brokers."""
+_POLL_S: Final = 0.02
+
+
+class CannotVouch(Unavailable):
+    """This node may know less about the cluster than others. The connection has to end."""
 
 
 class KafkaBroker(NamedTuple):
+    """A node with the address of its Kafka port."""
+
     id: int
     host: str
     port: int
     rack: str | None
 
 
-class Leader(NamedTuple):
-    """``node`` is None during an election."""
+class ClusterView(NamedTuple):
+    """What a node tells a client. ``leaders`` has one entry for each partition that was asked."""
 
-    node: NodeId | None
-    term: int
-    in_sync: frozenset[NodeId]
+    brokers: dict[NodeId, KafkaBroker]
+    leaders: list[Leader]
 
 
 def broker_id(node: NodeId) -> int:
@@ -43,42 +55,105 @@ def broker_id(node: NodeId) -> int:
 
 
 class Cluster:
+    """The source of every answer that names brokers."""
+
     def __init__(self, broker: Broker, gossip: GossipView) -> None:
         self._broker = broker
         self._gossip = gossip
-        self._states = ReplicaStates({})
+        self.leaders = Leaders(broker)
 
     @property
     def id(self) -> str:
         return self._broker.metadata.cluster_id
 
-    def brokers(self) -> dict[NodeId, KafkaBroker]:
+    async def until_started(self) -> None:
+        """Wait until this node has loaded the metadata, and is a broker in it.
+
+        Raises:
+            CannotVouch: that takes too long.
+        """
+        await self._until_known([self._broker.node_id])
+
+    async def view(
+        self, partitions: Sequence[PartitionInfo] = (), *, needs_all_topics: bool = False
+    ) -> ClusterView:
+        """The brokers, and the leaders of ``partitions``. This waits a short time for elections.
+
+        Args:
+            needs_all_topics: the answer also says which other topics exist, or do not.
+
+        Raises:
+            CannotVouch: this node is starting, or is cut off from the majority or from a leader.
+        """
+        await self.until_started()
+        if not await self.leaders.reaches_majority():
+            return self._view_of_minority(partitions, needs_all_topics)
+        leaders = await self.leaders.of(partitions)
+        for partition, leader in zip(partitions, leaders, strict=True):
+            if leader.node is None:
+                self._check_no_hidden_leader(partition)
+        await self._until_known({leader.node for leader in leaders if leader.node})
+        return ClusterView(self._brokers(), leaders)
+
+    def _view_of_minority(
+        self, partitions: Sequence[PartitionInfo], needs_all_topics: bool
+    ) -> ClusterView:
+        """Such a node knows only what it leads itself, such as a partition with one replica."""
+        leaders = [self.leaders.known(partition) for partition in partitions]
+        leads_all = all(leader.node == self._broker.node_id for leader in leaders)
+        has_majorities = all(map(self.leaders.can_elect, partitions))
+        if needs_all_topics or not (partitions and leads_all and has_majorities):
+            raise CannotVouch(
+                "this node reaches neither the metadata's leader nor a majority of the nodes, so "
+                "clients must ask another one: check the network, and `quorumlog cluster status`"
+            )
+        # The other nodes may be well, and the client needs their addresses for its next topic.
+        return ClusterView(self._brokers(with_failed=True), leaders)
+
+    def _check_no_hidden_leader(self, partition: PartitionInfo) -> None:
+        """Raise CannotVouch if ``partition`` should have a leader, and a node with one of its
+        replicas is alive but does not answer this one."""
+        if not self.leaders.can_elect(partition):
+            return
+        for node in partition.replicas:
+            if not self.leaders.has_answered(node) and self._gossip.is_alive(node):
+                raise CannotVouch(
+                    f"node {node} may lead a partition, but does not answer this node, so clients "
+                    "must ask another one: check the network between the two"
+                )
+
+    async def _until_known(self, nodes: Iterable[NodeId]) -> None:
+        """Wait until ``nodes`` are in the metadata and in gossip. Raises CannotVouch."""
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + _START_WAIT_S
+        while not self._are_known(nodes):
+            if loop.time() >= deadline_s:
+                raise CannotVouch(
+                    "this node does not know the brokers of its cluster yet: if the error "
+                    "persists, see its log for the nodes that it is waiting for"
+                )
+            await asyncio.sleep(_POLL_S)
+
+    def _are_known(self, nodes: Iterable[NodeId]) -> bool:
+        try:
+            metadata = self._broker.metadata
+        except Unavailable:
+            return False
+        claims = self._gossip.claims()
+        return all(metadata.node(node) is not None and node in claims for node in nodes)
+
+    def _brokers(self, *, with_failed: bool = False) -> dict[NodeId, KafkaBroker]:
         """The running nodes that have a Kafka port."""
         found, claims = {}, self._gossip.claims()
         for node in self._broker.metadata.nodes():
             members = claims.get(node.id, [])
-            if len(members) == 1 and members[0].state in RUNNING:
-                tags = members[0].tags
+            if len(members) != 1:
+                continue
+            state, tags = members[0].state, members[0].tags
+            # Gossip has a port of its own, which may be the only one that is blocked.
+            may_run = with_failed or self.leaders.has_answered(node.id)
+            if state in RUNNING or (state is MemberState.FAILED and may_run):
                 with suppress(ConfigError):
                     host, port = parse_address(KAFKA_TAG, tags.get(KAFKA_TAG, ""))
                     found[node.id] = KafkaBroker(broker_id(node.id), host, port, tags.get("rack"))
         return found
-
-    async def leaders(self, partitions: Iterable[PartitionInfo]) -> list[Leader]:
-        """Only the replicas of a partition know its leader, so all nodes are asked. Their answers
-        may be a second old, and a replica of this node may know better."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_SURVEY_WAIT_S):
-                self._states = await self._broker.replica_states(may_be_recent=True)
-        return [self._leader(partition) for partition in partitions]
-
-    def _leader(self, partition: PartitionInfo) -> Leader:
-        view, term = self._states.view(partition.group), self._states.term(partition.group)
-        node = view.leader if view else None
-        own = self._broker.partition_status(partition.group)
-        if own.term > term:
-            node, term = own.leader, own.term
-        in_sync = (
-            view.in_sync if view and view.leader == node else frozenset([node] if node else [])
-        )
-        return Leader(node, term, in_sync)

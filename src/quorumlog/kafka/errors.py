@@ -32,10 +32,10 @@ _CODES: Final[dict[type, Code]] = {
     errors.OutcomeUnknown: Code.REQUEST_TIMED_OUT,
     errors.TimedOut: Code.REQUEST_TIMED_OUT,
     errors.Closed: Code.REQUEST_TIMED_OUT,
+    # Also for DuplicateSequence, which clients would take for a success. A producer may have begun
+    # at a later sequence number, so a batch before that was never stored.
     errors.SequenceError: Code.OUT_OF_ORDER_SEQUENCE_NUMBER,
-    errors.DuplicateSequence: Code.DUPLICATE_SEQUENCE_NUMBER,
     errors.ProducerFenced: Code.INVALID_PRODUCER_EPOCH,
-    errors.ProducerForgotten: Code.UNKNOWN_PRODUCER_ID,
     errors.RecordTooLarge: Code.MESSAGE_TOO_LARGE,
     errors.InvalidBatch: Code.CORRUPT_MESSAGE,
     errors.CodecUnavailable: Code.UNSUPPORTED_COMPRESSION_TYPE,

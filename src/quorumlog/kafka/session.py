@@ -16,8 +16,11 @@ from quorumlog.broker.access.needs import HOW_TO_AUTHENTICATE
 from quorumlog.broker.quotas import connections
 from quorumlog.errors import ProtocolError, QuorumlogError, Unauthenticated
 from quorumlog.kafka.apis import APIS
+from quorumlog.kafka.appending import Appender
 from quorumlog.kafka.call import CHECKED, OPEN, Call, KafkaNode, Later, Peer
+from quorumlog.kafka.cluster import CannotVouch
 from quorumlog.kafka.pacing import Pacing
+from quorumlog.kafka.requests import sasl_authenticate
 from quorumlog.kafka.requests.api_versions import unsupported_version
 from quorumlog.kafka.wire.frames import Header, read_header, read_request, response_frame
 from quorumlog.kafka.wire.messages.api_versions import ApiVersionsRequest
@@ -40,10 +43,14 @@ _USE_SASL: Final = (
     "a token as the password"
 )
 
+_EMPTY_FRAME: Final = bytes(4)
+
 _Answer = Callable[[], Awaitable[bytes | None]]
 
 
 class Session:
+    """One connection: it reads requests, admits their caller, and sends the responses."""
+
     def __init__(
         self,
         node: KafkaNode,
@@ -60,7 +67,7 @@ class Session:
             port: that of the caller.
         """
         self._node = node
-        self._peer = Peer(credentials)
+        self._peer = Peer(credentials, Appender(node.broker))
         self._read = read
         self._send = send
         self._needs_permissions = needs_permissions
@@ -84,7 +91,12 @@ class Session:
         try:
             async with asyncio.TaskGroup() as tasks:
                 responder = tasks.create_task(self._respond())
-                await self._serve()
+                try:
+                    await self._serve()
+                except CannotVouch:
+                    # Without the answers to its earlier batches, a producer would repeat them.
+                    await self._answers.join()
+                    raise
                 await self._answers.join()
                 responder.cancel()
         finally:
@@ -103,6 +115,13 @@ class Session:
                     size_bytes = int.from_bytes(await self._read(4))
             except EOFError:
                 return
+            except TimeoutError:
+                credentials = self._peer.credentials
+                if self._may_stay() or not (credentials.token or credentials.subject):
+                    raise
+                # It has authenticated, and only has not needed a permission yet.
+                self._admit("/kafka", CHECKED)
+                continue
             self._check_size(size_bytes)
             if size_bytes <= LARGE_REQUEST_BYTES:
                 await self._take(size_bytes, admit_by_s)
@@ -128,7 +147,10 @@ class Session:
         async with asyncio.timeout_at(now_s + TRANSFER_S if self._may_stay() else admit_by_s):
             frame = await self._read(size_bytes)
         await self._node.slices.pause_if_due()
-        answer = await self._begin(frame)
+        if self._peer.sends_bare_token:
+            answer: bytes | _Answer = self._take_bare_token(frame)
+        else:
+            answer = await self._begin(frame)
         if isinstance(answer, bytes):
             # So a client that does not read has one response in memory, however many it asks for.
             await self._answers.join()
@@ -136,6 +158,19 @@ class Session:
                 await self._send(answer)
         else:
             await self._answers.put(answer)
+
+    def _take_bare_token(self, frame: bytes) -> bytes:
+        """After version 0 of SaslHandshake, an empty frame means success, and the end of the
+        connection means failure. Raises what ``authenticate`` raises."""
+        self._peer.sends_bare_token = False
+        if len(frame) > MAX_OPEN_REQUEST_BYTES:
+            raise ProtocolError(f"a SASL message must have at most {MAX_OPEN_REQUEST_BYTES} bytes")
+        try:
+            sasl_authenticate.authenticate(self._node.gate, self._peer, frame)
+        except QuorumlogError as error:
+            self._node.requests.errors[sasl_authenticate.API.path, error.reason].value += 1
+            raise
+        return _EMPTY_FRAME
 
     async def _respond(self) -> None:
         while True:
@@ -169,7 +204,10 @@ class Session:
             outcome = await api.handle(call, request)
         except QuorumlogError as error:
             call.failed(error)
-            if api.refuse is None or (refusal := api.refuse(request, error)) is None:
+            if api.refuse is None or isinstance(error, CannotVouch):
+                raise
+            refusal = api.refuse(request, error)
+            if refusal is None:
                 raise
             outcome = refusal
         throttle_ms = self._pacing.end(call, outcome)

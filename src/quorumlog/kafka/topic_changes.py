@@ -15,6 +15,7 @@ from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.errors import InvalidArgument, QuorumlogError, TimedOut, Unavailable
 from quorumlog.kafka import settings
 from quorumlog.kafka.call import CALL_TIMEOUT_S, Call
+from quorumlog.kafka.cluster import CannotVouch
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.permissions.rules import MANAGE
@@ -24,8 +25,6 @@ T = TypeVar("T")
 
 _MAX_MESSAGE_CHARACTERS: Final = 1000
 _FORCE: Final = "To do it nevertheless, use the command `quorumlog topic` with --force"
-_ELECTION_WAIT_S: Final = 3.0
-_ELECTION_POLL_S: Final = 0.02
 
 
 class Outcome(NamedTuple):
@@ -120,13 +119,8 @@ async def until_led(call: Call, names: Iterable[str]) -> None:
     """
     metadata = call.node.broker.metadata
     topics = [metadata.topic(name) for name in names if metadata.has_topic(name)]
-    waiting = [partition for topic in topics for partition in topic.partitions]
-    with suppress(TimeoutError):
-        async with asyncio.timeout(_ELECTION_WAIT_S):
-            while waiting:
-                leaders = zip(waiting, await call.node.cluster.leaders(waiting), strict=True)
-                if waiting := [partition for partition, leader in leaders if leader.node is None]:
-                    await asyncio.sleep(_ELECTION_POLL_S)
+    with suppress(CannotVouch):  # the change is made nevertheless
+        await call.node.cluster.view([each for topic in topics for each in topic.partitions])
 
 
 async def alter_settings(

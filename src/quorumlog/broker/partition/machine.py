@@ -3,6 +3,7 @@ client state and its objects in the bucket."""
 
 import math
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from quorumlog.broker.partition.client_state import EMPTY, ClientState
@@ -41,9 +42,20 @@ class PartitionMachine:
     The same holds for the commands that compaction removes.
     """
 
-    def __init__(self, next_producer_id: Callable[[], float] = lambda: math.inf) -> None:
-        """``next_producer_id`` affects only the commands that a leader proposes."""
+    def __init__(
+        self,
+        next_producer_id: Callable[[], float] = lambda: math.inf,
+        remember_since_ms: Callable[[], int | None] = lambda: None,
+    ) -> None:
+        """The arguments affect only the commands that a leader proposes.
+
+        Args:
+            next_producer_id: returns the id that the cluster allocates next.
+            remember_since_ms: returns the time of the oldest batches that the producer table keeps
+                after their records have left the log. None: it keeps no such batches.
+        """
         self._next_producer_id = next_producer_id
+        self._remember_since_ms = remember_since_ms
         self.producers = ProducerTable()
         self.pending = PendingProducers(self.producers)
         self.client_state = EMPTY
@@ -128,18 +140,20 @@ class PartitionMachine:
     ) -> Draft:
         start = self._start
         offset, free_index = max(offset, start.offset), max(free_index, start.free_index)
-        limit = self._next_producer_id() + _UNSEEN_PRODUCER_IDS
-        forgotten_through = max(
-            self.producers.forgotten_through, self.producers.largest_id_before(offset, limit)
-        )
+        since_ms = self._remember_since_ms()
         command = StartCommand(
             Offset(offset),
             Index(free_index),
-            forgotten_through,
+            self.producers.forgotten_through,
             self.latest_client_state,
             compaction,
             catalog,
+            {} if since_ms is None else self.producers.recent_before(offset, since_ms),
         )
+        limit = self._next_producer_id() + _UNSEEN_PRODUCER_IDS
+        forgotten_now = self.producers.largest_id_before(command.remembered_from, limit)
+        if forgotten_now > command.forgotten_through:
+            command = replace(command, forgotten_through=forgotten_now)
         return Draft.of(command.encode(), kind=Kind.COMMAND)
 
     def _command(self, batch: Batch) -> LogStart | ClientState:
@@ -176,7 +190,9 @@ class PartitionMachine:
             max(before.offset, min(command.start_offset, header.base_offset)),
             max(before.free_index, min(command.free_index, Index(header.index - 1))),
         )
-        self.producers.forget_before(self._start.offset, command.forgotten_through)
+        remembered_from = min(command.remembered_from, self._start.offset)
+        self.producers.forget_before(remembered_from, command.forgotten_through)
+        self.producers.remember(command.producers)
         # The command repeats the client state for a replica whose log begins after its commands.
         self.client_state = command.client_state
 

@@ -36,6 +36,13 @@ _PRODUCER = struct.Struct("<QQII")
 _BATCH = struct.Struct("<QIQQ")
 _KEPT_BYTES = (REMEMBERED_BATCHES - 1) * _BATCH.size
 
+MAX_PRODUCERS: Final = 10_000
+"""Limit of producers per partition. Beyond it, the one with the oldest last batch is evicted."""
+
+MAX_TABLE_BYTES: Final = _HEAD.size + MAX_PRODUCERS * (
+    _PRODUCER.size + REMEMBERED_BATCHES * _BATCH.size
+)
+
 
 class AppliedBatch(NamedTuple):
     """A committed batch."""
@@ -62,22 +69,35 @@ def with_batch(
 
 def without_batches_before(entry: bytes, offset: int) -> bytes:
     """``entry`` without the batches whose records are all before ``offset``; perhaps empty."""
-    count = (len(entry) - _PRODUCER.size) // _BATCH.size
-    first = 0
-    while first < count:
-        _, record_count, base_offset, _ = _BATCH.unpack_from(
-            entry, _PRODUCER.size + first * _BATCH.size
-        )
-        if base_offset + record_count > offset:
-            break
-        first += 1
-    if first == 0:
+    first = _count_before(entry, offset)
+    return _with_batches(entry, entry[_PRODUCER.size + first * _BATCH.size :]) if first else entry
+
+
+def recent_batches_before(entry: bytes, offset: int, since_ms: int) -> bytes:
+    """``entry`` with only the batches whose records are all before ``offset``, and that were
+    appended at ``since_ms`` or later; perhaps empty."""
+    end = _PRODUCER.size + _count_before(entry, offset) * _BATCH.size
+    for at in range(_PRODUCER.size, end, _BATCH.size):
+        if _batch_at(entry, at).timestamp_ms >= since_ms:
+            return _with_batches(entry, entry[at:end])
+    return b""
+
+
+def merged(entry: bytes, other: bytes) -> bytes:
+    """The entry of a producer that has the batches of two of its entries."""
+    if entry == other:
         return entry
-    if first == count:
-        return b""
-    producer_id, next_sequence, epoch, _ = _PRODUCER.unpack_from(entry)
-    head = _PRODUCER.pack(producer_id, next_sequence, epoch, count - first)
-    return head + entry[_PRODUCER.size + first * _BATCH.size :]
+    older, newer = sorted((entry, other), key=next_offset_of)
+    if epoch_and_next_sequence(older)[0] != epoch_and_next_sequence(newer)[0]:
+        return newer
+    by_offset = {batch.base_offset: batch for batch in (*batches_of(older), *batches_of(newer))}
+    last_offsets = sorted(by_offset)[-REMEMBERED_BATCHES:]
+    return _with_batches(newer, b"".join(_BATCH.pack(*by_offset[each]) for each in last_offsets))
+
+
+def first_offset_of(entry: bytes) -> int:
+    """The offset of the producer's oldest batch in ``entry``."""
+    return _batch_at(entry, _PRODUCER.size).base_offset
 
 
 def next_offset_of(entry: bytes) -> int:
@@ -131,3 +151,27 @@ def split_entries(encoded: bytes) -> dict[int, bytes]:
             f"{len(entries)} producers"
         )
     return entries
+
+
+def _batch_at(entry: bytes, at: int) -> AppliedBatch:
+    return AppliedBatch._make(_BATCH.unpack_from(entry, at))
+
+
+def _count_before(entry: bytes, offset: int) -> int:
+    """The number of batches in ``entry`` whose records are all before ``offset``."""
+    count = 0
+    for _, record_count, base_offset, _ in _BATCH.iter_unpack(entry[_PRODUCER.size :]):
+        if base_offset + record_count > offset:
+            break
+        count += 1
+    return count
+
+
+def _with_batches(entry: bytes, batches: bytes) -> bytes:
+    """The entry of the same producer and epoch with other ``batches``. Empty without any."""
+    if not batches:
+        return b""
+    producer_id, _, epoch, _ = _PRODUCER.unpack_from(entry)
+    sequence, record_count, _, _ = _BATCH.unpack_from(batches, len(batches) - _BATCH.size)
+    count = len(batches) // _BATCH.size
+    return _PRODUCER.pack(producer_id, sequence + record_count, epoch, count) + batches

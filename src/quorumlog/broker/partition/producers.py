@@ -7,15 +7,19 @@ the previous one ended.
 """
 
 from collections import OrderedDict, deque
+from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final
 
 from quorumlog.broker.partition.producer_snapshot import (
+    MAX_PRODUCERS,
     batches_of,
     epoch_and_next_sequence,
     join_entries,
+    merged,
     next_offset_of,
+    recent_batches_before,
     split_entries,
     with_batch,
     without_batches_before,
@@ -31,10 +35,8 @@ from quorumlog.log.batch import BatchHeader, Kind
 from quorumlog.log.fast_dataclass import fast_dataclass
 from quorumlog.types import Index
 
-MAX_PRODUCERS: Final = 10_000
-"""Limit of producers per partition. Beyond it, the one with the oldest last batch is evicted."""
-
-_KAFKA_SEQUENCES: Final = 1 << 31
+KAFKA_SEQUENCES: Final = 1 << 31
+"""The number of different sequence numbers in Kafka's protocol."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,9 +58,10 @@ class ProducerTable:
     """The last committed batches of each producer.
 
     It has at most ``max_producers`` entries (:mod:`quorumlog.broker.partition.producer_snapshot`).
-    They depend only on the batches after the start of the log: they are the ``max_producers``
-    producers with the newest batches. So a replica that rebuilds the table from the rest of the log
-    gets the same one, even if producers were evicted.
+    They depend only on the batches after the start of the log, and on those that the commands there
+    repeat (:meth:`recent_before`): they are the ``max_producers`` producers with the newest of
+    these batches. So a replica that rebuilds the table from the rest of the log gets the same one,
+    even if producers were evicted.
     """
 
     def __init__(self, max_producers: int = MAX_PRODUCERS) -> None:
@@ -104,6 +107,27 @@ class ProducerTable:
             for producer_id, entry in self._producers.items()
             if (kept := without_batches_before(entry, offset))
         )
+
+    def recent_before(self, offset: int, since_ms: int) -> dict[int, bytes]:
+        """The batches to remember when the records before ``offset`` leave the log: those that
+        were appended at ``since_ms`` or later. They are entries, by producer id."""
+        found = {}
+        for producer_id, entry in self._producers.items():
+            recent = recent_batches_before(entry, offset, since_ms)
+            if recent:
+                found[producer_id] = recent
+        return found
+
+    def remember(self, entries: Mapping[int, bytes]) -> None:
+        """Add the batches of :meth:`recent_before`. This changes only a table that was built
+        without the part of the log that had them."""
+        if not entries:
+            return
+        known = self._producers
+        for producer_id, entry in entries.items():
+            known[producer_id] = merged(known.get(producer_id, entry), entry)
+        by_last_batch = sorted(known.items(), key=lambda item: next_offset_of(item[1]))
+        self._producers = OrderedDict(by_last_batch[-self._max_producers :])
 
     def check(
         self, producer_id: int, epoch: int, sequence: int, record_count: int
@@ -255,8 +279,8 @@ class PendingProducers:
 def unwrapped(sequence: int, next_sequence: int) -> int:
     """Kafka's sequence numbers begin again at 0 after 2**31 - 1. Return ours for ``sequence``: the
     one that is nearest to ``next_sequence``."""
-    laps = (next_sequence - sequence + _KAFKA_SEQUENCES // 2) // _KAFKA_SEQUENCES
-    return sequence + max(laps, 0) * _KAFKA_SEQUENCES
+    laps = (next_sequence - sequence + KAFKA_SEQUENCES // 2) // KAFKA_SEQUENCES
+    return sequence + max(laps, 0) * KAFKA_SEQUENCES
 
 
 def _check_epoch(producer_id: int, current: int, epoch: int) -> None:

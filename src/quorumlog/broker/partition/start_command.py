@@ -4,14 +4,17 @@ batch.
 ======  ====  =================  ===============================================================
 offset  size  field              meaning (little-endian)
 ======  ====  =================  ===============================================================
-0       4     magic              ``QLS``, and the version: 1 to 4
+0       4     magic              ``QLS``, and the version: 1 to 5
 4       8     start_offset       records before it are deleted, or are in the ``catalog``
 12      8     free_index         batches through this one may be removed from disk, once all their
                                  records are deleted
-20      8     forgotten_through  the largest id of all producers that were forgotten because their
-                                 records were deleted; 0 if there are none
+20      8     forgotten_through  the largest id of all producers that were forgotten after their
+                                 records had left the log; 0 if there are none
 28      48    compaction         from version 3: :mod:`quorumlog.broker.partition.compaction_state`
-76      4+n   catalog            version 4: its length, and :mod:`quorumlog.broker.tiering.catalog`
+76      4+n   catalog            from version 4: its length, and
+                                 :mod:`quorumlog.broker.tiering.catalog`. Version 5 may have none
+...     4+n   producers          version 5: its length, and a table of
+                                 :mod:`quorumlog.broker.partition.producer_snapshot` in zlib
 ...     n     client_state       from version 2: :mod:`quorumlog.broker.partition.client_state`
 ======  ====  =================  ===============================================================
 
@@ -19,10 +22,15 @@ The leader that proposes the command has applied all batches through ``free_inde
 ``start_offset`` and ``forgotten_through`` are at least as large as in every command among them, and
 the newest start of the log is never lost when its first segments are removed. For the same reason
 the command repeats the client state at its place in the log. Version 1 means that it is empty.
+
+``producers`` repeats the batches before ``start_offset`` that the partition still remembers, so
+that it recognises their retries (decision 0064). It forgets all batches before the first of them.
 """
 
 import struct
-from dataclasses import dataclass
+import zlib
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Final
 
 from quorumlog.broker.partition.client_state import EMPTY, ClientState
@@ -30,6 +38,12 @@ from quorumlog.broker.partition.compaction_state import (
     COMPACTION_STATE_BYTES,
     NOT_COMPACTED,
     CompactionState,
+)
+from quorumlog.broker.partition.producer_snapshot import (
+    MAX_TABLE_BYTES,
+    first_offset_of,
+    join_entries,
+    split_entries,
 )
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.errors import ProtocolError
@@ -39,14 +53,15 @@ _MAGIC: Final = b"QLS\x01"
 _WITH_CLIENT_STATE: Final = b"QLS\x02"
 _WITH_COMPACTION: Final = b"QLS\x03"
 _WITH_CATALOG: Final = b"QLS\x04"
-_MAGICS: Final = (_MAGIC, _WITH_CLIENT_STATE, _WITH_COMPACTION, _WITH_CATALOG)
+_WITH_PRODUCERS: Final = b"QLS\x05"
+_MAGICS: Final = (_MAGIC, _WITH_CLIENT_STATE, _WITH_COMPACTION, _WITH_CATALOG, _WITH_PRODUCERS)
 _LENGTH: Final = struct.Struct("<I")
 _BODY: Final = struct.Struct("<4sQQQ")
 
 
 @dataclass(frozen=True, slots=True)
 class StartCommand:
-    """The fields are those of the table above."""
+    """The fields are those of the table above. ``producers`` has entries by producer id."""
 
     start_offset: Offset
     free_index: Index
@@ -54,14 +69,29 @@ class StartCommand:
     client_state: ClientState = EMPTY
     compaction: CompactionState = NOT_COMPACTED
     catalog: Catalog | None = None
+    producers: Mapping[int, bytes] = field(default_factory=dict)
 
     @property
     def first_offset(self) -> Offset:
         """The records before it are deleted."""
         return self.start_offset if self.catalog is None else self.catalog.start_offset
 
+    @property
+    def remembered_from(self) -> int:
+        """The batches of producers before this offset are forgotten."""
+        return min(map(first_offset_of, self.producers.values()), default=self.start_offset)
+
     def encode(self) -> bytes:
-        if self.catalog is not None:
+        """In the oldest version that can hold the command, so that earlier releases can read it."""
+        if self.producers:
+            catalog = b"" if self.catalog is None else self.catalog.encode()
+            # Every deletion and upload repeats the table, and most of its bytes are zeros.
+            table = zlib.compress(join_entries(self.producers.values()), zlib.Z_BEST_SPEED)
+            magic = _WITH_PRODUCERS
+            rest = b"".join(
+                (self.compaction.encode(), sized(catalog), sized(table), self.client_state.encode())
+            )
+        elif self.catalog is not None:
             parts = self.compaction.encode(), sized(self.catalog.encode())
             magic, rest = _WITH_CATALOG, b"".join((*parts, self.client_state.encode()))
         elif self.compaction != NOT_COMPACTED:
@@ -86,9 +116,14 @@ class StartCommand:
         rest, compaction, catalog = body[_BODY.size :], NOT_COMPACTED, None
         if magic >= _WITH_COMPACTION:
             compaction, rest = CompactionState.decode(rest), rest[COMPACTION_STATE_BYTES:]
-        if magic == _WITH_CATALOG:
+        if magic >= _WITH_CATALOG:
             part, rest = split_sized(bytes(rest))
-            catalog = Catalog.decode(part)
+            if part or magic == _WITH_CATALOG:
+                catalog = Catalog.decode(part)
+        producers = {}
+        if magic == _WITH_PRODUCERS:
+            part, rest = split_sized(bytes(rest))
+            producers = split_entries(_decompressed_table(part))
         client_state = EMPTY if magic == _MAGIC else ClientState.decode(rest)
         return StartCommand(
             Offset(start_offset),
@@ -97,7 +132,23 @@ class StartCommand:
             client_state,
             compaction,
             catalog,
+            producers,
         )
+
+
+def _decompressed_table(compressed: bytes) -> bytes:
+    """Raises ProtocolError."""
+    decompressor = zlib.decompressobj()
+    try:
+        table = decompressor.decompress(compressed, MAX_TABLE_BYTES + 1)
+    except zlib.error as error:
+        raise ProtocolError(f"the producers of a partition command are damaged: {error}") from error
+    if not decompressor.eof or decompressor.unused_data:
+        raise ProtocolError(
+            f"the producers of a partition command must be one table of at most {MAX_TABLE_BYTES} "
+            "bytes"
+        )
+    return table
 
 
 def sized(part: bytes) -> bytes:

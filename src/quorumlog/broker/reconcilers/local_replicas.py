@@ -86,6 +86,7 @@ class LocalReplicaReconciler:
         is_durable: Callable[[], bool],
         is_confirmed: Callable[[GroupId, int], bool],
         requeue: Callable[[], None],
+        new_machine: Callable[[], PartitionMachine] = PartitionMachine,
         capacity: PartitionCapacity | None = None,
     ) -> None:
         """
@@ -96,6 +97,7 @@ class LocalReplicaReconciler:
             is_confirmed: tells whether ``metadata`` was confirmed after the reassignment of a group
                 that began at this index.
             requeue: triggers another :meth:`reconcile`.
+            new_machine: makes the state machine of a partition.
             capacity: limits the open partitions; None: no limit.
         """
         self.machines: dict[GroupId, PartitionMachine] = {}
@@ -110,6 +112,7 @@ class LocalReplicaReconciler:
         self._is_durable = is_durable
         self._is_confirmed = is_confirmed
         self._requeue = requeue
+        self._new_machine = new_machine
         self._capacity = capacity
         self._stored: frozenset[GroupId] = frozenset()
         self._opened_with: dict[GroupId, LogConfig] = {}
@@ -418,7 +421,7 @@ class LocalReplicaReconciler:
 
     async def _open(self, partition: PartitionInfo, config: LogConfig) -> None:
         group = partition.group
-        self.machines[group] = machine = PartitionMachine(lambda: self._metadata.next_producer_id)
+        self.machines[group] = machine = self._new_machine()
         self._opened_with[group] = config
         # A replica that was added later gets the configuration from the group's leader.
         is_member = self._node_id in partition.replicas

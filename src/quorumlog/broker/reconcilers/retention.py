@@ -58,6 +58,9 @@ class RetentionConfig:
     longer time keeps files for longer."""
     compaction_bytes_s: int = 16 * 1024 * 1024
     """The most bytes that compaction reads and writes per second, in all partitions together."""
+    producer_memory_s: float = 24 * 3600.0
+    """A partition recognises a repeated batch for this time, even if its records were deleted or
+    uploaded. A longer time makes the commands larger that delete and upload records."""
 
     def __post_init__(self) -> None:
         if self.interval_s <= 0:

@@ -13,12 +13,13 @@ from quorumlog.kafka.wire.messages.describe_cluster import (
 
 async def _handle(call: Call, request: DescribeClusterRequest) -> DescribeClusterResponse:
     cluster = call.node.cluster
+    view = await cluster.view()
     return DescribeClusterResponse(
         cluster_id=cluster.id,
         controller_id=broker_id(call.node.broker.node_id),
         brokers=[
             DescribeClusterBroker(broker_id=each.id, host=each.host, port=each.port, rack=each.rack)
-            for each in cluster.brokers().values()
+            for each in view.brokers.values()
         ],
     )
 

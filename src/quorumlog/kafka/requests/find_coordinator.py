@@ -14,7 +14,6 @@ from quorumlog.kafka.wire.messages.find_coordinator import (
     FindCoordinatorResponse,
 )
 from quorumlog.permissions.rules import DESCRIBE
-from quorumlog.types import NodeId
 
 _GROUP: Final = 0
 _TRANSACTION: Final = 1
@@ -31,12 +30,13 @@ async def _handle(call: Call, request: FindCoordinatorRequest) -> FindCoordinato
         )
     if request.key_type != _GROUP:
         raise Refusal(Code.INVALID_REQUEST, f"quorumlog has no keys of type {request.key_type}")
+    await call.node.cluster.until_started()
     table, broker = checked_table(call, DESCRIBE, request.key), call.node.broker
+    has_table = broker.metadata.has_topic(table)
+    view = await call.node.cluster.view([broker.metadata.partition(table, 0)] if has_table else [])
     # Any node can answer for a group without a table. Its first join or commit creates that.
-    node: NodeId | None = broker.node_id
-    if broker.metadata.has_topic(table):
-        node = (await call.node.cluster.leaders([broker.metadata.partition(table, 0)]))[0].node
-    found = None if node is None else call.node.cluster.brokers().get(node)
+    node = view.leaders[0].node if has_table else broker.node_id
+    found = None if node is None else view.brokers.get(node)
     if found is None:
         raise Refusal(
             Code.COORDINATOR_NOT_AVAILABLE,

@@ -18,7 +18,12 @@ async def _handle(call: Call, request: InitProducerIdRequest) -> InitProducerIdR
     if request.transactional_id is not None:
         raise Refusal(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "transactions are not supported")
     call.check((WRITE, SOME_TOPIC, ""))
-    producer_id, epoch = await call.node.broker.allocate_producer()
+    try:
+        producer_id, epoch = await call.node.broker.allocate_producer()
+    except QuorumlogError:
+        # Raises CannotVouch at a node that is cut off, which the client would ask again for ever.
+        await call.node.cluster.view()
+        raise
     return InitProducerIdResponse(producer_id=producer_id, producer_epoch=epoch)
 
 

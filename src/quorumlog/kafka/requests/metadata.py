@@ -1,8 +1,9 @@
 """Metadata: the brokers, and the leaders of partitions. It can create the topics that it names."""
 
 import asyncio
-from collections.abc import Container, Iterator
+from collections.abc import Container, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from quorumlog.broker.access.call_rules import STORED
@@ -16,8 +17,9 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.kafka.call import CHECKED, Api, Call
-from quorumlog.kafka.cluster import NO_BROKER, Leader, broker_id
+from quorumlog.kafka.cluster import NO_BROKER, Cluster, broker_id
 from quorumlog.kafka.errors import Refusal
+from quorumlog.kafka.leaders import Leader
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.metadata import (
     MetadataRequest,
@@ -43,20 +45,26 @@ def topic_uuid(topic_id: TopicId) -> bytes:
 
 async def _handle(call: Call, request: MetadataRequest) -> MetadataResponse:
     cluster = call.node.cluster
+    await cluster.until_started()
     refused: list[MetadataResponseTopic] = []
-    if request.topics is None or (call.version == 0 and not request.topics):
+    asks_for_all = request.topics is None or (call.version == 0 and not request.topics)
+    if asks_for_all:
         topics = _visible(call)
     else:
         topics, refused = await _named(call, request)
-    leaders = iter(await cluster.leaders([each for topic in topics for each in topic.partitions]))
-    brokers, described = cluster.brokers(), []
+    view = await cluster.view(
+        [partition for topic in topics for partition in topic.partitions],
+        needs_all_topics=asks_for_all or bool(refused),
+    )
+    remaining_leaders, described = iter(view.leaders), []
     for topic in topics:
         await call.node.slices.pause_if_due()
-        described.append(_topic(cluster.id, topic, leaders, brokers))
+        leaders = list(islice(remaining_leaders, len(topic.partitions)))
+        described.append(_topic(cluster, topic, leaders, view.brokers))
     return MetadataResponse(
         brokers=[
             MetadataResponseBroker(node_id=each.id, host=each.host, port=each.port, rack=each.rack)
-            for each in brokers.values()
+            for each in view.brokers.values()
         ],
         cluster_id=cluster.id,
         # Every node takes administrative requests.
@@ -134,13 +142,19 @@ async def _create(call: Call, name: str) -> None:
 
 
 def _topic(
-    cluster_id: str, topic: Topic, leaders: Iterator[Leader], brokers: Container[NodeId]
+    cluster: Cluster, topic: Topic, leaders: Sequence[Leader], brokers: Container[NodeId]
 ) -> MetadataResponseTopic:
-    return MetadataResponseTopic(
-        name=topic.name,
-        topic_id=topic_uuid(topic_id_of(cluster_id, topic.partitions[0].group)),
-        partitions=[_partition(each, next(leaders), brokers) for each in topic.partitions],
-    )
+    topic_id = topic_uuid(topic_id_of(cluster.id, topic.partitions[0].group))
+    if cluster.leaders.is_being_created(topic, leaders):
+        # Clients ask again after an error of the topic, but not all after one of a partition.
+        return MetadataResponseTopic(
+            error_code=Code.LEADER_NOT_AVAILABLE, name=topic.name, topic_id=topic_id
+        )
+    partitions = [
+        _partition(partition, leader, brokers)
+        for partition, leader in zip(topic.partitions, leaders, strict=True)
+    ]
+    return MetadataResponseTopic(name=topic.name, topic_id=topic_id, partitions=partitions)
 
 
 def _partition(

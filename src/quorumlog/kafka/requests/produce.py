@@ -1,12 +1,21 @@
 """Produce: appends one batch to each partition. Any ``acks`` waits for a majority."""
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
+from quorumlog.broker.access.call_rules import STORED
 from quorumlog.broker.values import ProduceAck
-from quorumlog.errors import InvalidArgument, OutcomeUnknown, QuorumlogError
+from quorumlog.errors import (
+    DiskFull,
+    InvalidArgument,
+    OutcomeUnknown,
+    Overloaded,
+    ProtocolError,
+    QuorumlogError,
+)
 from quorumlog.kafka.batches import incoming
 from quorumlog.kafka.call import CHECKED, Api, Call, Later
 from quorumlog.kafka.errors import Refusal
@@ -18,84 +27,128 @@ from quorumlog.kafka.wire.messages.produce import (
     ProduceResponse,
     TopicProduceResponse,
 )
+from quorumlog.log.batch import Draft
 from quorumlog.permissions.rules import WRITE
+from quorumlog.protocol.names import MAX_NAME_CHARACTERS
+
+_NO_ACKS: Final = 0
+_LEADER_ACKS: Final = 1
+_ALL_ACKS: Final = -1
+
+ROOM_WAIT_S: Final = 25.0
+"""For room in a partition or on the disk. Clients give up after 30 s, and should learn why."""
+ROOM_WAIT_WITHOUT_ACKS_S: Final = 600.0
+"""With ``acks=0``, a client repeats nothing: a refusal loses its records."""
 
 _Outcome = asyncio.Future[ProduceAck] | QuorumlogError
 
 
+class _Appended(NamedTuple):
+    """What remains of a topic of the request until the commit: its records are not needed."""
+
+    topic: str
+    outcomes: list[tuple[int, _Outcome]]
+    """With the numbers of their partitions."""
+
+
 async def _handle(call: Call, request: ProduceRequest) -> Later:
-    loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + min(request.timeout_ms / 1000, call.node.limits.max_wait_s)
     acks = request.acks
-    # Without the records, which need not stay in memory until the commit.
-    topics = [
-        (
-            topic.name,
-            [
-                (each.index, await _append(call, request, topic.name, each))
-                for each in topic.partition_data
-            ],
-        )
-        for topic in request.topic_data
-    ]
+    may_wait = _patience(call, acks)
+    topics = []
+    for topic in request.topic_data:
+        outcomes = [
+            (each.index, await _append(call, acks, topic.name, each, may_wait))
+            for each in topic.partition_data
+        ]
+        topics.append(_Appended(topic.name, outcomes))
+
+    # In Kafka too, the timeout begins after the append, and only limits the wait for followers.
+    timeout_s = call.node.limits.max_wait_s
+    if acks == _ALL_ACKS:
+        timeout_s = min(timeout_s, request.timeout_ms / 1000)
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + timeout_s
 
     async def respond() -> ProduceResponse | None:
-        outcomes = [outcome for _, partitions in topics for _, outcome in partitions]
-        if waiting := [it for it in outcomes if isinstance(it, asyncio.Future) and not it.done()]:
+        outcomes = [outcome for topic in topics for _, outcome in topic.outcomes]
+        waiting = [it for it in outcomes if isinstance(it, asyncio.Future) and not it.done()]
+        if waiting:
             await asyncio.wait(waiting, timeout=deadline_s - loop.time())
-        if acks == 0:
-            # Only the end of the connection makes this client look for the leader again.
-            for outcome in outcomes:
-                if isinstance(outcome, QuorumlogError):
-                    raise outcome
-            return None
-        return ProduceResponse(
-            responses=[
-                TopicProduceResponse(
-                    name=name, partition_responses=[_result(call, name, *it) for it in partitions]
-                )
-                for name, partitions in topics
-            ]
-        )
+        if acks != _NO_ACKS:
+            return ProduceResponse(responses=[_topic_result(call, each) for each in topics])
+        # Only the end of the connection makes this client look for the leader again.
+        for outcome in outcomes:
+            if isinstance(outcome, QuorumlogError):
+                raise outcome
+        return None
 
     return Later(respond)
 
 
+def _patience(call: Call, acks: int) -> Callable[[], bool]:
+    """The function that tells whether the request may still wait for room."""
+    now = asyncio.get_running_loop().time
+    arrived_s = now()
+    if acks == _NO_ACKS:
+        # This client may close the connection as soon as it has sent its records.
+        return lambda: now() < arrived_s + ROOM_WAIT_WITHOUT_ACKS_S
+    # A client that has left sends the batch again on another connection.
+    return lambda: now() < arrived_s + ROOM_WAIT_S and not call.peer.has_left
+
+
 async def _append(
-    call: Call, request: ProduceRequest, topic: str, data: PartitionProduceData
+    call: Call, acks: int, topic: str, data: PartitionProduceData, may_wait: Callable[[], bool]
 ) -> _Outcome:
-    node = call.node
+    """Raises ProtocolError. Other errors concern only this partition, and are returned."""
     try:
-        await node.slices.pause_if_due()
-        if request.acks not in (-1, 0, 1):
-            raise Refusal(
-                Code.INVALID_REQUIRED_ACKS, f"acks must be -1, 0 or 1, not {request.acks}"
-            )
-        call.topic(WRITE, topic)
-        call.check_leader(topic, data.index, -1)
-        limits = node.limits.max_record_bytes, node.limits.max_batch_bytes
-        batch = await node.in_slices(incoming.translate(data.records or b"", *limits))
-        draft = batch.draft
-        if batch.producer_id > 0:
-            if min(batch.producer_epoch, batch.base_sequence) < 0:
-                raise InvalidArgument("a batch with a producer id needs an epoch and a sequence")
-            draft = replace(
-                draft,
-                producer_id=batch.producer_id,
-                producer_epoch=batch.producer_epoch,
-                sequence=batch.base_sequence,
-            )
-        outcome = node.broker.produce_for_kafka(topic, data.index, draft)
+        await call.node.slices.pause_if_due()
+        if acks not in (_ALL_ACKS, _NO_ACKS, _LEADER_ACKS):
+            raise Refusal(Code.INVALID_REQUIRED_ACKS, f"acks must be -1, 0 or 1, not {acks}")
+        call.check((WRITE, STORED, topic))
+        if len(topic) > MAX_NAME_CHARACTERS:  # the connection would remember it after a refusal
+            raise Refusal(Code.UNKNOWN_TOPIC_OR_PARTITION, "no topic has such a long name")
+        draft = await _draft_of(call, data)
+        outcome = await call.peer.appender.append(topic, data.index, draft, may_wait)
+    except ProtocolError:
+        raise
     except QuorumlogError as error:
+        if isinstance(error, Overloaded | DiskFull):
+            # The later batches of this connection must not overtake the retry of this one.
+            call.peer.is_refused = True
         return _with_code(error).with_traceback(None)
     # The connection may end first, and asyncio would log an error that nothing has read.
     outcome.add_done_callback(lambda done: done.cancelled() or done.exception())
     return outcome
 
 
+async def _draft_of(call: Call, data: PartitionProduceData) -> Draft:
+    limits = call.node.limits
+    batch = await call.node.in_slices(
+        incoming.translate(data.records or b"", limits.max_record_bytes, limits.max_batch_bytes)
+    )
+    if batch.producer_id <= 0:
+        return batch.draft
+    if min(batch.producer_epoch, batch.base_sequence) < 0:
+        raise InvalidArgument("a batch with a producer id needs an epoch and a sequence")
+    return replace(
+        batch.draft,
+        producer_id=batch.producer_id,
+        producer_epoch=batch.producer_epoch,
+        sequence=batch.base_sequence,
+    )
+
+
 def _with_code(error: QuorumlogError) -> QuorumlogError:
     code = _CODES.get(type(error))
     return error if code is None else Refusal(code, str(error))
+
+
+def _topic_result(call: Call, appended: _Appended) -> TopicProduceResponse:
+    results = [
+        _result(call, appended.topic, partition, outcome)
+        for partition, outcome in appended.outcomes
+    ]
+    return TopicProduceResponse(name=appended.topic, partition_responses=results)
 
 
 def _result(call: Call, topic: str, partition: int, outcome: _Outcome) -> PartitionProduceResponse:

@@ -5,8 +5,9 @@ is. Each later request checks the token again, so a revocation takes effect at o
 from typing import Final
 
 from quorumlog.broker.access.callers import Credentials
+from quorumlog.broker.access.gate import Gate
 from quorumlog.errors import PermissionDenied, Unauthenticated
-from quorumlog.kafka.call import OPEN, Api, Call
+from quorumlog.kafka.call import OPEN, Api, Call, Peer
 from quorumlog.kafka.requests.sasl_handshake import PLAIN
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.sasl_authenticate import (
@@ -17,27 +18,37 @@ from quorumlog.permissions.tokens import token_in
 
 
 async def _handle(call: Call, request: SaslAuthenticateRequest) -> SaslAuthenticateResponse:
-    peer, gate = call.peer, call.node.gate
+    peer = call.peer
     if not peer.mechanism or peer.credentials.token or peer.client is not None:
         peer.is_refused = True
         return SaslAuthenticateResponse(
             error_code=Code.ILLEGAL_SASL_STATE,
             error_message="a client must authenticate once, directly after SaslHandshake",
         )
-    # This ends the connection. Clients would not try again after an error in the response.
-    gate.check_caught_up()
     try:
-        token = _token(peer.mechanism, request.auth_bytes.decode(errors="replace"))
-        credentials = Credentials(token, origin=peer.credentials.origin)
-        gate.authenticate(credentials, call.path)
+        authenticate(call.node.gate, peer, request.auth_bytes)
     except PermissionDenied as error:
         call.failed(error)
         peer.is_refused = True
         return SaslAuthenticateResponse(
             error_code=Code.SASL_AUTHENTICATION_FAILED, error_message=str(error)
         )
-    peer.credentials = credentials
     return SaslAuthenticateResponse(error_message=None)
+
+
+def authenticate(gate: Gate, peer: Peer, message: bytes) -> None:
+    """Give ``peer`` the credentials in the message of its mechanism.
+
+    Raises:
+        PermissionDenied: the message has no valid token.
+        Unavailable: the node cannot check tokens yet. That has to end the connection, because
+            clients would not try again after an error in a response.
+    """
+    gate.check_caught_up()
+    token = _token(peer.mechanism, message.decode(errors="replace"))
+    credentials = Credentials(token, origin=peer.credentials.origin)
+    gate.authenticate(credentials, API.path)
+    peer.credentials = credentials
 
 
 def _token(mechanism: str, message: str) -> str:
@@ -52,4 +63,4 @@ def _token(mechanism: str, message: str) -> str:
     return token
 
 
-API: Final = Api(SaslAuthenticateRequest, OPEN, _handle)
+API: Final[Api[SaslAuthenticateRequest]] = Api(SaslAuthenticateRequest, OPEN, _handle)

@@ -14,12 +14,10 @@ async def _handle(call: Call, request: SaslHandshakeRequest) -> SaslHandshakeRes
     peer, code = call.peer, Code.NONE
     if request.mechanism not in (PLAIN, OAUTHBEARER):
         code = Code.UNSUPPORTED_SASL_MECHANISM
-    elif call.version == 0:
-        # Tokens would follow without headers. librdkafka only needs to see the version listed.
-        code = Code.UNSUPPORTED_VERSION
     elif peer.mechanism or peer.client is not None:
         code = Code.ILLEGAL_SASL_STATE  # a connection keeps its caller
     peer.mechanism, peer.is_refused = request.mechanism, code != Code.NONE
+    peer.sends_bare_token = call.version == 0
     return SaslHandshakeResponse(error_code=code, mechanisms=[PLAIN, OAUTHBEARER])
 
 

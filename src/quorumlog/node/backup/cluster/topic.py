@@ -187,7 +187,7 @@ def _without_producer(batch: Batch) -> Batch:
         return Batch(header, header.encode(), body)
     if (command := _start_command(batch)) is None:
         return batch
-    command = replace(command, forgotten_through=0, catalog=None)
+    command = replace(command, forgotten_through=0, catalog=None, producers={})
     draft = Draft.of(command.encode(), kind=Kind.COMMAND)
     return draft.stamp(header.index, header.term, header.base_offset, header.timestamp_ms)
 

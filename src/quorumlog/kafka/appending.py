@@ -1,0 +1,140 @@
+"""Appends the batches of one connection, in the order in which their producers have sent them.
+
+Kafka's producers send further batches before the first one is answered. If the node refused one and
+accepted the next, the retry would come too late. So the connection waits for an obstacle that
+passes, as it does in Kafka, and TCP slows the producer down (decision 0064).
+"""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from quorumlog.broker.broker import Broker
+from quorumlog.broker.partition.producers import KAFKA_SEQUENCES
+from quorumlog.broker.values import ProduceAck
+from quorumlog.errors import DiskFull, NotLeader, Overloaded, QuorumlogError, UnknownTopic
+from quorumlog.kafka.errors import Refusal, code_of
+from quorumlog.kafka.refused_batches import BatchNumber, RefusedBatches, Sender
+from quorumlog.kafka.wire.codes import Code
+from quorumlog.log.batch import Draft
+from quorumlog.protocol.topic_id import ANY_TOPIC
+
+_LEADER_WAIT_S: Final = 2.0
+"""For a transfer of the leadership to end, or for a new leader to commit its first batch."""
+_LEADER_REST_S: Final = 10.0
+"""After such a wait has failed, the connection does not wait again for this time. Otherwise one
+stuck partition would hold up the batches of all others."""
+_POLL_S: Final = 0.02
+"""A commit ends a wait at once. Free space and the end of a transfer are found at this interval."""
+
+_RETRIED_BY_CLIENTS: Final = frozenset(
+    {
+        Code.KAFKA_STORAGE_ERROR,
+        Code.NOT_ENOUGH_REPLICAS,
+        Code.NOT_LEADER_OR_FOLLOWER,
+        Code.REQUEST_TIMED_OUT,
+        Code.UNKNOWN_TOPIC_OR_PARTITION,
+    }
+)
+
+
+class Appender:
+    """The state of one connection's producers. Its calls must not overlap."""
+
+    def __init__(self, broker: Broker) -> None:
+        self._broker = broker
+        self._refused = RefusedBatches()
+        self._waits_for_leaders_from_s = 0.0
+
+    async def append(
+        self, topic: str, partition: int, draft: Draft, may_wait: Callable[[], bool]
+    ) -> "asyncio.Future[ProduceAck]":
+        """Return when the batch is in the log. The future is that of :meth:`Broker.produce`.
+
+        Args:
+            may_wait: returns whether to go on waiting for room in the partition or on the disk.
+
+        Raises:
+            Overloaded, DiskFull: there was no room. The caller must end the connection before the
+                next batch of this partition.
+            QuorumlogError: any other reason why nothing was appended.
+        """
+        append = partial(self._broker.produce_for_kafka, topic, partition, draft)
+        if not draft.producer_id:
+            return await self._when_possible(topic, partition, append, may_wait)
+
+        sender = Sender(topic, partition, draft.producer_id)
+        number = BatchNumber(draft.producer_epoch, draft.sequence)
+        is_repeated = self._refused.start_again(sender, number)
+
+        def append_in_turn() -> "asyncio.Future[ProduceAck]":
+            if not is_repeated:
+                self._check_turn(sender, number)
+            return append()
+
+        try:
+            outcome = await self._when_possible(topic, partition, append_in_turn, may_wait)
+        except QuorumlogError as error:
+            if code_of(error) in _RETRIED_BY_CLIENTS:
+                self._refused.add(sender, number)
+            raise
+        self._refused.forget(sender)
+        outcome.add_done_callback(partial(self._note_loss, sender, number))
+        return outcome
+
+    def _check_turn(self, sender: Sender, number: BatchNumber) -> None:
+        """Raise Refusal if an earlier batch of the sender may still come."""
+        topic, partition = sender.topic, sender.partition
+        expected = self._broker.next_sequence(topic, partition, sender.producer_id, number.epoch)
+        if number.sequence == (expected or 0) % KAFKA_SEQUENCES:
+            return
+        is_early = self._refused.awaits_retry(sender, number.epoch)
+        if expected is None and not is_early:
+            # An unknown producer may begin anywhere. But its first batch may be on its way back
+            # from an earlier leader, and could not be stored after this one.
+            _, term, _ = self._broker.leader_epochs(topic, partition, ANY_TOPIC)
+            is_early = term > 1
+        if is_early:
+            raise Refusal(
+                Code.NOT_ENOUGH_REPLICAS,
+                f"the batches of this producer before sequence {number.sequence} may still come: "
+                "send the oldest unacknowledged batch again",
+            )
+
+    def _note_loss(
+        self, sender: Sender, number: BatchNumber, outcome: "asyncio.Future[ProduceAck]"
+    ) -> None:
+        error = None if outcome.cancelled() else outcome.exception()
+        if isinstance(error, QuorumlogError) and code_of(error) in _RETRIED_BY_CLIENTS:
+            self._refused.add_lost(sender, number)
+
+    async def _when_possible(
+        self,
+        topic: str,
+        partition: int,
+        append: Callable[[], "asyncio.Future[ProduceAck]"],
+        may_wait: Callable[[], bool],
+    ) -> "asyncio.Future[ProduceAck]":
+        """Call ``append`` until it succeeds, or until waiting has no use."""
+        loop = asyncio.get_running_loop()
+        leader_deadline_s = None
+        while True:
+            if self._broker.metadata.topic(topic).config.table:
+                raise UnknownTopic(topic)
+            try:
+                return append()
+            except (Overloaded, DiskFull):
+                if not may_wait():
+                    raise
+            except NotLeader:
+                now_s = loop.time()
+                is_resting = now_s < self._waits_for_leaders_from_s
+                if is_resting or not self._broker.is_elected(topic, partition):
+                    raise
+                if leader_deadline_s is None:
+                    leader_deadline_s = now_s + _LEADER_WAIT_S
+                elif now_s >= leader_deadline_s:
+                    self._waits_for_leaders_from_s = now_s + _LEADER_REST_S
+                    raise
+            await self._broker.wait_for_commit(topic, partition, _POLL_S)

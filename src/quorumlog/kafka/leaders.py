@@ -1,0 +1,176 @@
+"""Finds the leaders of partitions. Only their replicas know them, so all nodes are asked.
+
+Kafka's controller names a leader when it creates a partition, and goes from one leader straight to
+the next. Some clients rely on that, and fail for good at a partition without one. So a node waits
+for an election before it says that there is no leader.
+"""
+
+import asyncio
+import math
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from quorumlog.broker.broker import Broker
+from quorumlog.broker.metadata.events import Change, PartitionAdded, PartitionRemoved
+from quorumlog.broker.metadata.model import PartitionInfo, Topic
+from quorumlog.broker.reports.replica_states import ReplicaStates
+from quorumlog.errors import Unavailable
+from quorumlog.protocol.workers import machines_of
+from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+
+ELECTION_WAIT_S: Final = 3.0
+"""From when a partition is first found without a leader. Later requests do not wait again."""
+NEW_S: Final = 30.0
+"""A topic counts as new until all its partitions have a leader, but at most for this time."""
+
+_SURVEY_WAIT_S: Final = 0.3
+"""A node that hangs delays a survey by 2 s. After this time, the previous survey is used."""
+_SURVEY_AGE_S: Final = 3.0
+"""An older survey is never used."""
+_POLL_S: Final = 0.05
+
+
+class Leader(NamedTuple):
+    """The leader of a partition, with its term and the replicas that are in sync with it."""
+
+    node: NodeId | None
+    term: int
+    in_sync: frozenset[NodeId]
+
+
+NO_LEADER: Final = Leader(None, 0, frozenset())
+"""Without the term of a candidate: clients would ignore a leader with a lower one."""
+
+
+class Leaders:
+    """The last survey of the nodes, and the partitions for whose election requests have waited."""
+
+    def __init__(self, broker: Broker) -> None:
+        self._broker = broker
+        self._states = ReplicaStates({})
+        self._surveyed_s = -math.inf
+        self._surveying: asyncio.Task[None] | None = None
+        self._answered: set[NodeId] = set()
+        self._leaderless_since_s: dict[GroupId, float] = {}
+        self._created_s: dict[GroupId, float] = {}
+        """Of the topics that may be new, by the group of their first partition."""
+        broker.known_metadata.on_change(self._metadata_changed)
+
+    # -- nodes ---------------------------------------------------------------------------------
+
+    async def reaches_majority(self) -> bool:
+        """Whether the metadata's leader, or a majority of the machines, answers this node."""
+        await self._survey()
+        if self._is_from_majority(self._states):
+            return True
+        # The survey may be from before a network was repaired, or before the others had started.
+        states = await self._broker.replica_states([METADATA_GROUP])
+        self._answered = set(states.reports)
+        return self._is_from_majority(states)
+
+    def has_answered(self, node: NodeId) -> bool:
+        """In the last survey."""
+        return node in self._answered
+
+    def can_elect(self, partition: PartitionInfo) -> bool:
+        """Whether the nodes with a majority of the replicas have answered."""
+        return 2 * sum(map(self.has_answered, partition.replicas)) > len(partition.replicas)
+
+    def _is_from_majority(self, states: ReplicaStates) -> bool:
+        if self._leader_in(states, METADATA_GROUP).node in states.reports:
+            return True
+        machines = machines_of(node.id for node in self._broker.metadata.nodes())
+        return 2 * len(machines_of(states.reports)) > len(machines)
+
+    async def _survey(self) -> None:
+        loop = asyncio.get_running_loop()
+        if self._surveying is None or self._surveying.done():
+            self._surveying = loop.create_task(self._take_survey())
+        surveying = self._surveying
+        has_recent = loop.time() - self._surveyed_s < _SURVEY_AGE_S
+        await asyncio.wait([surveying], timeout=_SURVEY_WAIT_S if has_recent else None)
+        if surveying.done():
+            surveying.result()
+
+    async def _take_survey(self) -> None:
+        """In a task of its own, so that a slow survey serves the next request."""
+        self._states = await self._broker.replica_states(may_be_recent=True)
+        self._answered = set(self._states.reports)
+        self._surveyed_s = asyncio.get_running_loop().time()
+
+    # -- partitions ----------------------------------------------------------------------------
+
+    def known(self, partition: PartitionInfo) -> Leader:
+        """The leader according to the last survey, or to this node's replica."""
+        return self._leader_in(self._states, partition.group)
+
+    async def of(self, partitions: Sequence[PartitionInfo]) -> list[Leader]:
+        """The leader of each partition, after waiting for the elections that are due. Call
+        :meth:`reaches_majority` first, which takes the survey."""
+        leaders = {each.group: self.known(each) for each in partitions}
+        now_s = asyncio.get_running_loop().time()
+        electing, deadline_s = [], now_s
+        for partition in partitions:
+            if leaders[partition.group].node is None and self.can_elect(partition):
+                since_s = self._leaderless_since_s.setdefault(partition.group, now_s)
+                electing.append(partition)
+                deadline_s = max(deadline_s, since_s + ELECTION_WAIT_S)
+            else:
+                self._leaderless_since_s.pop(partition.group, None)
+        if deadline_s > now_s:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline_s):
+                    await self._until_elected(electing, leaders)
+        return [leaders[each.group] for each in partitions]
+
+    async def _until_elected(
+        self, partitions: Sequence[PartitionInfo], leaders: dict[GroupId, Leader]
+    ) -> None:
+        """Enter each new leader in ``leaders``, so that a timeout keeps those that were found."""
+        while True:
+            # A replica of this node learns of its leader without a question.
+            elsewhere = [it.group for it in partitions if self._broker.node_id not in it.replicas]
+            states = await self._broker.replica_states(elsewhere) if elsewhere else self._states
+            for partition in partitions:
+                leader = leaders[partition.group] = self._leader_in(states, partition.group)
+                if leader.node is not None:
+                    self._leaderless_since_s.pop(partition.group, None)
+            partitions = [each for each in partitions if leaders[each.group].node is None]
+            if not partitions:
+                return
+            await asyncio.sleep(_POLL_S)
+
+    def _leader_in(self, states: ReplicaStates, group: GroupId) -> Leader:
+        view, term = states.view(group), states.term(group)
+        node = view.leader if view else None
+        own = self._broker.partition_status(group)
+        if own.term and (own.term > term or node == self._broker.node_id):
+            node, term = own.leader, own.term
+        if node is None:
+            return NO_LEADER
+        is_reported = view is not None and view.leader == node
+        return Leader(node, term, view.in_sync if view and is_reported else frozenset([node]))
+
+    # -- new topics ----------------------------------------------------------------------------
+
+    def is_being_created(self, topic: Topic, leaders: Sequence[Leader]) -> bool:
+        """Whether ``topic`` is new, and has not had a leader in all partitions yet."""
+        first_group = topic.partitions[0].group
+        created_s = self._created_s.get(first_group)
+        if created_s is None:
+            return False
+        is_recent = asyncio.get_running_loop().time() - created_s < NEW_S
+        if is_recent and any(leader.node is None for leader in leaders):
+            return True
+        del self._created_s[first_group]
+        return False
+
+    def _metadata_changed(self, change: Change) -> None:
+        if isinstance(change, PartitionRemoved):
+            self._created_s.pop(change.partition.group, None)
+            self._leaderless_since_s.pop(change.partition.group, None)
+        elif isinstance(change, PartitionAdded) and change.partition.partition == 0:
+            with suppress(Unavailable):
+                _ = self._broker.metadata  # raises while a start applies old commands
+                self._created_s[change.partition.group] = asyncio.get_running_loop().time()

@@ -1,0 +1,74 @@
+"""Keeps a refusal that a producer will retry from looking like a gap in its sequence numbers.
+
+An idempotent producer has up to five batches of a partition in flight. If the first one is refused,
+the others arrive ahead of their turn. They must not be accepted, and they must not get
+OUT_OF_ORDER_SEQUENCE_NUMBER either: librdkafka would begin a new epoch, in which it repeats its
+unanswered batches of all partitions, and so stores them twice (decision 0064).
+
+All clients repeat their oldest unacknowledged batch first. So a batch that arrives again after its
+refusal has nothing before it that could still come, and only then is a gap a real one.
+"""
+
+from collections import deque
+from typing import Final, NamedTuple
+
+from quorumlog.errors import ProtocolError
+
+MAX_SENDERS: Final = 20_000
+"""Of one connection. A client has one for each partition that this node has refused."""
+
+_MAX_BATCHES: Final = 32
+"""Of one sender. More than a connection has unanswered."""
+
+
+class Sender(NamedTuple):
+    """A producer in one partition."""
+
+    topic: str
+    partition: int
+    producer_id: int
+
+
+class BatchNumber(NamedTuple):
+    """Identifies a batch of a sender, also when the batch is repeated."""
+
+    epoch: int
+    sequence: int
+
+
+class RefusedBatches:
+    """The batches of one connection that got an error after which clients try again."""
+
+    def __init__(self) -> None:
+        self._by_sender: dict[Sender, deque[BatchNumber]] = {}
+
+    def add(self, sender: Sender, batch: BatchNumber) -> None:
+        """Raises ProtocolError, which ends the connection: it has too many senders."""
+        if sender not in self._by_sender and len(self._by_sender) >= MAX_SENDERS:
+            raise ProtocolError(
+                f"a connection may have refused batches of {MAX_SENDERS} producers and partitions"
+            )
+        self._by_sender.setdefault(sender, deque(maxlen=_MAX_BATCHES)).append(batch)
+
+    def add_lost(self, sender: Sender, batch: BatchNumber) -> None:
+        """Add a batch that was appended, but whose leader was deposed before the commit.
+
+        The client may be repeating it already, after a timeout. So only the first of the lost
+        batches is added: the others would count as the oldest one when they arrive."""
+        if sender not in self._by_sender:
+            self._by_sender[sender] = deque([batch], maxlen=_MAX_BATCHES)
+
+    def start_again(self, sender: Sender, batch: BatchNumber) -> bool:
+        """Return whether ``batch`` was refused before. If so, the sender has gone back to it, and
+        its refusals are forgotten."""
+        is_repeated = batch in self._by_sender.get(sender, ())
+        if is_repeated:
+            self.forget(sender)
+        return is_repeated
+
+    def awaits_retry(self, sender: Sender, epoch: int) -> bool:
+        """Whether the sender has a refused batch of this epoch that it has not repeated yet."""
+        return any(each.epoch == epoch for each in self._by_sender.get(sender, ()))
+
+    def forget(self, sender: Sender) -> None:
+        self._by_sender.pop(sender, None)

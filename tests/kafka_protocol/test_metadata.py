@@ -1,0 +1,197 @@
+"""A node names only brokers and leaders that it can vouch for."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from datetime import timedelta
+
+import pytest
+
+from quorumlog.kafka.cluster import CannotVouch, broker_id
+from quorumlog.kafka.leaders import ELECTION_WAIT_S
+from quorumlog.kafka.wire.codes import Code
+from quorumlog.ports import MemberState
+from quorumlog.types import METADATA_GROUP
+from support.brokers import Brokers
+from support.kafka_wire import batch_of, frame_of, produce_request, schema, session_of
+from support.virtual_time import simulated
+
+
+@asynccontextmanager
+async def cut_off(is_noticed_by_gossip=True):
+    """A connection to node a, which has lost the others. It led t, and has the only replica of
+    own."""
+    async with Brokers() as brokers, session_of(brokers) as wire:
+        await brokers.create("t", 1, 3, leader="a")
+        await brokers.propose(
+            create_topic={"name": "own", "partitions": 1, "replicas": 1, "candidates": ["a"]}
+        )
+        await brokers.elect("own")
+        assert len((await wire.metadata(["t"])).brokers) == 3
+        for group in (METADATA_GROUP, brokers.group("t")):
+            brokers.hold("a", group)
+        brokers.down |= {"b", "c"}
+        if is_noticed_by_gossip:
+            brokers.states |= dict.fromkeys("bc", MemberState.FAILED)
+        await asyncio.sleep(2)
+        yield wire
+
+
+async def leader_in(wire, topic="t"):
+    (partition,) = (await wire.metadata([topic])).topics[0].partitions
+    return partition.leader_id
+
+
+QUESTIONS = {
+    "a topic": lambda wire: wire.metadata(["t"]),
+    "all topics": lambda wire: wire.metadata(),
+    "no topic": lambda wire: wire.metadata(()),
+    "a topic that may exist elsewhere": lambda wire: wire.metadata(["own", "new"]),
+    "the cluster": lambda wire: wire.call(
+        schema("describe_cluster", 0).DescribeClusterRequest(
+            include_cluster_authorized_operations=False
+        )
+    ),
+    "a coordinator": lambda wire: wire.call(
+        schema("find_coordinator", 2).FindCoordinatorRequest(key="g", key_type=0)
+    ),
+    "a producer id": lambda wire: wire.call(
+        schema("init_producer_id", 4).InitProducerIdRequest(
+            transactional_id=None, transaction_timeout=timedelta(0)
+        )
+    ),
+}
+
+
+@pytest.mark.parametrize("is_noticed_by_gossip", [False, True])
+@pytest.mark.parametrize("question", QUESTIONS)
+@simulated
+async def test_a_node_that_is_cut_off_ends_the_connection(question, is_noticed_by_gossip):
+    async with cut_off(is_noticed_by_gossip) as wire:
+        with pytest.raises(EOFError):
+            await QUESTIONS[question](wire)
+        assert isinstance(wire.failure, CannotVouch)
+
+
+@simulated
+async def test_a_node_that_is_cut_off_answers_the_batches_before_it_ends_the_connection():
+    async with cut_off() as wire:
+        request = produce_request("own", batch_of(b"x"))
+        wire.write(frame_of(request))
+        pb = schema("metadata", 1)
+        wire.write(frame_of(pb.MetadataRequest(topics=None)))
+        assert (await wire.receive(request)).responses[0].partition_responses[0].base_offset == 0
+        assert await wire.reader.read() == b""
+
+
+@simulated
+async def test_a_node_that_is_cut_off_serves_what_it_leads_and_names_all_brokers():
+    async with cut_off() as wire:
+        response = await wire.metadata(["own"])
+        assert response.topics[0].partitions[0].leader_id == broker_id("a")
+        assert {each.node_id for each in response.brokers} == set(map(broker_id, "abc"))
+
+
+@simulated
+async def test_a_majority_answers_while_the_metadata_has_no_leader():
+    async with Brokers() as brokers, session_of(brokers) as wire:
+        await brokers.create("t", 1, 3, leader="c")
+        for node in "ab":
+            brokers.hold(node)
+        await asyncio.sleep(2)
+        assert await leader_in(wire) == broker_id("c")
+
+
+@simulated
+async def test_a_node_that_is_cut_off_only_from_a_leader_sends_its_clients_to_another_node():
+    async with Brokers() as brokers, session_of(brokers) as wire:
+        await brokers.create("t", 1, 3, leader="c")
+        brokers.hold("a", brokers.group("t"))
+        brokers.nodes["a"].host.replicas[brokers.group("t")].unquiesce(None)
+        brokers.down.add("c")
+        await asyncio.sleep(2)
+        with pytest.raises(EOFError):
+            await wire.metadata(["t"])
+        assert "may lead a partition" in str(wire.failure)
+
+
+@simulated
+async def test_a_leader_that_only_gossip_has_lost_remains_a_broker():
+    async with Brokers() as brokers, session_of(brokers) as wire:
+        await brokers.create("t", 1, 3, leader="c")
+        brokers.states["c"] = MemberState.FAILED
+        assert await leader_in(wire) == broker_id("c")
+
+
+@simulated
+async def test_a_node_that_hangs_does_not_keep_the_others_from_naming_a_new_leader():
+    async with Brokers("abcde") as brokers:
+        await brokers.create("t", 1, 3)
+        replicas = brokers.metadata.partition("t", 0).replicas
+        asked, hanging = sorted(set("abcde") - set(replicas))
+        survey = brokers.nodes[hanging].controller.survey
+        report = survey.states_here
+
+        async def report_late(groups):
+            await asyncio.sleep(2)
+            return await report(groups)
+
+        async with session_of(brokers, asked) as wire:
+            assert await leader_in(wire) == broker_id(replicas[0])
+            survey.states_here = report_late
+            await brokers.lead("t", replicas[1])
+            async with asyncio.timeout(5):
+                while await leader_in(wire) != broker_id(replicas[1]):
+                    await asyncio.sleep(0.1)
+
+
+@simulated
+async def test_a_node_that_starts_answers_when_it_is_a_broker_itself():
+    async with Brokers("a") as brokers, session_of(brokers) as wire:
+        tags = brokers.tags["a"]
+        tags["cluster"] = ""  # as before it has formed its cluster
+        asyncio.get_running_loop().call_later(1, tags.pop, "cluster")
+        assert [each.node_id for each in (await wire.metadata()).brokers] == [broker_id("a")]
+        tags["cluster"] = ""
+        with pytest.raises(EOFError):
+            await wire.metadata()
+
+
+async def create_without_leader(brokers):
+    group = brokers.metadata.next_group
+    for node in "ab":
+        brokers.hold(node, group)
+    await brokers.create("t", 1, 3)
+
+
+@simulated
+async def test_the_first_answer_with_a_new_topic_waits_for_its_leader():
+    async with Brokers() as brokers, session_of(brokers) as wire:
+        await create_without_leader(brokers)
+        asyncio.get_running_loop().call_later(1, brokers.release)
+        assert await leader_in(wire) in set(map(broker_id, "abc"))
+
+
+@simulated
+async def test_a_new_topic_has_an_error_until_it_has_leaders_and_only_one_request_waits():
+    async with Brokers() as brokers, session_of(brokers) as wire:
+        await create_without_leader(brokers)
+        async with asyncio.timeout(ELECTION_WAIT_S + 1):
+            for _ in range(3):
+                (topic,) = (await wire.metadata(["t"])).topics
+                assert (topic.error_code, topic.partitions) == (Code.LEADER_NOT_AVAILABLE, ())
+
+
+@simulated
+async def test_a_topic_that_has_had_leaders_keeps_its_partitions_without_them():
+    async with Brokers() as brokers, session_of(brokers) as wire:
+        await brokers.create("t", 1, 3, leader="a")
+        await wire.produce("t", batch_of(b"x"))
+        assert await leader_in(wire) == broker_id("a")
+        for node in "ab":
+            brokers.hold(node, brokers.group("t"))
+        await wire.produce("t", batch_of(b"x"))
+        await asyncio.sleep(2)
+        (topic,) = (await wire.metadata(["t"])).topics
+        (partition,) = topic.partitions
+        assert (topic.error_code, partition.error_code) == (Code.NONE, Code.LEADER_NOT_AVAILABLE)
+        assert (partition.leader_id, partition.leader_epoch) == (-1, -1)
