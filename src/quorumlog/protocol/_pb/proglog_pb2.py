@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$quorumlog/protocol/_pb/proglog.proto\x12\x06log.v1\"C\n\x06Record\x12\r\n\x05value\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x0c\n\x04type\x18\x04 \x01(\r\"0\n\x0eProduceRequest\x12\x1e\n\x06record\x18\x01 \x01(\x0b\x32\x0e.log.v1.Record\"!\n\x0fProduceResponse\x12\x0e\n\x06offset\x18\x01 \x01(\x04\" \n\x0e\x43onsumeRequest\x12\x0e\n\x06offset\x18\x01 \x01(\x04\"1\n\x0f\x43onsumeResponse\x12\x1e\n\x06record\x18\x02 \x01(\x0b\x32\x0e.log.v1.Record\"\x13\n\x11GetServersRequest\"5\n\x12GetServersResponse\x12\x1f\n\x07servers\x18\x01 \x03(\x0b\x32\x0e.log.v1.Server\"9\n\x06Server\x12\n\n\x02id\x18\x01 \x01(\t\x12\x10\n\x08rpc_addr\x18\x02 \x01(\t\x12\x11\n\tis_leader\x18\x03 \x01(\x08\x32\xd6\x02\n\x03Log\x12<\n\x07Produce\x12\x16.log.v1.ProduceRequest\x1a\x17.log.v1.ProduceResponse\"\x00\x12<\n\x07\x43onsume\x12\x16.log.v1.ConsumeRequest\x1a\x17.log.v1.ConsumeResponse\"\x00\x12\x44\n\rConsumeStream\x12\x16.log.v1.ConsumeRequest\x1a\x17.log.v1.ConsumeResponse\"\x00\x30\x01\x12\x46\n\rProduceStream\x12\x16.log.v1.ProduceRequest\x1a\x17.log.v1.ProduceResponse\"\x00(\x01\x30\x01\x12\x45\n\nGetServers\x12\x19.log.v1.GetServersRequest\x1a\x1a.log.v1.GetServersResponse\"\x00\x42#\n\x06log.v1P\x01Z\x17quorumlog/log_v1;log_v1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$quorumlog/protocol/_pb/proglog.proto\x12\x06log.v1\"\x13\n\x11GetServersRequest\"5\n\x12GetServersResponse\x12\x1f\n\x07servers\x18\x01 \x03(\x0b\x32\x0e.log.v1.Server\"9\n\x06Server\x12\n\n\x02id\x18\x01 \x01(\t\x12\x10\n\x08rpc_addr\x18\x02 \x01(\t\x12\x11\n\tis_leader\x18\x03 \x01(\x08\"0\n\x0eProduceRequest\x12\x1e\n\x06record\x18\x01 \x01(\x0b\x32\x0e.log.v1.Record\"!\n\x0fProduceResponse\x12\x0e\n\x06offset\x18\x01 \x01(\x04\" \n\x0e\x43onsumeRequest\x12\x0e\n\x06offset\x18\x01 \x01(\x04\"1\n\x0f\x43onsumeResponse\x12\x1e\n\x06record\x18\x02 \x01(\x0b\x32\x0e.log.v1.Record\"C\n\x06Record\x12\r\n\x05value\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x0c\n\x04type\x18\x04 \x01(\r2\xcc\x02\n\x03Log\x12\x43\n\nGetServers\x12\x19.log.v1.GetServersRequest\x1a\x1a.log.v1.GetServersResponse\x12:\n\x07Produce\x12\x16.log.v1.ProduceRequest\x1a\x17.log.v1.ProduceResponse\x12\x44\n\rProduceStream\x12\x16.log.v1.ProduceRequest\x1a\x17.log.v1.ProduceResponse(\x01\x30\x01\x12:\n\x07\x43onsume\x12\x16.log.v1.ConsumeRequest\x1a\x17.log.v1.ConsumeResponse\x12\x42\n\rConsumeStream\x12\x16.log.v1.ConsumeRequest\x1a\x17.log.v1.ConsumeResponse0\x01\x42#\n\x06log.v1P\x01Z\x17quorumlog/log_v1;log_v1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,22 +32,22 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'quorumlog.protocol._pb.prog
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\006log.v1P\001Z\027quorumlog/log_v1;log_v1'
-  _globals['_RECORD']._serialized_start=48
-  _globals['_RECORD']._serialized_end=115
-  _globals['_PRODUCEREQUEST']._serialized_start=117
-  _globals['_PRODUCEREQUEST']._serialized_end=165
-  _globals['_PRODUCERESPONSE']._serialized_start=167
-  _globals['_PRODUCERESPONSE']._serialized_end=200
-  _globals['_CONSUMEREQUEST']._serialized_start=202
-  _globals['_CONSUMEREQUEST']._serialized_end=234
-  _globals['_CONSUMERESPONSE']._serialized_start=236
-  _globals['_CONSUMERESPONSE']._serialized_end=285
-  _globals['_GETSERVERSREQUEST']._serialized_start=287
-  _globals['_GETSERVERSREQUEST']._serialized_end=306
-  _globals['_GETSERVERSRESPONSE']._serialized_start=308
-  _globals['_GETSERVERSRESPONSE']._serialized_end=361
-  _globals['_SERVER']._serialized_start=363
-  _globals['_SERVER']._serialized_end=420
+  _globals['_GETSERVERSREQUEST']._serialized_start=48
+  _globals['_GETSERVERSREQUEST']._serialized_end=67
+  _globals['_GETSERVERSRESPONSE']._serialized_start=69
+  _globals['_GETSERVERSRESPONSE']._serialized_end=122
+  _globals['_SERVER']._serialized_start=124
+  _globals['_SERVER']._serialized_end=181
+  _globals['_PRODUCEREQUEST']._serialized_start=183
+  _globals['_PRODUCEREQUEST']._serialized_end=231
+  _globals['_PRODUCERESPONSE']._serialized_start=233
+  _globals['_PRODUCERESPONSE']._serialized_end=266
+  _globals['_CONSUMEREQUEST']._serialized_start=268
+  _globals['_CONSUMEREQUEST']._serialized_end=300
+  _globals['_CONSUMERESPONSE']._serialized_start=302
+  _globals['_CONSUMERESPONSE']._serialized_end=351
+  _globals['_RECORD']._serialized_start=353
+  _globals['_RECORD']._serialized_end=420
   _globals['_LOG']._serialized_start=423
-  _globals['_LOG']._serialized_end=765
+  _globals['_LOG']._serialized_end=755
 # @@protoc_insertion_point(module_scope)

@@ -34,8 +34,18 @@ class LogStub(object):
         Args:
             channel: A grpc.Channel.
         """
+        self.GetServers = channel.unary_unary(
+                '/log.v1.Log/GetServers',
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersResponse.FromString,
+                _registered_method=True)
         self.Produce = channel.unary_unary(
                 '/log.v1.Log/Produce',
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
+                _registered_method=True)
+        self.ProduceStream = channel.stream_stream(
+                '/log.v1.Log/ProduceStream',
                 request_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
                 _registered_method=True)
@@ -49,47 +59,42 @@ class LogStub(object):
                 request_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeResponse.FromString,
                 _registered_method=True)
-        self.ProduceStream = channel.stream_stream(
-                '/log.v1.Log/ProduceStream',
-                request_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
-                _registered_method=True)
-        self.GetServers = channel.unary_unary(
-                '/log.v1.Log/GetServers',
-                request_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersRequest.SerializeToString,
-                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersResponse.FromString,
-                _registered_method=True)
 
 
 class LogServicer(object):
     """Missing associated documentation comment in .proto file."""
 
+    def GetServers(self, request, context):
+        """List the nodes, from which a client chooses where to write and where to read.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Produce(self, request, context):
-        """Missing associated documentation comment in .proto file."""
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def Consume(self, request, context):
-        """Missing associated documentation comment in .proto file."""
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def ConsumeStream(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Append one record. Any node accepts it, and forwards it to the leader.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ProduceStream(self, request_iterator, context):
-        """Missing associated documentation comment in .proto file."""
+        """Append records, and answer in their order. The first error ends the stream.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def GetServers(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+    def Consume(self, request, context):
+        """Read one committed record. An offset beyond the end fails with OUT_OF_RANGE.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ConsumeStream(self, request, context):
+        """Read all records from an offset on, and wait for new ones.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -97,8 +102,18 @@ class LogServicer(object):
 
 def add_LogServicer_to_server(servicer, server):
     rpc_method_handlers = {
+            'GetServers': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetServers,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersResponse.SerializeToString,
+            ),
             'Produce': grpc.unary_unary_rpc_method_handler(
                     servicer.Produce,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.SerializeToString,
+            ),
+            'ProduceStream': grpc.stream_stream_rpc_method_handler(
+                    servicer.ProduceStream,
                     request_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.FromString,
                     response_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.SerializeToString,
             ),
@@ -112,16 +127,6 @@ def add_LogServicer_to_server(servicer, server):
                     request_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeRequest.FromString,
                     response_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeResponse.SerializeToString,
             ),
-            'ProduceStream': grpc.stream_stream_rpc_method_handler(
-                    servicer.ProduceStream,
-                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.FromString,
-                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.SerializeToString,
-            ),
-            'GetServers': grpc.unary_unary_rpc_method_handler(
-                    servicer.GetServers,
-                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersRequest.FromString,
-                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersResponse.SerializeToString,
-            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'log.v1.Log', rpc_method_handlers)
@@ -132,6 +137,33 @@ def add_LogServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Log(object):
     """Missing associated documentation comment in .proto file."""
+
+    @staticmethod
+    def GetServers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Log/GetServers',
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def Produce(request,
@@ -148,6 +180,33 @@ class Log(object):
             request,
             target,
             '/log.v1.Log/Produce',
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ProduceStream(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/log.v1.Log/ProduceStream',
             quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
             quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
             options,
@@ -204,60 +263,6 @@ class Log(object):
             '/log.v1.Log/ConsumeStream',
             quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeRequest.SerializeToString,
             quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ConsumeResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def ProduceStream(request_iterator,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.stream_stream(
-            request_iterator,
-            target,
-            '/log.v1.Log/ProduceStream',
-            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceRequest.SerializeToString,
-            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.ProduceResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def GetServers(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/log.v1.Log/GetServers',
-            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersRequest.SerializeToString,
-            quorumlog_dot_protocol_dot___pb_dot_proglog__pb2.GetServersResponse.FromString,
             options,
             channel_credentials,
             insecure,
