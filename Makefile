@@ -4,6 +4,8 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
+PYTEST := $(BIN)/python -m pytest $(PYTEST_FLAGS)
+ONE_SHARE := $(if $(SHARE),--share=$(SHARE))
 JOBS ?= 2
 SEEDS ?= 1000
 START ?= 0
@@ -43,22 +45,31 @@ dev: setup ## A local three-node cluster in this terminal, until Ctrl-C
 	@$(BIN)/quorumlog dev
 
 .PHONY: test
-test: check pytest ## Check, then all tests but the slowest (JOBS=2 cores)
+test: setup ## Check, then all tests but the slowest (JOBS=2 cores)
+	@$(MAKE) --no-print-directory --jobs $(JOBS) check bytecode
+	@$(MAKE) --no-print-directory pytest
+
+# `check` needs only one core. Meanwhile this compiles the tests, which each worker would otherwise do.
+# An error here occurs again in `pytest`, which shows it.
+.PHONY: bytecode
+bytecode: setup
+	@$(BIN)/python -m pytest --collect-only >/dev/null 2>&1 || true
 
 .PHONY: pytest
 pytest: setup ## The tests of `test` alone. With another Python: PYTHON=python3.15 VENV=.venv-3.15
 	@# One worker more than cores: the one with the tests that start nodes mostly waits.
-	$(BIN)/python -m pytest -n $$(($(JOBS) + 1)) --dist worksteal -q -m "not slow"
+	$(PYTEST) -n $$(($(JOBS) + 1)) --dist worksteal -q -m "not slow" $(ONE_SHARE)
 
 .PHONY: thorough
-thorough: setup ## What `test` leaves out: the slowest tests, and more seeds and points of failure
-	THOROUGH=1 $(BIN)/python -m pytest -n $(JOBS) --dist worksteal -q --timeout 600 -m slow
-	THOROUGH=1 $(BIN)/python -m pytest -n $(JOBS) --dist worksteal -q --timeout 600 -m "not slow" \
+thorough: setup ## What `test` leaves out: the slowest tests, and more seeds and points of failure. A part of it: SHARE=1/4
+	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 600 -m slow $(ONE_SHARE) \
+		--ignore tests/kafka_comparison
+	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 600 -m "not slow" $(ONE_SHARE) \
 		$$(grep -rl --include='test_*.py' support.thorough tests)
 
 .PHONY: quick
 quick: setup ## The tests of one area without those that start nodes: AREA=client
-	$(BIN)/python -m pytest -q -n $(JOBS) -m "not cluster and not slow" tests/$(AREA)
+	$(PYTEST) -q -n $(JOBS) -m "not cluster and not slow" tests/$(AREA)
 
 .PHONY: lowest
 lowest: ## All tests with the lowest releases of the dependencies that pyproject.toml allows, in .venv-lowest
@@ -120,7 +131,7 @@ playwright: setup
 console: playwright $(NODE_TOOLS)/package.json ## The web console: lint, types, tests in a browser. Needs npm and Chromium; FIX=1 formats first
 	$(BIOME) $(if $(FIX),--write)
 	$(NODE_BIN)/tsc --project tools/console
-	$(BIN)/python -m pytest -q tests/browser
+	$(PYTEST) -q tests/browser
 
 .PHONY: screenshots
 screenshots: playwright ## Take the pictures of the web console in docs/console again. Needs Chromium
@@ -128,15 +139,15 @@ screenshots: playwright ## Take the pictures of the web console in docs/console 
 
 .PHONY: cluster
 cluster: setup ## The tests with real processes only
-	$(BIN)/python -m pytest -q tests/cluster
+	$(PYTEST) -q tests/cluster
 
 .PHONY: deployment
 deployment: setup ## Check the files in deploy/, and run their commands in namespaces. Names the tools that are missing
-	$(BIN)/python -m pytest -q -rs tests/deploy
+	$(PYTEST) -q -rs tests/deploy
 
 .PHONY: chaos
 chaos: setup ## Kill, pause, cut off real nodes while records flow: SECONDS=60 for each kind
-	CHAOS_SECONDS=$(SECONDS) $(BIN)/python -m pytest -q tests/cluster/test_chaos.py tests/cluster/test_coordination_chaos.py tests/cluster/test_group_chaos.py tests/local/test_chaos.py --timeout 0
+	CHAOS_SECONDS=$(SECONDS) $(PYTEST) -q tests/cluster/test_chaos.py tests/cluster/test_coordination_chaos.py tests/cluster/test_group_chaos.py tests/local/test_chaos.py --timeout 0
 
 .PHONY: sim
 sim: setup ## Simulate whole clusters: SEEDS=1000 START=0 JOBS=2 MINUTES=inf
@@ -177,12 +188,11 @@ tla: setup ## Check traces of the Raft cores against their TLA+ specification: T
 
 .PHONY: explore
 explore: setup ## Let Hypothesis look for new examples; what it finds becomes an @example
-	HYPOTHESIS_PROFILE=explore $(BIN)/python -m pytest -n $(JOBS) --dist worksteal -q
+	HYPOTHESIS_PROFILE=explore $(PYTEST) -n $(JOBS) --dist worksteal -q
 
 .PHONY: mutants
-mutants: setup ## Put known bugs back: the simulators, the tests of the log and of gossip have to find each
-	$(BIN)/python -m pytest -q -n $(JOBS) tests/sim -m mutants
-	$(BIN)/python -m pytest -q -n $(JOBS) tests/log/test_storage_mutants.py tests/discovery/test_gossip_mutants.py
+mutants: setup ## Put known bugs back: the simulators and tests have to find each. RECORD_SEEDS=1 saves the seeds that do
+	$(PYTEST) -q -n $(JOBS) --dist worksteal --timeout 1800 -m mutants
 
 .PHONY: bench
 bench: setup ## Measure, and write docs/benchmarks.md: ONLY=storage, eventstore, directory, replay, objects, subscriptions, eventsourcing, replicated, client, tls, permissions, quotas, coordination, groups, partitions, workers, consumers, discovery, metrics, kafka or peers

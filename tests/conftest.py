@@ -43,6 +43,11 @@ _END_S = 30
 _STDERR = pytest.StashKey[int]()
 
 
+def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
+    for name in ("durations", "shares", "skips"):
+        pluginmanager.import_plugin(f"support.{name}")
+
+
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "mutants: put every known bug back; `make mutants`")
     config.stash[_STDERR] = os.dup(2)  # before it is captured

@@ -21,12 +21,13 @@ from quorumlog import AsyncClient, Client
 from support.faults import wall_clock
 from support.faults.namespaces import Namespaces
 from support.faults.table_traffic import TableTraffic
+from support.skips import not_applicable
 
 SECONDS = float(os.environ.get("CHAOS_SECONDS", "0"))
 TABLE = "chaos-table"
 DAY_MS = 86_400_000
 
-only_in_long_runs = pytest.mark.skipif(not SECONDS, reason="`make chaos` runs it")
+only_in_long_runs = pytest.mark.skipif(not SECONDS, reason=not_applicable("`make chaos` runs it"))
 
 Fault = Callable[[NodeProcess], Awaitable[None]]
 

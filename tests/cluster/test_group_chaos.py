@@ -17,6 +17,7 @@ from examples.local_cluster import LocalCluster, NodeProcess
 from support.faults.group_programs import COPIERS, ORDERED
 from support.faults.group_traffic import GROUPS, GroupTraffic
 from support.faults.namespaces import Namespaces
+from support.skips import not_applicable
 
 SECONDS = float(os.environ.get("CHAOS_SECONDS", "0"))
 
@@ -60,7 +61,7 @@ async def test_groups_and_queues_hold_while_members_and_nodes_are_killed_and_pau
     await check_under(cluster, tmp_path, rng, lambda: kill(rng.choice(cluster.nodes)))
 
 
-@pytest.mark.skipif(not SECONDS, reason="`make chaos` runs it")
+@pytest.mark.skipif(not SECONDS, reason=not_applicable("`make chaos` runs it"))
 async def test_groups_and_queues_hold_while_members_fail_and_nodes_are_cut_off(
     tmp_path: Path, namespaces: Namespaces
 ) -> None:

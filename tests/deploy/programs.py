@@ -12,7 +12,7 @@ DEPLOY = ROOT / "deploy"
 
 
 def program(name: str) -> str:
-    """Return its path, or skip the test. ``.ci/run`` installs some programs in .cache."""
+    """Return its path, or skip the test. ``.ci/install`` installs some programs in .cache."""
     found = shutil.which(name, path=f"{ROOT}/.cache/deploy/bin:{os.environ['PATH']}")
     return found or pytest.skip(f"needs {name}")
 

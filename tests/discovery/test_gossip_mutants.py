@@ -11,6 +11,6 @@ from sim.gossip.network import MakeNetwork
 
 
 @pytest.mark.parametrize("mutant", GOSSIP_MUTANTS, ids=lambda mutant: mutant.name)
-@pytest.mark.slow
+@pytest.mark.mutants
 def test_known_bug_makes_its_test_fail(mutant: GossipMutant, make_network: MakeNetwork) -> None:
     assert mutant.hunt({"make_network": make_network}) is not None

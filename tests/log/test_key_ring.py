@@ -13,6 +13,7 @@ import pytest
 
 from quorumlog.errors import ConfigError
 from quorumlog.log.key_ring import KEY_BYTES, KeyRing, write_new_key
+from support.skips import not_applicable
 
 FIRST, SECOND = bytes(range(32)), bytes(range(32, 64))
 TODAY = date(2026, 11, 21)
@@ -132,7 +133,7 @@ def test_a_file_of_another_owner_may_be_open_to_a_group_only(tmp_path: Path) -> 
         KeyRing.load(path)
 
 
-@pytest.mark.skipif(os.geteuid() == 0, reason="root reads everything")
+@pytest.mark.skipif(os.geteuid() == 0, reason=not_applicable("root reads everything"))
 def test_an_unreadable_file_is_a_typed_error(tmp_path: Path) -> None:
     path = key_file(tmp_path, GOOD, 0o200)
     with pytest.raises(ConfigError, match="Permission denied"):

@@ -15,7 +15,7 @@ def _named(mutant: StorageMutant) -> str:
 
 
 @pytest.mark.parametrize("mutant", STORAGE_MUTANTS, ids=_named)
-@pytest.mark.slow
+@pytest.mark.mutants
 def test_the_checks_detect_each_known_bug(mutant: StorageMutant) -> None:
     with mutant.applied(), pytest.raises((AssertionError, QuorumlogError)):
         mutant.check()

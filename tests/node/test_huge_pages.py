@@ -10,6 +10,7 @@ import pytest
 
 from quorumlog.runtime import huge_pages
 from quorumlog.runtime.huge_pages import BUSY_CPU_S, HUGE_BYTES, collapse, dense_pages
+from support.skips import not_applicable
 from support.virtual_time import simulated
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these pages")
@@ -48,7 +49,7 @@ def test_moved_memory_keeps_its_contents() -> None:
         memory.write(contents)
         count = collapse()
         if not count:
-            pytest.skip("this system has no huge pages")
+            pytest.skip(not_applicable("this system has no huge pages"))
         assert huge_bytes() >= HUGE_BYTES
         assert memory[:] == contents
 

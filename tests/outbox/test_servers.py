@@ -24,6 +24,7 @@ from quorumlog.testing.network import Network
 from quorumlog.testing.ports import HOST
 from support import command_line
 from support.database_servers import mariadb, mysql, pgbouncer, postgresql, server_directory
+from support.skips import not_applicable
 from support.waiting import until
 from upgrade.release import RELEASE_0_2, source_of
 
@@ -80,7 +81,7 @@ def engine(server):
 def driver(request, server):
     name = DRIVERS[server.name].get(request.param)
     if name is None:
-        pytest.skip("this server is not tested with such a driver")
+        pytest.skip(not_applicable("this server is not tested with such a driver"))
     if request.param == "older":
         pytest.importorskip({"mysqldb": "MySQLdb"}.get(name, name))
     return name
@@ -231,7 +232,7 @@ async def test_names_that_need_quotes_and_a_schema_work(shop, server) -> None:
 @pytest.mark.slow
 async def test_a_relay_without_the_privilege_to_update_works(shop, server, driver) -> None:
     if server.name != "postgresql":
-        pytest.skip("only PostgreSQL needs this privilege to lock rows")
+        pytest.skip(not_applicable("only PostgreSQL needs this privilege to lock rows"))
     server.execute(
         f"CREATE USER {driver}",
         f"GRANT SELECT, INSERT, DELETE ON ALL TABLES IN SCHEMA public TO {driver}",
@@ -343,7 +344,7 @@ async def test_a_relay_ends_and_leaves_nothing_while_it_is_silent(shop, server, 
 async def test_the_time_limit_spares_a_connection_that_is_back_in_a_pool(shop, server) -> None:
     """As with ``psycopg_pool``: the engine has no pool, and ``close`` returns the connection."""
     if server.name != "postgresql":
-        pytest.skip("such a pool is the same for all databases")
+        pytest.skip(not_applicable("such a pool is the same for all databases"))
     with server.connect() as connection:
         free = queue.SimpleQueue()
         engine = sql.create_engine(server.url(), poolclass=sql.NullPool, creator=free.get)
@@ -403,7 +404,7 @@ async def test_the_command_ends_at_sigterm_while_it_is_silent(shop, server, addr
 @pytest.mark.slow
 async def test_relays_of_release_0_2_take_turns_with_this_one(shop, server, address) -> None:
     if server.name != "postgresql":
-        pytest.skip("the state in the cluster is the same for all databases")
+        pytest.skip(not_applicable("the state in the cluster is the same for all databases"))
 
     async def drain_with_0_2():
         command = [sys.executable, "-m", "quorumlog", "outbox", "relay", "--once"]

@@ -12,6 +12,7 @@ from projections.read_models import Handler
 from quorumlog.eventstore import Event
 from quorumlog.projections import Projection
 from support.database_servers import DatabaseServer
+from support.skips import not_applicable
 
 
 def run(db: Any, statement: str) -> int:
@@ -78,7 +79,7 @@ def database_as(
 
     if form in ("psycopg2", "pg8000"):
         if server.name != "postgresql":
-            pytest.skip(f"{form} is only tested with PostgreSQL itself")
+            pytest.skip(not_applicable(f"{form} is only tested with PostgreSQL itself"))
         driver = pytest.importorskip(form)
     with ExitStack() as stack:
         engine = sql.create_engine(server.url(), creator=connect)

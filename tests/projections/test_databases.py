@@ -21,7 +21,6 @@ from projections.read_models import counting_orders, orders_in, place_orders
 from quorumlog import ConfigError, ProjectionFailed
 from quorumlog.eventstore import Event, EventStore
 from quorumlog.projections import Projection, ProjectionRunner
-from support.database_servers import missing
 
 
 @pytest.mark.parametrize(
@@ -207,7 +206,7 @@ def test_the_guide_works_with_the_sqlite_of_rhel_9(tmp_path: Path) -> None:
     root = Path(__file__).parents[2]
     library = root / ".cache/sqlite/lib"
     if not library.exists():
-        missing("SQLite 3.34")
+        pytest.skip("needs SQLite 3.34")
     guide = (root / "docs/guides/projections.md").read_text("utf-8")
     examples = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", guide, re.DOTALL)
     done = subprocess.run(

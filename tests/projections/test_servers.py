@@ -35,6 +35,7 @@ from support.database_servers import (
     server_directory,
 )
 from support.faults.proxy import FaultProxy
+from support.skips import not_applicable
 from support.waiting import until, wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -154,7 +155,7 @@ def test_a_view_of_mysql_keeps_its_privileges_and_whose_privileges_it_uses(
     store: EventStore, server: DatabaseServer
 ) -> None:
     if server.is_postgresql:
-        pytest.skip("test_postgresql_views.py has these tests")
+        pytest.skip(not_applicable("test_postgresql_views.py has these tests"))
     ProjectionRunner(counting_orders(), store, server.connect).catch_up()
     server.execute(
         "CREATE USER web",
@@ -277,7 +278,7 @@ def test_a_waiting_runner_does_not_end_the_session_of_an_earlier_owner(
 ) -> None:
     """The row names the session of its last transaction, which a pool has given to the program."""
     if server.is_postgresql:
-        pytest.skip("only with MySQL does a runner end other sessions")
+        pytest.skip(not_applicable("only with MySQL does a runner end other sessions"))
     with database_as("engine", server) as engine:
         ProjectionRunner(counting_orders(), store, engine).catch_up()
         server.execute(f"UPDATE {LOCKS} SET timeout_s = -1")
@@ -398,7 +399,7 @@ def test_a_deadlock_is_no_attempt(store: EventStore, server: DatabaseServer) -> 
 
 def test_a_serialization_failure_is_no_attempt(store: EventStore, server: DatabaseServer) -> None:
     if not server.is_postgresql:
-        pytest.skip("MySQL waits for locks instead")
+        pytest.skip(not_applicable("MySQL waits for locks instead"))
     server.execute("CREATE TABLE a (n INTEGER)", "INSERT INTO a VALUES (1)")
 
     def conflict(db: Any) -> None:
@@ -575,7 +576,7 @@ def test_a_runner_that_starts_waits_for_its_setup_that_the_server_still_runs(
     store: EventStore, server: DatabaseServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not server.is_postgresql:
-        pytest.skip("MySQL has committed before it calls `setup`")
+        pytest.skip(not_applicable("MySQL has committed before it calls `setup`"))
     monkeypatch.setattr("quorumlog.projections.worker._MAX_DATABASE_DELAY_S", 0.01)
     statements = ["SELECT pg_sleep(2)"]
     projection = counting_orders()

@@ -404,7 +404,7 @@ def first_failing_seed(
 
 
 @pytest.mark.parametrize("bug", BUGS_FOR_RANDOM_GROUPS, ids=lambda bug: bug.name.replace(" ", "-"))
-@pytest.mark.slow
+@pytest.mark.mutants
 def test_random_groups_find(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     put_back(bug, monkeypatch)
     seeds = range(bug.start, bug.start + bug.within)

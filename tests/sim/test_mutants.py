@@ -9,9 +9,6 @@ from sim.restore import simulation as restore
 from sim.simulation import Simulation
 from sim.swarm import Swarm
 
-QUICK_SEEDS = 5
-"""Mutants that are found within this number of seeds are tested in every run of the tests."""
-
 
 def _run(mutant: Mutant, seed: int) -> None:
     swarm = mutant.shape(Swarm.drawn(seed))
@@ -27,11 +24,6 @@ def _named(mutant: Mutant) -> str:
 def test_the_function_of_each_mutant_exists(mutant: Mutant) -> None:
     with mutant.applied():
         pass
-
-
-@pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.within <= QUICK_SEEDS], ids=_named)
-def test_the_simulator_finds_a_common_bug(mutant: Mutant) -> None:
-    assert find_failing_seed(mutant, _run) is not None
 
 
 @pytest.mark.mutants

@@ -9,11 +9,26 @@ import pytest
 
 from quorumlog.replication.core.leadership import Leadership
 from quorumlog.replication.replica import Replica
+from sim.mutant import Mutant, find_failing_seed
 from sim.simulation import Simulation, SimulationFailed
 from sim.swarm import Swarm
 from support.history.operations import Append, EndOfLog, Read, Refused
 
-STALE_WITHIN = 80
+
+def _read_locally(self: Replica) -> "asyncio.Future[Any]":
+    future = asyncio.get_running_loop().create_future()
+    future.set_result(self.core.commit_index)
+    return future
+
+
+STALE_ENDS = Mutant(
+    "deposed leader reads without asking its group",
+    Replica,
+    "read_barrier",
+    lambda right: _read_locally,
+    80,
+    also=Mutant("", Leadership, "has_quorum_contact", lambda right: lambda self, now: True, 0),
+)
 
 
 def with_partitions(seed: int) -> Swarm:
@@ -39,21 +54,13 @@ def test_histories_contain_all_operations_in_spite_of_faults() -> None:
 
 
 @pytest.mark.mutants
-def test_stale_ends_of_deposed_leaders_that_do_not_ask_the_group_are_found(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    def read_locally(self: Replica) -> "asyncio.Future[Any]":
-        future = asyncio.get_running_loop().create_future()
-        future.set_result(self.core.commit_index)
-        return future
+def test_stale_ends_of_deposed_leaders_that_do_not_ask_the_group_are_found() -> None:
+    assert find_failing_seed(STALE_ENDS, _run_until_a_stale_end) is not None
 
-    monkeypatch.setattr(Replica, "read_barrier", read_locally)
-    monkeypatch.setattr(Leadership, "has_quorum_contact", lambda self, now: True)
-    for seed in range(STALE_WITHIN):
-        try:
-            Simulation(with_partitions(seed)).run()
-        except SimulationFailed as failure:
-            if "end_of_log" in str(failure):
-                print(f"seed {seed} of {STALE_WITHIN}: {failure.error}")
-                return
-    pytest.fail(f"no stale end in {STALE_WITHIN} seeds")
+
+def _run_until_a_stale_end(mutant: Mutant, seed: int) -> None:
+    try:
+        Simulation(with_partitions(seed)).run()
+    except SimulationFailed as failure:
+        if "end_of_log" in str(failure):
+            raise

@@ -1,10 +1,8 @@
 """Database servers of a test: PostgreSQL, PgBouncer in front of it, MariaDB and MySQL.
 
-A test is skipped if its server or driver is not installed. With the environment variable
-``REQUIRE_DATABASES``, it fails instead.
+A test is skipped if its server or driver is not installed.
 """
 
-import importlib
 import os
 import shutil
 import signal
@@ -14,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, Literal, NoReturn
+from typing import Any, Final, Literal
 
 import pytest
 
@@ -29,7 +27,7 @@ from bench.database_servers import (
 from quorumlog.testing.ports import HOST, reserve_port
 
 _OWN_MYSQL: Final = Path(__file__).parents[2] / ".cache/mysql/bin"
-"""Where ``.ci/run`` installs MySQL, whose programs have the same names as those of MariaDB."""
+"""Where ``.ci/install`` installs MySQL, whose programs have the same names as those of MariaDB."""
 _SMALL_INNODB: Final = ("--innodb-buffer-pool-size=32M", "--innodb-doublewrite=OFF")
 
 
@@ -72,11 +70,11 @@ class DatabaseServer:
         ``connect``."""
         options = {"host": HOST, "port": self.port, "user": self.user, **options}
         if not self.is_postgresql:
-            return _driver("pymysql").connect(**{"database": self.database, **options})
+            return pytest.importorskip("pymysql").connect(**{"database": self.database, **options})
         if self.name == "pgbouncer":
             # Before release 1.21, it cannot follow prepared statements to another connection.
             options.setdefault("prepare_threshold", None)
-        return _driver("psycopg").connect(**{"dbname": self.database, **options})
+        return pytest.importorskip("psycopg").connect(**{"dbname": self.database, **options})
 
     __call__ = connect
 
@@ -117,8 +115,8 @@ def server_directory() -> Iterator[Path]:
 @contextmanager
 def postgresql(directory: Path) -> Iterator[DatabaseServer]:
     """A new server with its files in ``directory``, which is a :func:`server_directory`."""
-    _driver("psycopg")
-    programs = find_postgresql() or missing("PostgreSQL")
+    pytest.importorskip("psycopg")
+    programs = find_postgresql() or pytest.skip("needs PostgreSQL")
     with _port() as port:
         settings = "fsync=off", f"listen_addresses={HOST}", f"port={port}"
         command = install_postgresql(programs, directory, *settings)
@@ -132,7 +130,7 @@ def postgresql(directory: Path) -> Iterator[DatabaseServer]:
 def pgbouncer(directory: Path, upstream: DatabaseServer | None = None) -> Iterator[DatabaseServer]:
     """A pool with ``pool_mode = transaction`` in front of ``upstream``, or of a new PostgreSQL.
     ``stop`` and ``start`` only concern the pool."""
-    program = _find("pgbouncer") or missing("PgBouncer")
+    program = _find("pgbouncer") or pytest.skip("needs PgBouncer")
     with ExitStack() as stack:
         upstream = upstream or stack.enter_context(postgresql(directory))
         port = stack.enter_context(_port())
@@ -155,9 +153,9 @@ def pgbouncer(directory: Path, upstream: DatabaseServer | None = None) -> Iterat
 @contextmanager
 def mariadb(directory: Path) -> Iterator[DatabaseServer]:
     """A new server, as :func:`postgresql`."""
-    _driver("pymysql")
-    program = _find("mariadbd") or missing("MariaDB")
-    installer = _find("mariadb-install-db") or missing("MariaDB")
+    pytest.importorskip("pymysql")
+    program = _find("mariadbd") or pytest.skip("needs MariaDB")
+    installer = _find("mariadb-install-db") or pytest.skip("needs MariaDB")
     options = ["--no-defaults", f"--datadir={directory / 'data'}", *_SMALL_INNODB]
     options += ["--innodb-log-file-size=8M", "--character-set-server=utf8mb4"]
     install([installer, *options, "--auth-root-authentication-method=normal"])
@@ -167,8 +165,8 @@ def mariadb(directory: Path) -> Iterator[DatabaseServer]:
 @contextmanager
 def mysql(directory: Path) -> Iterator[DatabaseServer]:
     """A new server of Oracle's MySQL, as :func:`postgresql`. It needs several seconds to start."""
-    _driver("pymysql")
-    program = _find_mysql() or missing("MySQL")
+    pytest.importorskip("pymysql")
+    program = _find_mysql() or pytest.skip("needs MySQL")
     options = ["--no-defaults", f"--basedir={program.parents[1]}", *_SMALL_INNODB]
     options += [f"--datadir={directory / 'data'}", "--innodb-redo-log-capacity=8M"]
     options += ["--innodb-flush-method=nosync", "--skip-log-bin"]
@@ -217,16 +215,3 @@ def _find_mysql() -> Path | None:
         if program and b"MariaDB" not in subprocess.check_output([program, "--version"]):
             return Path(program).resolve()
     return None
-
-
-def _driver(name: str) -> Any:
-    try:
-        return importlib.import_module(name)
-    except ImportError:
-        missing(name)
-
-
-def missing(what: str) -> NoReturn:
-    if os.environ.get("REQUIRE_DATABASES"):
-        pytest.fail(f"{what} is not installed, and REQUIRE_DATABASES is set")
-    pytest.skip(f"{what} is not installed")

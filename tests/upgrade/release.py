@@ -1,6 +1,5 @@
 """Extracts the data of an earlier release, and its source from the history of this repository."""
 
-import os
 import subprocess
 import tarfile
 import tempfile
@@ -31,7 +30,7 @@ def environment_of(commit: str | None) -> dict[str, str]:
 
 def source_of(commit: str) -> Path:
     """Return the directory for ``PYTHONPATH``. If the history lacks ``commit``, the test is
-    skipped, or fails with ``REQUIRE_RELEASES=1``.
+    skipped.
 
     ``tests/sim`` of the release is in ``tests`` next to this directory.
     """
@@ -42,8 +41,7 @@ def source_of(commit: str) -> Path:
             capture_output=True,
         )
         if packed.returncode:
-            give_up = pytest.fail if os.environ.get("REQUIRE_RELEASES") else pytest.skip
-            give_up(f"the git history lacks release {commit}: use a complete clone")
+            pytest.skip(f"the git history lacks release {commit}: use a complete clone")
         target.parent.mkdir(exist_ok=True)
         # Several test processes may extract it at the same time. The first one renames its copy.
         with tempfile.TemporaryDirectory(dir=target.parent) as directory:

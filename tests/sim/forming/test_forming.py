@@ -15,9 +15,6 @@ COUNTED = 25
 """The number of seeds whose results are also counted."""
 CHUNK = 11
 
-QUICK_SEEDS = 10
-"""Mutants that are found within this number of seeds are tested in every run of the tests."""
-
 
 def _run(mutant: Mutant, seed: int) -> None:
     Formation(mutant.shape(Scenario.drawn(seed))).run()
@@ -95,11 +92,6 @@ def test_a_run_does_not_depend_on_hashes_or_addresses() -> None:
 def test_the_function_of_each_mutant_exists(mutant: Mutant) -> None:
     with mutant.applied():
         pass
-
-
-@pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.within <= QUICK_SEEDS], ids=_named)
-def test_a_common_bug_is_found(mutant: Mutant) -> None:
-    assert find_failing_seed(mutant, _run) is not None
 
 
 @pytest.mark.mutants

@@ -10,7 +10,7 @@ from sim.streams.cluster import STREAM_SEEDS
 from sim.streams.mutants import MUTANTS
 from sim.streams.scenario import FAULTS, Scenario
 from sim.streams.simulation import Streams, run
-from support.thorough import share, times
+from support.thorough import times
 
 SEEDS = range(times(9, 200))
 
@@ -57,11 +57,6 @@ def test_a_run_does_not_depend_on_hashes_or_addresses() -> None:
 def test_the_function_of_each_mutant_exists(mutant: Mutant) -> None:
     with mutant.applied():
         pass
-
-
-@pytest.mark.parametrize("mutant", share(MUTANTS, every=5), ids=_named)
-def test_a_known_bug_is_found(mutant: Mutant) -> None:
-    assert find_failing_seed(mutant, _run) is not None
 
 
 @pytest.mark.mutants

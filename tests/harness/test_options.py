@@ -1,0 +1,101 @@
+"""The options that tests/conftest.py adds to pytest."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from support.shares import Share
+
+TESTS = Path(__file__).parents[1]
+
+SKIPS = """
+import pytest
+from support.skips import not_applicable
+
+@pytest.fixture
+def server():
+    pytest.skip("needs a server")
+
+def test_fixture(server): ...
+
+def test_body():
+    pytest.importorskip("no_such_driver")
+
+@pytest.mark.skipif(True, reason="needs a program")
+def test_marker(): ...
+
+@pytest.mark.skipif(True, reason=not_applicable("only for another Python"))
+def test_lasting_marker(): ...
+
+def test_lasting_body():
+    pytest.skip(not_applicable("only for another database"))
+
+@pytest.mark.xfail
+def test_expected_failure():
+    assert False
+"""
+
+
+def run_pytest(directory, source, *options):
+    (directory / "test_sample.py").write_text(source)
+    plugins = ["-p", "support.skips", "-p", "support.shares", "-p", "xdist"]
+    return subprocess.run(
+        [sys.executable, "-m", "pytest", *plugins, "-q", "-rA", *options],
+        cwd=directory,
+        env=os.environ | {"PYTHONPATH": str(TESTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        capture_output=True,
+        text=True,
+    )
+
+
+def test_without_the_option_skips_stay_skips(tmp_path):
+    done = run_pytest(tmp_path, SKIPS)
+    assert done.returncode == 0
+    assert "5 skipped, 1 xfailed" in done.stdout
+
+
+def test_no_skips_fails_each_skip_that_has_no_lasting_reason(tmp_path):
+    done = run_pytest(tmp_path, SKIPS, "--no-skips")
+    assert done.returncode == 1
+    failed = re.findall(r"(?m)^(?:FAILED|ERROR) test_sample.py::(\w+)", done.stdout)
+    assert sorted(failed) == ["test_body", "test_fixture", "test_marker"]
+    assert "2 skipped, 1 xfailed" in done.stdout
+
+
+def test_no_skips_fails_a_file_that_is_skipped_as_a_whole(tmp_path):
+    done = run_pytest(tmp_path, "import pytest; pytest.importorskip('no_driver')", "--no-skips")
+    assert "ERROR test_sample.py" in done.stdout
+    assert "no_driver" in done.stdout
+
+
+@pytest.mark.slow
+def test_workers_run_one_share_and_the_summary_counts_the_rest(tmp_path):
+    names = [f"test_{number}" for number in range(20)]
+    source = "\n".join(f"def {name}(): ..." for name in names)
+    done = run_pytest(tmp_path, source, "--share=2/3", "-n", "1")
+    due = {name for name in names if Share(2, 3).includes(f"test_sample.py::{name}")}
+    assert set(re.findall(r"PASSED test_sample.py::(\w+)", done.stdout)) == due
+    assert f"share 2 of 3: {len(names) - len(due)} tests are left" in done.stdout
+
+
+@pytest.mark.parametrize("count", [1, 3, 4])
+def test_each_test_is_in_one_share_and_the_shares_are_even(count):
+    tests = [f"tests/log/test_a.py::test_b[{number}]" for number in range(1200)]
+    shares = [list(filter(Share(k, count).includes, tests)) for k in range(1, count + 1)]
+    assert sorted(test for share in shares for test in share) == sorted(tests)
+    assert min(map(len, shares)) > 0.85 * len(tests) / count
+
+
+def test_the_kafka_port_is_tested_in_every_share():
+    assert all(Share(k, 4).includes("tests/kafka_protocol/test_a.py::test_b") for k in (1, 2, 3, 4))
+
+
+@pytest.mark.parametrize("text", ["0/4", "5/4", "2"])
+def test_a_share_that_does_not_exist_is_refused(tmp_path, text):
+    done = run_pytest(tmp_path, "", f"--share={text}")
+    assert done.returncode == pytest.ExitCode.USAGE_ERROR
+    assert "must be K/N" in done.stderr
