@@ -193,10 +193,12 @@ async def test_a_topic_keeps_its_settings_offsets_times_versions_and_checkpoints
 @at_a_site
 async def test_no_producer_is_taken_for_one_in_the_backup(site):
     await site.client.create_topic("orders")
+    # The first producer remains only in the command that deletes its record.
+    await site.send("orders", b"zero")
     await site.send("orders", b"one", b"two")
-    await site.client.delete_before("orders", 0, 1)
+    await site.client.delete_before("orders", 0, 2)
     await site.back_up()
-    assert len(site.cluster.leader(1).controller.partitions[1].producers) == 1
+    assert len(site.cluster.leader(1).controller.partitions[1].producers) == 2
     await site.restore_topic("orders", "copy")
     assert await site.values("copy") == [b"two"]
     group = site.cluster.metadata.partition("copy", 0).group

@@ -136,7 +136,8 @@ def _producers_forgotten_with_records(recent_before: Any) -> Any:
 
 
 def _forgetful(drawn: Swarm) -> Swarm:
-    return replace(drawn, producer_memory_s=0.0)
+    """Producers are forgotten with their records, also if a leader's clock was ahead."""
+    return replace(drawn, producer_memory_s=-LONG_MEMORY_S)
 
 
 def _forgotten_treated_as_new(check: Any) -> Any:

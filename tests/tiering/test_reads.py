@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from dataclasses import replace
 
 import pytest
 
@@ -418,3 +419,19 @@ async def test_local_retention_is_refused_without_a_bucket():
     async with Tiered("a", a={"bucket": None}) as cluster:
         with pytest.raises(InvalidArgument, match="--object-storage"):
             await cluster.admin()._topics.create("t", 1, 1, {"local_retention_ms": 1000})
+
+
+@simulated
+async def test_a_repeated_batch_is_recognised_when_its_records_are_only_in_the_bucket():
+    async with Tiered() as brokers:
+        await brokers.filled(0)
+        producer_id, _ = await brokers.broker.allocate_producer()
+        first = replace(Draft.of(encode_body([RecordData(b"once")]), 1), producer_id=producer_id)
+        acknowledged = await brokers.broker.produce("t", 0, first)
+        await brokers.append(1, COUNT + 1)
+        await brokers.lead("t", "b")
+        assert brokers.replica("b").log.start_index > 2
+        successor = brokers.nodes["b"].broker
+        assert await successor.produce("t", 0, first) == acknowledged
+        second = await successor.produce("t", 0, replace(first, sequence=1))
+        assert second.base_offset == COUNT + 1
