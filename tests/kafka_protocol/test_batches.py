@@ -160,7 +160,7 @@ REFUSED = {
     "magic 3": (ONE[:16] + b"\x03" + ONE[17:], InvalidBatch),
     "two batches": (ONE + ONE, incoming.InvalidRecord),
     "transactional": (changed(ONE, 22, b"\x10"), incoming.Transactional),
-    "control": (changed(ONE, 22, b"\x20"), incoming.Transactional),
+    "control": (changed(ONE, 22, b"\x20"), incoming.InvalidRecord),
     "unknown codec": (changed(ONE, 22, b"\x05"), incoming.InvalidRecord),
     "last delta": (changed(ONE, 26, b"\x01"), incoming.InvalidRecord),
     "no records": (changed(changed(ONE[:61], 23, b"\xff" * 4), 60, b"\0"), incoming.InvalidRecord),

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 
@@ -13,7 +14,7 @@ from quorumlog.kafka import refused_batches
 from quorumlog.kafka.requests.produce import ROOM_WAIT_S
 from quorumlog.kafka.wire.codes import Code
 from support.brokers import Brokers
-from support.kafka_wire import batch_of, frame_of, produce_request, records_in, session_of
+from support.kafka_wire import batch_of, frame_of, produce_request, records_in, schema, session_of
 from support.virtual_time import simulated
 
 PRODUCER = 1
@@ -245,6 +246,16 @@ async def test_a_forgotten_producer_continues_with_its_next_sequence_number(leve
         assert brokers.broker.next_sequence("t", 0, PRODUCER, 0) is None
         assert await codes_of(wire, 2, 2, 3) == [Code.NONE] * 3
         assert await stored(wire, 2) == [2, 3]
+
+
+@pytest.mark.parametrize(("epoch", "code"), [(0, Code.NONE), (-1, Code.INVALID_REQUEST)])
+@simulated
+async def test_a_producer_that_asks_for_a_new_epoch_names_its_present_one(epoch, code):
+    request = schema("init_producer_id", 4).InitProducerIdRequest(
+        transactional_id=None, transaction_timeout=timedelta(0), producer_id=7, producer_epoch=epoch
+    )
+    async with Brokers("a") as brokers, session_of(brokers) as wire:
+        assert (await wire.call(request)).error_code == code
 
 
 @simulated

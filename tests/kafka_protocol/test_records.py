@@ -85,10 +85,11 @@ async def test_sequence_numbers_that_wrap_around_are_no_duplicates():
         ("t", {"partition": -1}, batch_of(b"x"), Code.UNKNOWN_TOPIC_OR_PARTITION),
         ("t", {"acks": 2}, batch_of(b"x"), Code.INVALID_REQUIRED_ACKS),
         ("t", {}, batch_of(b"x")[:-1] + b"!", Code.CORRUPT_MESSAGE),
+        ("t", {}, b"", Code.INVALID_RECORD),
         ("t", {}, batch_of(bytes(2 << 20)), Code.MESSAGE_TOO_LARGE),
         ("t", {}, batch_of(*[bytes(1_000_000)] * 5), Code.MESSAGE_TOO_LARGE),
     ],
-    ids=["topic", "table", "partition", "acks", "checksum", "record", "batch"],
+    ids=["topic", "table", "partition", "acks", "checksum", "empty", "record", "batch"],
 )
 @simulated
 async def test_a_refused_batch_has_no_offset_and_changes_nothing(topic, options, batch, code):

@@ -18,7 +18,7 @@ class OldFormat(InvalidBatch):
 
 
 class Transactional(InvalidBatch):
-    """A batch of a transaction, or a control batch."""
+    """A batch of a transaction."""
 
 
 class InvalidTimestamp(InvalidBatch):

@@ -56,7 +56,9 @@ def translate(
     attributes, last_delta, base_time_ms, _, producer_id, epoch, sequence, count = (
         layout.FIELDS.unpack_from(records, layout.PREFIX.size)
     )
-    if attributes & (layout.TRANSACTIONAL | layout.CONTROL):
+    if attributes & layout.CONTROL:
+        raise InvalidRecord("clients cannot write control batches")
+    if attributes & layout.TRANSACTIONAL:
         raise Transactional("transactions are not supported: remove transactional.id")
     if count < 1 or last_delta != count - 1:
         raise InvalidRecord(f"a batch cannot have {count} records and the last delta {last_delta}")
@@ -80,6 +82,8 @@ def _check_frame(records: bytes, max_batch_bytes: int) -> None:
             f"message format {records[layout.MAGIC_AT]} is not supported: "
             "use a client for Kafka 0.11 or newer"
         )
+    if not size_bytes:
+        raise InvalidRecord("a partition of a Produce request must have one batch, not none")
     if size_bytes < layout.HEADER_SIZE:
         raise InvalidBatch(f"a batch has at least {layout.HEADER_SIZE} bytes, not {size_bytes}")
     _, length, _, magic, checksum = layout.PREFIX.unpack_from(records)

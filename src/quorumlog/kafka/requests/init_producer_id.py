@@ -18,6 +18,8 @@ async def _handle(call: Call, request: InitProducerIdRequest) -> InitProducerIdR
     if request.transactional_id is not None:
         raise Refusal(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "transactions are not supported")
     call.check((WRITE, SOME_TOPIC, ""))
+    if (request.producer_id == -1) != (request.producer_epoch == -1):
+        raise Refusal(Code.INVALID_REQUEST, "pass both a producer id and its epoch, or neither")
     try:
         producer_id, epoch = await call.node.broker.allocate_producer()
     except QuorumlogError:
