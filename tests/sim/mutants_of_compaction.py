@@ -51,6 +51,10 @@ def _ignores_checkpoints(checkpoints_before: Any) -> Any:
     return lambda partition, offset: []
 
 
+def _keeps_no_tombstone(first_kept_offset: Any) -> Any:
+    return lambda partition: partition.replica.high_watermark.value
+
+
 def _keeps_no_header(needs_header: Any) -> Any:
     return lambda self, header: False
 
@@ -73,6 +77,14 @@ COMPACTION_MUTANTS: Final = (
         compaction,
         "_checkpoints_before",
         _ignores_checkpoints,
+        50,
+        shape=_with_compaction,
+    ),
+    Mutant(
+        "last record of a partition compacted away",
+        compaction,
+        "_first_kept_offset",
+        _keeps_no_tombstone,
         50,
         shape=_with_compaction,
     ),
