@@ -37,6 +37,7 @@ def test_serve_passes_its_flags_to_the_node_and_returns_its_exit_code(
         *("serve", "--data-dir", "d", "--listen", "127.0.0.1:1234", "--gossip", "127.0.0.1:1235"),
         *("--join", "a:1", "--join", "b:2", "--name", "n", "--bootstrap-expect", "3"),
         *("--keys", "k.toml", "--scrub-bytes-s", "5000", "--http", "off"),
+        *("--object-storage", "objects"),
     )
     assert outcome.code == 1
     config = served[0]
@@ -47,7 +48,7 @@ def test_serve_passes_its_flags_to_the_node_and_returns_its_exit_code(
     )
     assert (config.join, config.name, config.expect) == (("a:1", "b:2"), "n", 3)
     assert (config.keys, config.scrub_bytes_s) == (str(Path("k.toml").absolute()), 5000)
-    assert config.http == "off"
+    assert (config.http, config.object_storage) == ("off", str(Path("objects").absolute()))
     invoke(cluster, "serve")
     assert served[1] == NodeConfig()
 

@@ -140,6 +140,12 @@ from quorumlog.runtime.system import SystemDisk, require_posix
     help=("Encrypt the logs with the keys in FILE. `quorumlog log new-key FILE` creates a key."),
 )
 @click.option(
+    "--object-storage",
+    metavar="LOCATION",
+    help="Move the old records of topics with local retention to this bucket or shared folder, "
+    "such as s3://BUCKET/FOLDER. All nodes need the same one.",
+)
+@click.option(
     "--scrub-bytes-s",
     metavar="BYTES",
     type=int,
