@@ -1,9 +1,9 @@
 """Writes the test data of a release, with the code of that release.
 
-    git worktree add ../release 7de5bd52
-    PYTHONPATH=../release/src:tests python -m upgrade.make_data tests/upgrade/data-0.2.tar.xz
+    git worktree add ../release a40b4d6c
+    PYTHONPATH=$PWD/../release/src:tests python -m upgrade.make_data tests/upgrade/data-0.3.tar.xz
 
-``test_released_data.py`` and ``test_released_layers.py`` open the archive with the present code.
+The tests ``test_released_*.py`` open the archive with the present code.
 Existing archives are never written again. A new release gets another one.
 """
 
@@ -108,6 +108,10 @@ async def main(target: Path) -> None:
             from upgrade.make_layers import write_layers
 
             await asyncio.to_thread(write_layers, root / "layers")
+        if not quorumlog.__version__.startswith(("0.1.", "0.2.")):
+            from upgrade.make_storage import write_storage
+
+            await asyncio.to_thread(write_storage, root / "storage")
         archive(root, target)
 
 

@@ -1,28 +1,28 @@
-"""This release opens the events, tables, groups and all else that release 0.2 has stored.
+"""This release opens the events, tables, groups and all else that release 0.2 has added.
 
-``make_layers.py`` has written them with the code of that release.
+``make_layers.py`` has written them with the code of that release, and of each later one.
 """
 
 import sqlite3
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import pytest
 from sqlalchemy import create_engine
 
 import quorumlog
-from quorumlog import JSON, Client, NodeConfig, PermissionDenied, RecordData
+from quorumlog import JSON, Client, PermissionDenied, RecordData
 from quorumlog.log.state_snapshot import read_snapshot
 from quorumlog.outbox import Relay
 from quorumlog.projections import ProjectionRunner
-from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.system import SystemDisk
 from upgrade.make_layers import OUTBOX, PAID, TYPES, Registered, Shipped, payments
+from upgrade.opening import running_node, values
 from upgrade.release import extract_data
 
 
-@pytest.fixture
-def data(tmp_path):
-    extract_data("0.2", tmp_path)
+@pytest.fixture(params=[pytest.param("0.2", marks=pytest.mark.slow), "0.3"])
+def data(request, tmp_path):
+    extract_data(request.param, tmp_path)
     return tmp_path / "layers"
 
 
@@ -43,22 +43,6 @@ def check_table(table):
     assert table.get("deleted") is None
     assert [change.value for change in table.history("limit")] == [150, 100]
     table.put("limit", 200, if_revision=table.get("limit").revision)
-
-
-def values(client, topic):
-    with client.consumer(topic, start="earliest", follow=False) as consumer:
-        return [record.value for record in consumer]
-
-
-@contextmanager
-def running_node(directory, **settings):
-    config = NodeConfig(data_dir=directory, listen="127.0.0.1:0", gossip="127.0.0.1:0", **settings)
-    background, node = BackgroundLoop(), quorumlog.Node(config)
-    try:
-        background.run(node.__aenter__())
-        yield node.address
-    finally:
-        background.close(node.close())
 
 
 def test_the_archive_has_partition_state_3(data):

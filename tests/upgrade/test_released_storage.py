@@ -1,0 +1,181 @@
+"""This release opens the buckets, backups, workers and all else that release 0.3 has added.
+
+``make_storage.py`` has written them with the code of that release.
+"""
+
+import gzip
+import json
+import sqlite3
+import sys
+from contextlib import closing, contextmanager
+
+import kafka
+import pytest
+
+import quorumlog
+from examples.local_cluster import free_address
+from quorumlog import Client, UnsafeChange
+from quorumlog.cli.main import run
+from quorumlog.log.state_snapshot import read_snapshot
+from quorumlog.runtime.system import SystemDisk
+from upgrade.make_layers import TYPES
+from upgrade.make_storage import CLICKS, EVENT_TIME_MS, ORDERS, PAYMENTS, Account, running, send
+from upgrade.opening import running_node, values
+from upgrade.release import extract_data
+
+_PYTHON_OF_THE_ARCHIVE = "cpython-311"
+"""Another version of Python drops the snapshots of aggregates, and folds the events."""
+
+
+@pytest.fixture
+def data(tmp_path):
+    extract_data("0.3", tmp_path)
+    return tmp_path / "storage"
+
+
+def magics_of(paths):
+    return {path.read_bytes()[:4] for path in paths}
+
+
+def query(path, statement):
+    with closing(sqlite3.connect(path)) as database:
+        return database.execute(statement).fetchall()
+
+
+def test_the_archive_has_each_format_version_that_the_release_wrote(data):
+    root, node = data.parent, data / "node"
+    plain = [path for path in root.rglob("*.state") if not path.is_relative_to(data / "workers")]
+    states = [bytes(read_snapshot(SystemDisk(), str(path)).state) for path in plain]
+    metadata = [json.loads(state) for state in states if state.startswith(b"{")]
+    assert {each["format"] for each in metadata} == {7}
+    assert {"permissions", "quotas", "deleted", "last_backup"} <= set().union(*metadata)
+    assert {b"QLN\x01", b"QLN\x02", b"QLN\x03", b"QLN\x04"} <= {state[:4] for state in states}
+    assert magics_of(root.rglob("*.state")) == {b"QLP\x01", b"QLP\x02"}
+    assert {json.loads(path.read_text())["format"] for path in data.rglob("node.json")} == {2}
+    assert all(b"QLT\x01" in path.read_bytes() for path in node.rglob("*.times"))
+    assert list(node.rglob("*.times"))
+    assert magics_of(data.glob("bucket/*/*/*/*-*")) == {b"QLO\x01"}
+    assert magics_of(data.glob("bucket/*/*/*/catalog")) == {b"QLO\x01"}
+    manifests = [gzip.decompress(path.read_bytes()) for path in data.glob("backups/backups/*")]
+    assert [json.loads(each)["format"] for each in manifests] == [1, 1]
+    assert query(root / "layers/store.keys", "SELECT * FROM subject_keys_format")[0][0] == 2
+    assert ("quorumlog_projection_locks",) in query(
+        root / "layers/views.db", "SELECT name FROM sqlite_master"
+    )
+
+
+@contextmanager
+def client_of(directory, data):
+    """Yields a client, and the address for Kafka's clients."""
+    kafka_address = free_address()
+    settings = {"object_storage": str(data / "bucket"), "kafka": kafka_address}
+    with running_node(directory, **settings) as address, Client(address) as client:
+        yield client, kafka_address
+
+
+@pytest.mark.parametrize(
+    "directory",
+    [
+        "node",
+        pytest.param("killed", marks=pytest.mark.slow),
+        pytest.param("restored", marks=pytest.mark.slow),
+    ],
+)
+def test_a_node(data, directory):
+    is_restored = directory == "restored"
+    if is_restored:
+        assert run(["cluster", "backups", str(data / "backups"), "--verify"]) == 0
+        assert run(["cluster", "restore", str(data / "backups"), str(data / directory)]) == 0
+    with client_of(data / directory, data) as (client, kafka_address):
+        assert client.cluster_status().feature_level == ("0.4" if is_restored else "0.3")
+        check_metadata(client)
+        check_uploaded(client)
+        check_removed_records(client)
+        check_kafka_group(kafka_address)
+        with client.event_store("accounts", types=TYPES) as store:
+            check_account(store, data, "node")
+
+        assert client.raise_feature_level() == "0.4"
+        for topic, end in (("clicks", len(CLICKS)), ("expired", 3), ("changelog", 4)):
+            with client.producer(topic) as producer:
+                assert producer.send(b"more", key=b"c").offset == end
+
+
+def check_metadata(client):
+    assert [(each.subject, each.limits) for each in client.list_quotas()] == [
+        ("principal:shop", {"partitions": 5})
+    ]
+    with pytest.raises(UnsafeChange, match="protected"):
+        client.delete_topic("orders")
+    assert values(client, "orders") == ORDERS
+
+
+def check_uploaded(client):
+    assert values(client, "clicks") == CLICKS
+    # The first range is in the bucket, and the second one on the disk.
+    for first in (10, 75):
+        times = {"since": EVENT_TIME_MS + first, "before": EVENT_TIME_MS + first + 2}
+        with client.consumer("clicks", follow=False, **times) as consumer:
+            assert [record.offset for record in consumer] == [first, first + 1]
+
+
+def check_removed_records(client):
+    expired = client.offsets("expired")[0]
+    assert (expired.start, expired.end) == (3, 3)
+    assert values(client, "changelog") == [b"2"]
+    assert client.offsets("changelog")[0].end == 4
+
+
+def check_kafka_group(address):
+    options = {"group_id": "billing", "enable_auto_commit": False}
+    with closing(kafka.KafkaConsumer(bootstrap_servers=address, **options)) as consumer:
+        partition = kafka.TopicPartition("orders", 0)
+        committed = consumer.committed(partition, metadata=True)
+        assert (committed.offset, committed.metadata) == (1, "note")
+        consumer.assign([partition])
+        assert next(consumer).value == ORDERS[1]
+
+
+def check_account(store, data, name):
+    account = store.aggregates(Account, Account.apply).load("account-1").state
+    assert account.payments == PAYMENTS
+    is_from_snapshot = account.folded_by == json.loads((data / "facts.json").read_text())[name]
+    assert is_from_snapshot == (sys.implementation.cache_tag == _PYTHON_OF_THE_ARCHIVE)
+
+
+def test_the_snapshots_of_an_embedded_store(data):
+    with quorumlog.open_event_store(data / "store", types=TYPES) as store:
+        check_account(store, data, "store")
+
+
+def test_the_contexts_of_the_command_line(data, monkeypatch, capsys):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(data / "config"))
+    assert run(["context", "list", "--json"]) == 0
+    (context,) = json.loads(capsys.readouterr().out)
+    assert (context["name"], context["servers"]) == ("local", ["127.0.0.1:7400"])
+
+
+@pytest.mark.slow
+def test_a_shared_directory(data):
+    with quorumlog.connect(f"file:{data}/shared") as client:
+        send(client, "orders", b"more")
+        assert values(client, "orders") == [*ORDERS, b"more"]
+        assert client.cluster_status().feature_level == "0.3"
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+def test_an_encrypted_node_with_two_workers(data):
+    (data / "keys.toml").chmod(0o600)
+    (data / "workers").rename(data / "data")
+    with (
+        running(data, data / "encrypted-bucket", "--keys", data / "keys.toml") as node,
+        Client(node.listen) as client,
+    ):
+        assert sorted(values(client, "spread")) == [b"0", b"1"]
+        assert len({each.replicas for each in client.describe_topic("spread").partitions}) == 2
+        send(client, "moved", b"more")
+        assert values(client, "moved") == [b"kept", b"more"]
+        assert client.raise_feature_level() == "0.4"
+    marks = [json.loads(path.read_text())["level"] for path in node.data.rglob("node.json")]
+    assert marks == [[0, 4], [0, 4]]
