@@ -1,8 +1,9 @@
 """Lists the public API: Python names and arguments, commands, gRPC calls and HTTP routes.
 
-PYTHONPATH=../release/src python tests/upgrade/surface.py >tests/upgrade/surface-0.2.json
+PYTHONPATH=../release/src:tests python -m upgrade.surface >tests/upgrade/surface-0.3.json
 
-It runs with every release, so it leaves out what a release does not have.
+It runs with every release, so it leaves out what a release does not have. The file also gets the
+parts of ``served_surface.py``.
 """
 
 import ast
@@ -35,11 +36,7 @@ _PACKAGES = (
     ".testing",
     ".tracing",
 )
-_PROTOCOLS = [
-    f"{package}._pb.{name}_pb2"
-    for name in ("permissions", "plain", "proglog", "quorumlog", "record", "table")
-    for package in ("protocol", "api", "log", "tables")
-]
+_PACKAGES_WITH_PROTOCOLS = ("protocol", "api", "log", "tables")
 _ALSO_RETURNED = {
     "CompactionReport": "quorumlog.log.cleaning.compaction",
     "Permissions": "quorumlog.client.permissions",
@@ -54,13 +51,17 @@ _INTERNAL_RESULTS = re.compile(
 
 
 def surface() -> dict[str, dict[str, Any]]:
-    files = [module.DESCRIPTOR for name in _PROTOCOLS if (module := _module(f"quorumlog.{name}"))]
     return {
         "python": _python(),
         "command line": dict(_commands(cli, "")),
-        "grpc": dict(each for file in files for each in _grpc(file)),
+        "grpc": dict(each for file in _protocol_files() for each in _grpc(file)),
         "http": dict(_http()),
     }
+
+
+def calls_in(declared: dict[str, dict[str, Any]]) -> list[str]:
+    """The names of the gRPC calls in the result of :func:`surface`."""
+    return [name for name in declared["grpc"] if "/" in name]
 
 
 def _module(name: str) -> ModuleType | None:
@@ -183,6 +184,17 @@ def _commands(command: click.Command, path: str) -> Iterator[tuple[str, Any]]:
             yield from _commands(below, f"{path} {name}".strip())
 
 
+def _protocol_files() -> Iterator[FileDescriptor]:
+    """The files with services, the files that they import, and that of the records in a batch."""
+    root = Path(quorumlog.__file__).parent
+    for package in _PACKAGES_WITH_PROTOCOLS:
+        for path in sorted(root.glob(f"{package}/_pb/*_pb2.py")):
+            file = importlib.import_module(f"quorumlog.{package}._pb.{path.stem}").DESCRIPTOR
+            if file.services_by_name or path.stem == "record_pb2":
+                yield file
+                yield from file.dependencies
+
+
 def _grpc(file: FileDescriptor) -> Iterator[tuple[str, Any]]:
     for service in file.services_by_name.values():
         for method in service.methods:
@@ -243,8 +255,13 @@ def _json_members(path: str, schema: Any) -> Iterator[tuple[str, Any]]:
 
 
 if __name__ == "__main__":
+    found = surface()
+    if not quorumlog.__version__.startswith("0.1."):
+        from upgrade.served_surface import served_surface
+
+        found |= served_surface(calls_in(found))
     parts = []
-    for part, entries in surface().items():
+    for part, entries in found.items():
         lines = (f"  {json.dumps(name)}: {json.dumps(entries[name])}" for name in sorted(entries))
         parts.append(f' "{part}": {{\n' + ",\n".join(lines) + "\n }")
     print("{\n" + ",\n".join(parts) + "\n}")

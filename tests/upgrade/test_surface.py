@@ -10,13 +10,15 @@ import pytest
 from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from upgrade.surface import surface
+from upgrade.served_surface import served_surface
+from upgrade.surface import calls_in, surface
 
 _RELEASED = {
     path.stem.removeprefix("surface-"): json.loads(path.read_text())
     for path in sorted(Path(__file__).parent.glob("surface-*.json"))
 }
 _NEWEST = max(_RELEASED)
+_WITH_SERVED_PARTS = [release for release in _RELEASED if release != "0.1"]
 
 _MOVED_IN_0_2 = {"quorumlog.NodeConfig": {"max_record_bytes", "log_level", "log_format"}}
 """No order fits the programs of both releases, so that of 0.2 stays."""
@@ -27,6 +29,11 @@ _INTERNAL = {"Producer.reported"}
 @pytest.fixture(scope="module")
 def present():
     return json.loads(json.dumps(surface()))
+
+
+@pytest.fixture(scope="module")
+def served(present):
+    return served_surface(calls_in(present))
 
 
 def positional(parameters):
@@ -89,11 +96,44 @@ def test_python_names_and_arguments_of_the_release_are_unchanged(release, presen
 @pytest.mark.parametrize("part", ["command line", "grpc", "http"])
 @pytest.mark.parametrize("release", _RELEASED)
 def test_commands_calls_and_routes_of_the_release_are_unchanged(release, part, present):
+    changed = []
     for name, described in _RELEASED[release][part].items():
         now = present[part].get(name)
         if isinstance(now, dict) and described.get("is_required"):
             now = now | {"is_required": True}  # It may have become optional.
-        assert now == described, name
+        if now != described:
+            changed.append(f"{name}: {described} is now {now}")
+    assert changed == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", ["served calls", "served paths"])
+@pytest.mark.parametrize("release", _WITH_SERVED_PARTS)
+def test_a_node_serves_the_calls_and_paths_of_the_release(release, part, served):
+    assert sorted(_RELEASED[release][part].items() - served[part].items()) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", _WITH_SERVED_PARTS)
+def test_commands_print_the_json_of_the_release(release, served):
+    released, now = _RELEASED[release]["json"], served["json"]
+    assert sorted(released.keys() - now.keys()) == []
+    # A value that is not known yet, such as a rate, is null.
+    changed = [
+        f"{path}: {kind} is now {now[path]}"
+        for path, kind in released.items()
+        if kind != now[path] and "null" not in (kind, now[path])
+    ]
+    assert changed == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", _WITH_SERVED_PARTS)
+def test_the_versions_of_kafkas_requests_only_grow(release, served):
+    for request, (lowest, highest) in _RELEASED[release]["kafka"].items():
+        assert request in served["kafka"]
+        lowest_now, highest_now = served["kafka"][request]
+        assert lowest_now <= lowest <= highest <= highest_now, request
 
 
 def test_group_hosts_have_the_names_of_the_release() -> None:
