@@ -13,6 +13,9 @@ RELEASE_0_2: Final = "7de5bd52"
 RELEASE_0_3: Final = "a40b4d6c"
 RELEASES: Final = {(0, 1): RELEASE_0_1, (0, 2): RELEASE_0_2, (0, 3): RELEASE_0_3}
 
+REFUSALS: Final = {(0, 2): "format 2", (0, 3): "run release 0.4 or later"}
+"""The releases to which a cluster can go back, and what each says after the level was raised."""
+
 _PARTS: Final = ("src", "api", "log", "replication", "discovery", "tests/sim")
 _ROOT: Final = Path(__file__).parents[2]
 

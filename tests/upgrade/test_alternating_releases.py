@@ -1,4 +1,4 @@
-"""Release 0.1 and this release open the same embedded log in turn, and find the same records."""
+"""An earlier release and this one open the same embedded log in turn, and find the same records."""
 
 import os
 import pickle
@@ -17,7 +17,7 @@ from quorumlog.log.following.follower import FollowedLog
 from sim.disk import SimDisk
 from upgrade import log_sessions
 from upgrade.log_sessions import DIRECTORY, Clock, Files, disk_with
-from upgrade.release import RELEASE_0_1, source_of
+from upgrade.release import RELEASE_0_1, RELEASE_0_3, source_of
 
 START: Final = int(os.environ.get("UPGRADE_START", "0"))
 SEEDS: Final = int(os.environ.get("UPGRADE_SEEDS", "50"))
@@ -25,10 +25,10 @@ SESSIONS: Final = 5
 
 
 class EarlierRelease:
-    """A process with the code of release 0.1 that calls the functions of ``log_sessions``."""
+    """A process with the code of a release that calls the functions of ``log_sessions``."""
 
-    def __init__(self) -> None:
-        source = source_of(RELEASE_0_1)
+    def __init__(self, commit: str) -> None:
+        source = source_of(commit)
         environment = {**os.environ, "PYTHONPATH": f"{source}:{source.parent / 'tests'}"}
         self._process = subprocess.Popen(
             [sys.executable, str(Path(log_sessions.__file__))],
@@ -48,9 +48,14 @@ class EarlierRelease:
         self._process.communicate()
 
 
-@pytest.fixture(scope="module")
-def earlier() -> Iterator[EarlierRelease]:
-    release = EarlierRelease()
+@pytest.fixture(
+    params=[
+        pytest.param(RELEASE_0_1, id="0.1", marks=pytest.mark.slow),
+        pytest.param(RELEASE_0_3, id="0.3"),
+    ]
+)
+def earlier(request: pytest.FixtureRequest) -> Iterator[EarlierRelease]:
+    release = EarlierRelease(request.param)
     yield release
     release.close()
 
@@ -64,7 +69,7 @@ def disk_of_this_release(files: Files, seed: int) -> SimDisk:
 
 
 def check_sessions(earlier: EarlierRelease, seed: int) -> None:
-    """Run sessions of one log, all with release 0.1, or each with one of the two releases.
+    """Run sessions of one log, all with the earlier release, or each with one of the two.
 
     After each session, both releases must find the same records.
     """

@@ -15,7 +15,7 @@ from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.outbox import Outbox, Relay
 from quorumlog.testing import MemoryNode
 from quorumlog.types import given_time_ms
-from upgrade.release import RELEASE_0_2, RELEASES, environment_of
+from upgrade.release import RELEASE_0_1, RELEASE_0_2, environment_of
 from upgrade.test_older_nodes import running
 
 pytestmark = pytest.mark.slow
@@ -57,7 +57,7 @@ def stored(client):
     return [given_time_ms(record) for batch in client.fetch("t", 0) for record in batch]
 
 
-@pytest.mark.parametrize("commit", RELEASES.values())
+@pytest.mark.parametrize("commit", [RELEASE_0_1, RELEASE_0_2])
 def test_nodes_readers_and_compaction_of_a_release(tmp_path, commit):
     with quorumlog.open(tmp_path / "log") as log:
         log.append_batch(RECORDS)

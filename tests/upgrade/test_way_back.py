@@ -12,13 +12,17 @@ from docs.examples import ROOT, examples
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import Client
 from quorumlog.errors import InvalidArgument, UnsafeChange
+from quorumlog.protocol.releases import level_text
+from quorumlog.protocol.shared_directory import SETTINGS_NAME, is_served
 from support.command_line import succeed, succeed_json
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_1, RELEASE_0_2, source_of
+from upgrade.release import REFUSALS, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASES, source_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 PAGE = ROOT / "docs" / "operations" / "upgrade.md"
+
+with_earlier_releases = pytest.mark.parametrize("earlier", REFUSALS, ids=level_text)
 
 
 @pytest.fixture
@@ -87,29 +91,91 @@ def use(node, round_number):
             job.release(delay_s=3600)
 
 
-def test_release_0_2_runs_on_a_directory_until_the_level_is_raised(new_node, tmp_path):
-    node = new_node("a")
-    for number, release in enumerate([RELEASE_0_2, None, RELEASE_0_2, None]):
+def forget_producer(node, round_number):
+    """Delete all records of a producer, so that the partition stores a new start."""
+    with Client(node.listen, connect_timeout_s=60) as client:
+        if not round_number:
+            client.create_topic("trimmed", replicas=1)
+        found = client.offsets("trimmed")[0]
+        assert (found.start, found.end) == (round_number, round_number)
+        with client.producer("trimmed") as producer:
+            producer.send(b"")
+        client.delete_before("trimmed", 0, round_number + 1)
+
+
+@with_earlier_releases
+def test_a_release_runs_on_a_directory_until_the_level_is_raised(new_node, tmp_path, earlier):
+    node, commit = new_node("a"), RELEASES[earlier]
+    for number, release in enumerate([commit, None, commit, None]):
         restart(node, release)
         use(node, number)
+        forget_producer(node, number)
     quorumlog.back_up_node(node.data, tmp_path / "before")
     assert "quorumlog cluster raise-level" in succeed([node.listen], "cluster", "status")
     assert succeed_json([node.listen], "cluster", "raise-level") == {"feature_level": "0.4"}
     assert "raise-level" not in succeed([node.listen], "cluster", "status")
     quorumlog.back_up_node(node.data, tmp_path / "after")
     node.kill()
-    assert_is_refused(node, RELEASE_0_2, "format 2")
+    assert_is_refused(node, commit, REFUSALS[earlier])
     restart(node)
     use(node, 4)
+    forget_producer(node, 4)
 
     restored = new_node("restored")
-    refused = run_with(RELEASE_0_2, "-m", "quorumlog", "restore", tmp_path / "after", restored.data)
+    refused = run_with(commit, "-m", "quorumlog", "restore", tmp_path / "after", restored.data)
     assert refused.returncode
     assert not restored.data.exists()
-    done = run_with(RELEASE_0_2, "-m", "quorumlog", "restore", tmp_path / "before", restored.data)
+    done = run_with(commit, "-m", "quorumlog", "restore", tmp_path / "before", restored.data)
     assert done.returncode == 0, done.stderr
-    restart(restored, RELEASE_0_2)
+    restart(restored, commit)
     use(restored, 4)
+
+
+def test_release_0_3_restores_a_cluster_backup_only_from_before_the_raise(new_node, tmp_path):
+    node, restored = new_node("a", "--initial-feature-level", "0.3"), new_node("restored")
+    restart(node)
+    use(node, 0)
+    forget_producer(node, 0)
+    succeed([node.listen], "cluster", "backup", str(tmp_path / "before"))
+    succeed([node.listen], "cluster", "raise-level")
+    succeed([node.listen], "cluster", "backup", str(tmp_path / "after"))
+
+    restore = ("-m", "quorumlog", "cluster", "restore")
+    refused = run_with(RELEASE_0_3, *restore, tmp_path / "after", restored.data)
+    assert refused.returncode
+    assert "'0.4'" in refused.stderr
+    assert not restored.data.exists()
+    done = run_with(RELEASE_0_3, *restore, tmp_path / "before", restored.data)
+    assert done.returncode == 0, done.stderr
+    restart(restored, RELEASE_0_3)
+    use(restored, 1)
+    forget_producer(restored, 1)
+
+
+IN_A_SHARED_DIRECTORY = """
+import sys, quorumlog
+
+with quorumlog.connect(f"file:{sys.argv[1]}") as client:
+    table = client.table("t")
+    found = table.get("k")
+    table.put("k", (found.value if found else b"") + quorumlog.__version__[2].encode())
+    print(table.get("k").value.decode(), client.cluster_status().feature_level)
+"""
+
+
+def test_release_0_3_uses_a_shared_directory_until_the_level_is_raised(tmp_path):
+    def use_with(release):
+        wait_for("the end of the last process", lambda: not is_served(str(tmp_path)), 60)
+        return run_with(release, "-c", IN_A_SHARED_DIRECTORY, tmp_path)
+
+    (tmp_path / SETTINGS_NAME).write_text('initial_feature_level = "0.3"')
+    printed = [use_with(release).stdout for release in (None, RELEASE_0_3)]
+    assert printed == ["4 0.3\n", "43 0.3\n"]
+    wait_for("the end of the last process", lambda: not is_served(str(tmp_path)), 60)
+    with quorumlog.connect(f"file:{tmp_path}") as client:
+        assert client.raise_feature_level() == "0.4"
+    assert REFUSALS[0, 3] in use_with(RELEASE_0_3).stderr
+    assert use_with(None).stdout == "434 0.4\n"
 
 
 def test_release_0_1_refuses_a_directory_of_level_0_2(new_node):
@@ -122,20 +188,22 @@ def test_release_0_1_refuses_a_directory_of_level_0_2(new_node):
     assert_is_refused(node, RELEASE_0_1, "Is a directory")
 
 
-def test_a_node_that_has_gone_back_prevents_the_raise_and_cannot_join_later(new_node):
-    first = new_node("first", "--initial-feature-level", "0.2")
+@with_earlier_releases
+def test_a_node_that_has_gone_back_prevents_the_raise_and_cannot_join_later(new_node, earlier):
+    commit = RELEASES[earlier]
+    first = new_node("first", "--initial-feature-level", level_text(earlier))
     old = new_node("old", "--join", first.gossip)
     restart(first)
-    restart(old, RELEASE_0_2)
+    restart(old, commit)
     with Client(first.listen) as client:
-        with pytest.raises(UnsafeChange, match=r"old runs 0\.2\.0"):
+        with pytest.raises(UnsafeChange, match=f"old runs {level_text(earlier)}"):
             client.raise_feature_level()
         restart(old)
         wait_for("the upgrade", lambda: client.cluster_status().available_feature_level == "0.4")
     # The metadata has no chance to learn of this before the raise.
     first.pause()
     old.kill()
-    old.start(settings_of(RELEASE_0_2))
+    old.start(settings_of(commit))
     wait_for("the start", lambda: old.output.read_text().count("node_started") == 3, 60)
     first.resume()
     with Client(first.listen) as client:
@@ -145,7 +213,7 @@ def test_a_node_that_has_gone_back_prevents_the_raise_and_cannot_join_later(new_
         restart(old)
         wait_for("the raise", lambda: is_raised(client), 60)
         late = new_node("late", "--join", first.gossip)
-        late.start(settings_of(RELEASE_0_2))
+        late.start(settings_of(commit))
         wait_for("the refusal", lambda: "has feature level 0.4" in late.last_output(), 90)
         assert {node.name for node in client.cluster_status().nodes} == {"first", "old"}
     restart(late)
@@ -213,7 +281,8 @@ print(bytes(asyncio.run(propose(f"{root}/replicated", address, mark))).decode())
 """
 
 
-def test_both_releases_use_directories_without_a_level_in_turn(tmp_path):
+@with_earlier_releases
+def test_both_releases_use_directories_without_a_level_in_turn(tmp_path, earlier):
     address = free_address()
 
     def use_with(release):
@@ -226,5 +295,6 @@ def test_both_releases_use_directories_without_a_level_in_turn(tmp_path):
     quorumlog.backup(table, tmp_path / "backup")
     shutil.rmtree(table)
     quorumlog.restore(tmp_path / "backup", table)
-    assert use_with(RELEASE_0_2) == ["42"] * 3
-    assert use_with(None) == ["424"] * 3
+    _, minor = earlier
+    assert use_with(RELEASES[earlier]) == [f"4{minor}"] * 3
+    assert use_with(None) == [f"4{minor}4"] * 3

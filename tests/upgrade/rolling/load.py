@@ -1,6 +1,6 @@
 """Uses every feature of a cluster, and prints what the cluster has told it.
 
-Usage: ``load.py NAME SERVER...``, with the client of release 0.2 or with this one. A line of input
+Usage: ``load.py NAME SERVER...``, with the client of release 0.2 or of a later one. A line of input
 stops the writes, and the end of the input stops the reads. Each line of output is a JSON list: the
 kind of an observation, then its values. An error that no restart explains ends the program.
 """

@@ -1,4 +1,4 @@
-"""Three nodes go from release 0.2 to this one, back, and up again, with clients of both."""
+"""Three nodes go from an earlier release to this one, back, and up again, with clients of both."""
 
 import json
 import subprocess
@@ -13,9 +13,10 @@ import pytest
 from examples.local_cluster import LocalCluster
 from examples.local_cluster.node_process import wait_all_serving
 from quorumlog import Client, Unavailable, __version__
+from quorumlog.protocol.releases import level_text
 from quorumlog.runtime.system import environment_without_settings
 from support.waiting import wait_for
-from upgrade.release import RELEASE_0_2, environment_of
+from upgrade.release import REFUSALS, RELEASES, environment_of
 from upgrade.rolling.history import Stored, prepare, violations
 
 _PATIENCE_S = 90.0
@@ -91,10 +92,11 @@ class Rollout:
         else:
             assert node.terminate(_PATIENCE_S) == 0, node.last_output(20)
 
-    def start(self, node, commit):
-        node.start(environment_of(commit))
+    def start(self, node, release):
+        """None: this release."""
+        node.start(environment_of(RELEASES.get(release)))
         node.wait_serving(_PATIENCE_S)
-        version = "0.2.0" if commit else __version__
+        version = version_of(release)
         wait_for(f"{node.name} runs {version}", lambda: self._runs(node, version), _PATIENCE_S)
         self.wait_for_progress()
 
@@ -108,28 +110,32 @@ class Rollout:
         return (node.name, version) in [(each.name, each.version) for each in nodes]
 
 
+def version_of(release):
+    return f"{level_text(release)}.0" if release else __version__
+
+
 def files_in(directory):
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-def roll(nodes, client, programs):
+def roll(nodes, client, programs, earlier):
     rollout = Rollout(client, programs)
     rollout.wait_for_progress()
-    for commit in (None, RELEASE_0_2, None):
+    for release in (None, earlier, None):
         for node in nodes:
             # A release also has to take over what the other one left in a crash.
             rollout.stop(node, kill=node is nodes[1])
-            rollout.start(node, commit)
-    assert client.cluster_status().feature_level == "0.2"
+            rollout.start(node, release)
+    assert client.cluster_status().feature_level == level_text(earlier)
     assert client.raise_feature_level() == "0.4"
     rollout.wait_for_progress()
 
     node = nodes[0]
     rollout.stop(node)
     before = files_in(node.data)
-    node.start(environment_of(RELEASE_0_2))
+    node.start(environment_of(RELEASES[earlier]))
     assert node.wait(_PATIENCE_S) > 0
-    assert "node.json" in node.last_output()
+    assert REFUSALS[earlier] in node.last_output()
     assert files_in(node.data) == before
     rollout.start(node, None)
 
@@ -157,22 +163,20 @@ def drain(client, programs):
     return Stored.read(client)
 
 
-@pytest.fixture(scope="module")
-def history(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("rolling")
+def history_of_upgrade(directory, earlier):
     cluster = LocalCluster(directory)
     with ExitStack() as stack:
         stack.callback(cluster.stop)
         for node in cluster.nodes:
-            node.start(environment_of(RELEASE_0_2))
+            node.start(environment_of(RELEASES[earlier]))
         wait_all_serving(cluster.nodes, _PATIENCE_S)
         client = stack.enter_context(Client(*cluster.servers))
         prepare(client)
         programs = [
             stack.enter_context(Program(directory, name, commit, cluster.servers))
-            for name, commit in (("old", RELEASE_0_2), ("new", None))
+            for name, commit in (("old", RELEASES[earlier]), ("new", None))
         ]
-        roll(cluster.nodes, client, programs)
+        roll(cluster.nodes, client, programs, earlier)
         stored = drain(client, programs)
         assert client.offsets("records.workers.dead-letters")[0].end == 0
     return stored, {each.name: each.seen for each in programs}
@@ -180,9 +184,11 @@ def history(tmp_path_factory):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_nothing_is_lost_doubled_or_reordered(history):
-    stored, programs = history
-    assert [each["release"] for each in programs.values()] == [[["0.2.0"]], [[__version__]]]
+@pytest.mark.parametrize("earlier", REFUSALS, ids=level_text)
+def test_nothing_is_lost_doubled_or_reordered(tmp_path, earlier):
+    stored, programs = history_of_upgrade(tmp_path, earlier)
+    assert programs["old"]["release"] == [[version_of(earlier)]]
+    assert programs["new"]["release"] == [[__version__]]
     assert [*violations(stored, programs)] == []
     # The checks notice each kind of damage in this very history.
     for damage in _DAMAGES:
