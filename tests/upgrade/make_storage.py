@@ -102,7 +102,7 @@ def write_expired(client, kafka_address):
 
 
 def write_changelog(client):
-    """Compaction removes the last record, which is a tombstone."""
+    """Compaction removes the last record, which is a tombstone. Later releases keep it."""
     config = {
         "cleanup": "compact",
         "min_compaction_lag_ms": 0,
