@@ -17,7 +17,7 @@ key                                 value
 ``kafka/members``                   their subscriptions and assignments. It ends with that lease
 ``kafka/generation``                the generation, which the commit of a member compares
 ``kafka/type``                      the protocol type, as text
-``kafka/commit/`` source            the rest of a commit, while it has the position's revision
+``kafka/commit/`` source            :class:`~quorumlog.protocol.commit_notes.CommitNote`
 *queues*
 ``settings/`` topic                 :class:`QueueSettings`
 ``pending/`` source ``/`` chunk     the states of records: :mod:`quorumlog.protocol.pending_jobs`

@@ -178,10 +178,7 @@ class Group:
         resets, changes = [], dict[str, bytes | None]()
         for source in wanted:
             place = TopicPartition(topic, source.partition)
-            try:
-                after = await self._services.offset(place, layout.id, to)
-            except OffsetOutOfRange as error:
-                after = min(max(error.offset, error.start), error.end)
+            after = await self._services.nearest_offset(place, layout.id, to)
             resets.append(Reset(source.partition, stored.positions.get(source), after))
             changes[position_key(source)] = b"%d" % after
         if resets and sources[0] not in stored.positions:

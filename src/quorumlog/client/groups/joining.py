@@ -32,6 +32,7 @@ from quorumlog.errors import (
     UnknownTopic,
 )
 from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.commit_notes import CommitNote, encode_note, note_key
 from quorumlog.protocol.group_keys import Member, Source
 from quorumlog.protocol.names import check_name
 from quorumlog.protocol.topic_id import TopicId, first_group_of, text_of
@@ -116,6 +117,13 @@ class GroupServices:
         except OffsetOutOfRange as error:
             error.topic, error.partition = place
             raise
+
+    async def nearest_offset(self, place: TopicPartition, topic_id: TopicId, start: Start) -> int:
+        """An offset that the partition does not have gives its start or its end."""
+        try:
+            return await self.offset(place, topic_id, start)
+        except OffsetOutOfRange as error:
+            return min(max(error.offset, error.start), error.end)
 
 
 def checked_name(what: str, name: object) -> str:
@@ -217,7 +225,10 @@ async def store_starts(
         if key not in stored and await _claim_start(table, lease, topic, layout):
             first = "earliest" if topic in later else start
             try:
-                await _store_start(services, table, topic, layout, first)
+                if await table.get(keys.KAFKA_MEMBERS) is None:
+                    await _store_start(services, table, topic, layout, first)
+                else:
+                    await _hold_place(services, table, topic, layout)
             except QuorumlogError as error:
                 if finder is None or not finder.drops(topic, error):
                     raise
@@ -276,6 +287,24 @@ async def _claim_start(
         except RevisionCompacted:
             await asyncio.sleep(RETRY_S)
     return False
+
+
+async def _hold_place(
+    services: GroupServices, table: AsyncTable[bytes], topic: str, layout: TopicLayout
+) -> None:
+    """Store a position that Kafka's running members do not take for a commit.
+
+    The group's leader assigns only topics that have one. The member stores its start when it gets
+    the partitions (:mod:`quorumlog.client.groups.missing_positions`).
+    """
+    source = _first_source(topic, layout)
+    offset = await services.offset(TopicPartition(topic, 0), layout.id, "earliest")
+    note = CommitNote(time_ms=services.tables.clock.wall_ms())
+    transaction = table.transaction().if_absent(position_key(source))
+    transaction.put(position_key(source), b"%d" % offset).put(note_key(source), encode_note(note))
+    with suppress(ComparisonFailed):  # one of them has committed meanwhile
+        await transaction.commit()
+    await table.delete(f"{keys.STARTING}{source}")
 
 
 async def _store_start(

@@ -16,20 +16,21 @@ from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch, prep
 from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions
 from quorumlog.client.consuming.record_source import Wakeup
 from quorumlog.client.consuming.topic_finder import TopicFinder
-from quorumlog.client.groups import joining
+from quorumlog.client.groups import joining, missing_positions
 from quorumlog.client.groups.joining import (
     PARTITIONS_PER_WRITE,
     RETRY_S,
     GroupServices,
     position_key,
 )
+from quorumlog.client.groups.missing_positions import Entries, MissingPositions
 from quorumlog.client.groups.models import TopicPartition
 from quorumlog.client.models import ConsumedRecord
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.codec import Codec
 from quorumlog.coordination.leases import AsyncLease
-from quorumlog.coordination.models import Change, Entry
+from quorumlog.coordination.models import Change
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.coordination.watches import AsyncWatch
@@ -272,9 +273,9 @@ class Member(Generic[V]):
                 # An earlier request was for the previous member of the seat.
                 recalled = [each for each in recalled if each != (source.topic, source.partition)]
         for some in _chunks(list(assigned)):
-            stored = await self.table.get_many(map(position_key, some))
+            stored = await self.table.get_many(missing_positions.keys_of(some))
             for source in some:
-                await self._offer(source, assigned[source], stored.get(position_key(source)))
+                await self._offer(lease, source, assigned[source], stored)
         unseen = [self._offered.pop(each) for each in recalled if each in self._offered]
         self._recalled.update(dict.fromkeys(each for each in recalled if each in self._owned))
         if assigned or recalled:
@@ -282,11 +283,11 @@ class Member(Generic[V]):
         await self._store({}, unseen)
 
     async def _offer(
-        self, source: Source, change: Change[bytes], stored: Entry[bytes] | None
+        self, lease: AsyncLease, source: Source, change: Change[bytes], entries: Entries
     ) -> None:
         place = TopicPartition(source.topic, source.partition)
         layout = self._layouts.get(source.topic)
-        position = None if stored is None else keys.number_of(stored.value)
+        position = missing_positions.position_in(entries, source)
         if layout is not None:
             if source.number < first_group_of(layout.id):
                 return  # the group's leader does not know yet that this topic was deleted
@@ -295,7 +296,9 @@ class Member(Generic[V]):
                     current = await self._services.layout(source.topic)
                     raise TopicRecreated(source.topic, text_of(layout.id), text_of(current.id))
                 if position is None:
-                    position = await self._services.offset(place, layout.id, "earliest")
+                    start = self.options.start
+                    missing = MissingPositions(self._services, self.table, lease, layout, start)
+                    position = await missing.begin(source)
             except QuorumlogError as error:
                 if not self._finder.drops(source.topic, error):
                     raise
@@ -304,6 +307,7 @@ class Member(Generic[V]):
         if position is None or not is_read or source.topic in self._unsubscribed:
             self._declined[change.key] = change.revision
             return
+        stored = entries.get(position_key(source))
         served = 0 if stored is None else stored.revision
         self._offered[place] = _Owned(
             place, source, change.key, change.revision, served, position, position, position

@@ -7,6 +7,7 @@ from quorumlog.client.groups.models import GroupMember
 from quorumlog.coordination.models import Entry
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.commit_notes import note_key
 from quorumlog.protocol.group_keys import Member, Owner, Source
 from quorumlog.protocol.group_progress import PartitionProgress
 
@@ -32,6 +33,8 @@ class StoredGroup:
         self.generation = self.deaths = 0
         self._tokens: set[int] = set()
         self._chunks: dict[Source, list[int]] = {}
+        self._notes: list[Source] = []
+        """The partitions with a note of a commit of Kafka's protocol."""
 
     @classmethod
     async def read(cls, table: AsyncTable[bytes]) -> Self:
@@ -74,6 +77,10 @@ class StoredGroup:
             self.settings.add(rest)
         elif prefix == keys.DEAD:
             self.deaths += 1
+        elif entry.key.startswith(keys.KAFKA_COMMIT):
+            noted = Source.parse(entry.key.removeprefix(keys.KAFKA_COMMIT))
+            if noted is not None:
+                self._notes.append(noted)
         elif entry.key == keys.GENERATION:
             self.generation = entry.revision
 
@@ -98,6 +105,7 @@ class StoredGroup:
         sources.sort(key=lambda each: each.partition)
         return [
             *(f"{keys.POSITION}{each}" for each in sources if each in self.positions),
+            *(note_key(each) for each in self._notes if each.topic in topics),
             *(f"{keys.REDRIVE}{each}" for each in self.redriven if each.topic in topics),
             *(key for each in sources for key in self.unfinished_keys(each)),
             *(f"{keys.SETTINGS}{each}" for each in sorted(self.settings) if each in topics),

@@ -1,6 +1,6 @@
 """The steps that the requests about groups share."""
 
-from quorumlog.errors import PartitionOutOfRange, QuorumlogError
+from quorumlog.errors import PartitionOutOfRange, QuorumlogError, Unavailable
 from quorumlog.kafka.call import Call
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups.coordinator import LedGroup
@@ -49,7 +49,8 @@ def positions_in(call: Call, table: str, topic_id: TopicId) -> Positions:
     async def start_of(source: Source) -> int:
         return await groups.client.offset(source.topic, source.partition, "earliest")
 
-    return Positions(groups.table(table, topic_id), call.node.cluster.id, start_of)
+    clock = groups.client._groups.tables.clock
+    return Positions(groups.table(table, topic_id), call.node.cluster.id, clock, start_of)
 
 
 def source_of(call: Call, operation: str, name: str, partition: int) -> Source:
@@ -57,6 +58,12 @@ def source_of(call: Call, operation: str, name: str, partition: int) -> Source:
     if not 0 <= partition < len(partitions):
         raise PartitionOutOfRange(name, partition, len(partitions))
     return Source(name, partitions[0].group, partition)
+
+
+def check_connected(call: Call) -> None:
+    """Raise Unavailable if the client has given the request up, and may have sent a later one."""
+    if call.peer.has_left:
+        raise Unavailable("the client has closed its connection")
 
 
 def check_count(count: int, limit: int, what: str) -> None:

@@ -1,12 +1,11 @@
 """The commits of Kafka's clients. They are the positions that native members use.
 
 What else a commit has is in a second key, its *note*. A note applies only while it has the revision
-of the position, so a native commit or a reset ends it.
+of the position, so a native commit or a reset ends it. The time in the newest note of a topic tells
+native members where to begin in the partitions that have no commit.
 """
 
-import json
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from quorumlog.client.groups.joining import position_key
@@ -14,7 +13,17 @@ from quorumlog.coordination.models import Entry
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import ComparisonFailed
+from quorumlog.kafka.groups.reading import reading_within
+from quorumlog.ports import Clock
 from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.commit_notes import (
+    NO_EPOCH,
+    NO_OFFSET,
+    CommitNote,
+    decode_note,
+    encode_note,
+    note_key,
+)
 from quorumlog.protocol.group_keys import Source
 
 _PER_CALL: Final = 64
@@ -24,8 +33,8 @@ _PER_CALL: Final = 64
 class Commit(NamedTuple):
     """A negative ``offset`` is none: the consumer begins where ``auto.offset.reset`` says."""
 
-    offset: int = -1
-    leader_epoch: int = -1
+    offset: int = NO_OFFSET
+    leader_epoch: int = NO_EPOCH
     metadata: str = ""
 
 
@@ -34,20 +43,25 @@ class Positions:
         self,
         table: AsyncTable[bytes],
         cluster_id: str,
+        clock: Clock,
         start_of: Callable[[Source], Awaitable[int]],
     ) -> None:
         """``start_of`` returns the first offset of a partition."""
         self._table = table
         self._cluster_id = cluster_id
+        self._clock = clock
         self._start_of = start_of
 
     async def read(self, sources: Sequence[Source]) -> dict[Source, Commit]:
         found = {}
         for some in _chunks(sources):
-            entries = await self._table.get_many([*map(position_key, some), *map(_note_key, some)])
+            async with reading_within():
+                entries = await self._table.get_many(
+                    [*map(position_key, some), *map(note_key, some)]
+                )
             for source in some:
                 if (position := entries.get(position_key(source))) is not None:
-                    found[source] = self._decode(position, entries.get(_note_key(source)))
+                    found[source] = self._decode(position, entries.get(note_key(source)))
         return found
 
     async def revisions(self, sources: Sequence[Source]) -> dict[Source, int]:
@@ -60,7 +74,8 @@ class Positions:
 
     async def sources(self) -> list[Source]:
         """Those with a position, also of deleted topics."""
-        entries = await self._table.list(keys.POSITION)
+        async with reading_within():
+            entries = await self._table.list(keys.POSITION)
         found = (Source.parse(each.key.removeprefix(keys.POSITION)) for each in entries)
         return sorted(filter(None, found))
 
@@ -109,10 +124,16 @@ class Positions:
             if (await self.read([first])).get(first) == Commit():
                 deleted.add(first)
         await self.write(dict.fromkeys(deleted & needed, Commit()), begin)
-        for some in _chunks(sorted(deleted.intersection(existing) - needed, reverse=True)):
+        removed = deleted.intersection(existing) - needed
+        for some in _chunks(sorted(removed, reverse=True)):
             transaction = begin()
             for source in some:
-                transaction.delete(position_key(source)).delete(_note_key(source))
+                transaction.delete(position_key(source))
+                if _first(source) in removed:
+                    transaction.delete(note_key(source))
+                else:
+                    # Otherwise a native member would take the partition for one that was added.
+                    transaction.put(note_key(source), self._note_of(Commit()))
             await transaction.commit()
 
     async def _put(
@@ -120,27 +141,20 @@ class Positions:
     ) -> None:
         position = commit.offset if commit.offset >= 0 else await self._start_of(source)
         transaction.put(position_key(source), b"%d" % position)
-        if commit != Commit(position):
-            note = {**commit._asdict(), "cluster": self._cluster_id}
-            transaction.put(_note_key(source), json.dumps(note, separators=(",", ":")).encode())
+        transaction.put(note_key(source), self._note_of(commit))
 
-    def _decode(self, position: Entry[bytes], note: Entry[bytes] | None) -> Commit:
-        if note is not None and note.revision == position.revision:
-            with suppress(ValueError, KeyError, TypeError, RecursionError):
-                tree = json.loads(note.value)
-                offset, epoch, metadata = (tree[name] for name in Commit._fields)
-                are_numbers = type(offset) is type(epoch) is int
-                fit = are_numbers and -(1 << 63) <= offset < 1 << 63 and -1 <= epoch < 1 << 31
-                if fit and len(str.encode(metadata)) < 1 << 15:
-                    # A restored cluster has its own terms.
-                    is_own = tree["cluster"] == self._cluster_id
-                    return Commit(offset, epoch if is_own else -1, metadata)
+    def _note_of(self, commit: Commit) -> bytes:
+        return encode_note(CommitNote(*commit, self._cluster_id, self._clock.wall_ms()))
+
+    def _decode(self, position: Entry[bytes], stored_note: Entry[bytes] | None) -> Commit:
+        if stored_note is not None and stored_note.revision == position.revision:
+            note = decode_note(stored_note.value)
+            if note is not None:
+                # A restored cluster has its own terms.
+                epoch = note.leader_epoch if note.cluster == self._cluster_id else NO_EPOCH
+                return Commit(note.offset, epoch, note.metadata)
         offset = keys.number_of(position.value)
         return Commit() if offset is None else Commit(offset)
-
-
-def _note_key(source: Source) -> str:
-    return f"{keys.KAFKA_COMMIT}{source}"
 
 
 def _first(source: Source) -> Source:

@@ -1,0 +1,135 @@
+"""Stores the first position of a partition that has none, in a topic that the group reads already.
+
+Native members store positions in all partitions of a topic before they read it. So a partition
+without one was added later, and is read from its first record.
+
+Kafka's clients commit only where they have read records. So after them, such a partition may be
+full of old records that they have skipped. There the member's ``start`` applies. But it skips no
+record that was appended after their last commit in the topic, which also covers the partitions that
+are added from then on (decision 0067).
+
+The position is stored at once, so that a later member of either kind continues there.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from quorumlog.client.groups.joining import (
+    PARALLEL_CALLS,
+    PARTITIONS_PER_WRITE,
+    GroupServices,
+    position_key,
+    sources_of,
+)
+from quorumlog.client.groups.models import TopicPartition
+from quorumlog.client.routing.routes import TopicLayout
+from quorumlog.coordination.leases import AsyncLease
+from quorumlog.coordination.models import Entry
+from quorumlog.coordination.table import AsyncTable
+from quorumlog.errors import ComparisonFailed
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.commit_notes import decode_note, note_key
+from quorumlog.protocol.group_keys import Source
+from quorumlog.types import Start
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+Entries = dict[str, Entry[bytes]]
+
+
+def keys_of(sources: Sequence[Source]) -> list[str]:
+    """The keys that :func:`position_in` needs."""
+    return [*map(position_key, sources), *map(note_key, sources)]
+
+
+def position_in(entries: Entries, source: Source) -> int | None:
+    """Return None if the partition has no position, or one that only holds the place."""
+    position, stored_note = entries.get(position_key(source)), entries.get(note_key(source))
+    if position is None:
+        return None
+    if stored_note is not None and stored_note.revision == position.revision:
+        note = decode_note(stored_note.value)
+        if note is not None and note.offset < 0:
+            return None
+    return keys.number_of(position.value)
+
+
+class MissingPositions:
+    """The partitions without a position in one topic, for a member that was assigned some."""
+
+    def __init__(
+        self,
+        services: GroupServices,
+        table: AsyncTable[bytes],
+        lease: AsyncLease,
+        layout: TopicLayout,
+        start: Start,
+    ) -> None:
+        self._services = services
+        self._table = table
+        self._lease = lease
+        self._layout = layout
+        self._start = start
+
+    async def begin(self, source: Source) -> int:
+        """Return the position at which the member begins to read ``source``."""
+        first = source._replace(partition=0)
+        while True:
+            entries = await self._table.get_many(keys_of([first, source]))
+            position = position_in(entries, source)
+            if position is not None:
+                return position
+            if position_key(first) not in entries:
+                # Another member is still storing its start, and a position would stop it.
+                return await self._offset(source, ["earliest"])
+            with suppress(ComparisonFailed):  # another member has stored some of them
+                await self._store(source, entries)
+
+    async def _store(self, source: Source, entries: Entries) -> None:
+        topic_prefix = f"{source.topic}/{source.number}/"
+        notes = await self._table.list(keys.KAFKA_COMMIT + topic_prefix)
+        if not notes:
+            await self._put([source], ["earliest"], entries)
+            return
+        positions = await self._table.list(keys.POSITION + topic_prefix)
+        entries = {entry.key: entry for entry in (*notes, *positions)}
+        # Also those of other members, for which a note without a time would no longer be the newest
+        # key. The layout may be older than the partition.
+        sources = sorted({source, *sources_of(source.topic, self._layout)})
+        missing = [each for each in sources if position_in(entries, each) is None]
+        await self._put(missing, self._starts_after(notes, positions), entries)
+
+    def _starts_after(
+        self, notes: Sequence[Entry[bytes]], positions: Sequence[Entry[bytes]]
+    ) -> list[Start]:
+        """Return the starts after commits of Kafka's clients. The earliest of them applies."""
+        newest = max(notes, key=lambda entry: entry.revision)
+        note = decode_note(newest.value)
+        if note is not None and note.time_ms is not None:
+            return [self._start, _EPOCH + timedelta(milliseconds=note.time_ms)]
+        # Without a time, an added partition can be told only by a native member's later commit.
+        has_native_commit = any(entry.revision > newest.revision for entry in positions)
+        return ["earliest"] if has_native_commit else [self._start]
+
+    async def _put(self, sources: list[Source], starts: list[Start], entries: Entries) -> None:
+        """Raises ComparisonFailed if a position is no longer as in ``entries``."""
+        offsets: list[int] = []
+        for first in range(0, len(sources), PARALLEL_CALLS):
+            some = sources[first : first + PARALLEL_CALLS]
+            offsets += await asyncio.gather(*(self._offset(each, starts) for each in some))
+        for first in range(0, len(sources), PARTITIONS_PER_WRITE):
+            transaction = self._table.transaction().if_held(self._lease)
+            for index in range(first, min(first + PARTITIONS_PER_WRITE, len(sources))):
+                key = position_key(sources[index])
+                transaction.if_revision(key, entries[key].revision if key in entries else 0)
+                transaction.put(key, b"%d" % offsets[index])
+            await transaction.commit()
+
+    async def _offset(self, source: Source, starts: list[Start]) -> int:
+        place, offsets = TopicPartition(source.topic, source.partition), []
+        for start in starts:
+            offsets.append(await self._services.nearest_offset(place, self._layout.id, start))
+        return min(offsets)

@@ -1,0 +1,65 @@
+"""The note that a commit of Kafka's protocol stores beside its position, as JSON."""
+
+import json
+from typing import Final, NamedTuple
+
+from quorumlog.protocol import group_keys as keys
+from quorumlog.protocol.group_keys import Source
+
+NO_OFFSET: Final = -1
+NO_EPOCH: Final = -1
+
+_MAX_METADATA_BYTES: Final = 2**15 - 1
+_MAX_TIME_MS: Final = 253_402_300_799_999
+"""The end of the year 9999."""
+
+
+class CommitNote(NamedTuple):
+    """What a commit has in addition to the position.
+
+    Attributes:
+        offset: negative if the partition has no commit. Its position then only holds the place.
+        cluster: the id of the cluster in which ``leader_epoch`` is valid.
+        time_ms: when the commit was stored. Release 0.3 does not write it.
+    """
+
+    offset: int = NO_OFFSET
+    leader_epoch: int = NO_EPOCH
+    metadata: str = ""
+    cluster: str = ""
+    time_ms: int | None = None
+
+
+def note_key(source: Source) -> str:
+    return f"{keys.KAFKA_COMMIT}{source}"
+
+
+def encode_note(note: CommitNote) -> bytes:
+    return json.dumps(note._asdict(), separators=(",", ":")).encode()
+
+
+def decode_note(data: bytes) -> CommitNote | None:
+    """Return None if ``data`` is not a note. Fields of later releases are ignored."""
+    try:
+        tree = json.loads(data)
+        note = CommitNote(
+            tree["offset"],
+            tree["leader_epoch"],
+            tree["metadata"],
+            tree["cluster"],
+            tree.get("time_ms"),
+        )
+        metadata_bytes = len(str.encode(note.metadata))
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return None
+    is_valid = (
+        _is_between(note.offset, -(2**63), 2**63 - 1)
+        and _is_between(note.leader_epoch, NO_EPOCH, 2**31 - 1)
+        and metadata_bytes <= _MAX_METADATA_BYTES
+        and (note.time_ms is None or _is_between(note.time_ms, 0, _MAX_TIME_MS))
+    )
+    return note if is_valid else None
+
+
+def _is_between(value: object, lowest: int, highest: int) -> bool:
+    return type(value) is int and lowest <= value <= highest

@@ -1,0 +1,138 @@
+"""Requests of Kafka's protocol about the group ``g``, which reads the topic ``orders``."""
+
+import asyncio
+import random
+from contextlib import asynccontextmanager
+from datetime import timedelta
+
+from quorumlog.kafka.wire.codes import Code
+from sim.kafka.ports import METHOD, KafkaPort
+from sim.process import Process
+from support.kafka_wire import Wire, schema
+
+TABLE = "quorumlog-group.g"
+ORDERS = b"\0\0\0\0\0\1\0\6orders"
+MINUTE = timedelta(minutes=1)
+
+
+@asynccontextmanager
+async def wire_to(cluster, node):
+    """A connection to a node of a ``MovingCluster``, in virtual time."""
+    if METHOD not in node.services.methods:
+        node.process.context().run(KafkaPort, node, random.Random(node.node_id))
+    process, responses = Process("kafka-client"), asyncio.StreamReader()
+    cluster.fabric.client(process)
+    session = cluster.fabric.open(process, node.address, METHOD)
+
+    async def receive():
+        try:
+            while (data := await session.responses.get()) is not None:
+                responses.feed_data(data)
+        finally:
+            responses.feed_eof()
+
+    receiving = asyncio.create_task(receive())
+    try:
+        yield Wire(session.send, responses)
+    finally:
+        session.cancel()
+        await asyncio.gather(receiving, return_exceptions=True)
+
+
+async def find(wire, key="g", key_type=0):
+    pb = schema("find_coordinator", 3)
+    return await wire.call(pb.FindCoordinatorRequest(key=key, key_type=key_type))
+
+
+async def join(wire, group="g", instance=None, member_id="", version=None):
+    pb = schema("join_group", version or (5 if instance else 3))
+    request = pb.JoinGroupRequest(
+        group_id=group,
+        session_timeout=MINUTE,
+        rebalance_timeout=MINUTE,
+        member_id=member_id,
+        protocol_type="consumer",
+        protocols=(pb.JoinGroupRequestProtocol(name="range", metadata=ORDERS),),
+        **({"group_instance_id": instance} if instance else {}),
+    )
+    return await wire.call(request)
+
+
+async def become_member(wire, instance=None):
+    joined, pb = await join(wire, instance=instance), schema("sync_group", 3)
+    assert joined.error_code == Code.NONE
+    member = {"generation_id": joined.generation_id, "member_id": joined.member_id}
+    request = pb.SyncGroupRequest(group_id="g", group_instance_id=None, assignments=(), **member)
+    assert (await wire.call(request)).error_code == Code.NONE
+    return joined.generation_id, joined.member_id
+
+
+async def heartbeat(wire, member):
+    generation, member_id = member
+    pb = schema("heartbeat", 2)
+    request = pb.HeartbeatRequest(group_id="g", generation_id=generation, member_id=member_id)
+    return (await wire.call(request)).error_code
+
+
+async def leave(wire, member):
+    pb = schema("leave_group", 1)
+    return (await wire.call(pb.LeaveGroupRequest(group_id="g", member_id=member[1]))).error_code
+
+
+async def commit(wire, partition, offset, member=(-1, ""), topic="orders", metadata="", epoch=-1):
+    pb = schema("offset_commit", 8)
+    position = pb.OffsetCommitRequestPartition(
+        partition_index=partition,
+        committed_offset=offset,
+        committed_leader_epoch=epoch,
+        committed_metadata=metadata,
+    )
+    request = pb.OffsetCommitRequest(
+        group_id="g",
+        generation_id_or_member_epoch=member[0],
+        member_id=member[1],
+        group_instance_id=None,
+        topics=(pb.OffsetCommitRequestTopic(name=topic, partitions=(position,)),),
+    )
+    return (await wire.call(request)).topics[0].partitions[0].error_code
+
+
+async def fetch(wire, *partitions):
+    pb = schema("offset_fetch", 7)
+    topics = (pb.OffsetFetchRequestTopic(name="orders", partition_indexes=partitions),)
+    return await wire.call(
+        pb.OffsetFetchRequest(group_id="g", topics=topics if partitions else None)
+    )
+
+
+async def committed(wire, *partitions):
+    response = await fetch(wire, *partitions)
+    assert response.error_code == Code.NONE
+    return {
+        it.partition_index: (it.committed_offset, it.committed_leader_epoch, it.metadata)
+        for topic in response.topics
+        for it in topic.partitions
+    }
+
+
+async def delete_offset(wire, partition):
+    pb = schema("offset_delete", 0)
+    partitions = (pb.OffsetDeleteRequestPartition(partition_index=partition),)
+    topics = (pb.OffsetDeleteRequestTopic(name="orders", partitions=partitions),)
+    response = await wire.call(pb.OffsetDeleteRequest(group_id="g", topics=topics))
+    return response.error_code or response.topics[0].partitions[0].error_code
+
+
+async def delete(wire):
+    request = schema("delete_groups", 2).DeleteGroupsRequest(groups_names=("g",))
+    return (await wire.call(request)).results[0].error_code
+
+
+async def describe(wire):
+    pb = schema("describe_groups", 2)
+    return (await wire.call(pb.DescribeGroupsRequest(groups=("g",)))).groups[0]
+
+
+async def listed(wire):
+    response = await wire.call(schema("list_groups", 4).ListGroupsRequest(states_filter=()))
+    return {each.group_id: each.group_state for each in response.groups}
