@@ -30,7 +30,7 @@ VERSIONS = {
     "OffsetCommit": (2, 8),
     "OffsetFetch": (1, 7),
     "FindCoordinator": (0, 3),
-    "JoinGroup": (0, 7),
+    "JoinGroup": (0, 9),
     "Heartbeat": (0, 4),
     "LeaveGroup": (0, 4),
     "SyncGroup": (0, 5),

@@ -9,6 +9,8 @@ from quorumlog.testing import Cluster
 pytestmark = pytest.mark.cluster
 
 WAIT_S = 90
+AS_IN_GO = {"client.software.name": "confluent-kafka-go", "client.software.version": "2.16.0"}
+"""This binding does not say that it is librdkafka."""
 
 
 def test_each_node_sets_positions_and_describes_the_group():
@@ -18,7 +20,9 @@ def test_each_node_sets_positions_and_describes_the_group():
         with client.producer("orders") as producer:
             for _ in range(7):
                 producer.send(b"", partition=1)
-        admins = [AdminClient({"bootstrap.servers": it.kafka_address}) for it in cluster.nodes]
+        admins = [
+            AdminClient({"bootstrap.servers": it.kafka_address, **AS_IN_GO}) for it in cluster.nodes
+        ]
 
         def describe(admin):
             return admin.describe_consumer_groups(["billing"])["billing"].result(WAIT_S)

@@ -142,6 +142,30 @@ def test_a_static_member_restarts_without_a_rebalance(cluster):
     assert generations[0] == generations[1]
 
 
+def test_a_static_leader_that_has_restarted_gets_added_partitions(cluster):
+    """librdkafka speaks a version of JoinGroup that cannot tell it that it still leads."""
+    fill(cluster, "grows", [])
+    settings = {"group_instance_id": "one", "topic_metadata_refresh_interval_ms": 200}
+    with member_of(cluster, "grows", **settings) as consumer:
+        wait_for_shares([consumer], [2])
+    with member_of(cluster, "grows", **settings) as consumer, cluster.client() as client:
+        wait_for_shares([consumer], [2])
+        client.alter_topic("grows", 3)
+        wait_for_shares([consumer], [3])
+
+
+def test_a_native_member_skips_what_librdkafka_has_skipped_without_a_commit(cluster):
+    fill(cluster, "skips", range(10))
+    with member_of(cluster, "skips", auto_offset_reset="latest", enable_partition_eof=True) as old:
+        assert [old.poll(WAIT_S).error().name() for _ in range(2)] == ["_PARTITION_EOF"] * 2
+        fill(cluster, "skips", [11])
+        assert read(old, 1) == [11]
+        old.commit(asynchronous=False)
+    fill(cluster, "skips", [12, 13])
+    with cluster.client() as client, client.group_consumer("skips", "skips", start="latest") as new:
+        assert {int(next(new).value) for _ in range(2)} == {12, 13}
+
+
 def test_tools_set_list_describe_and_delete_groups(cluster):
     fill(cluster, "tools", range(4))
     admin = AdminClient({"bootstrap.servers": cluster.kafka_servers})

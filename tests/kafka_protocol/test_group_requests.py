@@ -2,20 +2,34 @@
 
 import asyncio
 from contextlib import asynccontextmanager
-from datetime import timedelta
 
 import pytest
 
 from quorumlog import AsyncClient, Node, NodeConfig
 from quorumlog.errors import UnsafeChange
-from quorumlog.kafka.groups import calls
+from quorumlog.kafka.groups.coordinator import Coordinator
+from quorumlog.kafka.groups.limits import MAX_NAMED_GROUPS
 from quorumlog.kafka.wire.codes import Code
-from support.kafka_wire import batch_of, connected, schema
+from support.kafka_groups import (
+    ORDERS,
+    become_member,
+    commit,
+    committed,
+    delete,
+    delete_offset,
+    describe,
+    fetch,
+    find,
+    join,
+    leave,
+    listed,
+)
+from support.kafka_wire import Wire, batch_of, connected, schema
 from support.permissions import token_for, token_settings, turn_on
 from support.waiting import until
 
-ORDERS = b"\0\0\0\0\0\1\0\6orders"
-MINUTE = timedelta(minutes=1)
+READ, DELETE, DESCRIBE, DESCRIBE_CONFIGS, IDEMPOTENT_WRITE = 3, 6, 8, 10, 12
+"""Kafka's numbers of operations."""
 
 
 def node_with(directory, **settings):
@@ -48,104 +62,13 @@ async def fill(wire):
         await wire.produce("orders", batch_of(*[b"x"] * 9), partition=partition)
 
 
-async def find(wire, key="g", key_type=0):
-    pb = schema("find_coordinator", 3)
-    return await wire.call(pb.FindCoordinatorRequest(key=key, key_type=key_type))
-
-
-async def join(wire, group="g", instance=None):
-    pb = schema("join_group", 5 if instance else 3)
-    request = pb.JoinGroupRequest(
-        group_id=group,
-        session_timeout=MINUTE,
-        rebalance_timeout=MINUTE,
-        member_id="",
-        protocol_type="consumer",
-        protocols=(pb.JoinGroupRequestProtocol(name="range", metadata=ORDERS),),
-        **({"group_instance_id": instance} if instance else {}),
-    )
-    return await wire.call(request)
-
-
-async def become_member(wire, instance=None):
-    joined, pb = await join(wire, instance=instance), schema("sync_group", 3)
-    assert joined.error_code == Code.NONE
-    member = {"generation_id": joined.generation_id, "member_id": joined.member_id}
-    request = pb.SyncGroupRequest(group_id="g", group_instance_id=None, assignments=(), **member)
-    assert (await wire.call(request)).error_code == Code.NONE
-    return joined.generation_id, joined.member_id
-
-
-async def leave(wire, member):
-    pb = schema("leave_group", 1)
-    return (await wire.call(pb.LeaveGroupRequest(group_id="g", member_id=member[1]))).error_code
-
-
-async def commit(wire, partition, offset, member=(-1, ""), topic="orders", metadata="", epoch=-1):
-    pb = schema("offset_commit", 8)
-    position = pb.OffsetCommitRequestPartition(
-        partition_index=partition,
-        committed_offset=offset,
-        committed_leader_epoch=epoch,
-        committed_metadata=metadata,
-    )
-    request = pb.OffsetCommitRequest(
-        group_id="g",
-        generation_id_or_member_epoch=member[0],
-        member_id=member[1],
-        group_instance_id=None,
-        topics=(pb.OffsetCommitRequestTopic(name=topic, partitions=(position,)),),
-    )
-    return (await wire.call(request)).topics[0].partitions[0].error_code
-
-
-async def fetch(wire, *partitions):
-    pb = schema("offset_fetch", 7)
-    topics = (pb.OffsetFetchRequestTopic(name="orders", partition_indexes=partitions),)
-    return await wire.call(
-        pb.OffsetFetchRequest(group_id="g", topics=topics if partitions else None)
-    )
-
-
-async def committed(wire, *partitions):
-    response = await fetch(wire, *partitions)
-    assert response.error_code == Code.NONE
-    return {
-        it.partition_index: (it.committed_offset, it.committed_leader_epoch, it.metadata)
-        for topic in response.topics
-        for it in topic.partitions
-    }
-
-
-async def delete_offset(wire, partition):
-    pb = schema("offset_delete", 0)
-    partitions = (pb.OffsetDeleteRequestPartition(partition_index=partition),)
-    topics = (pb.OffsetDeleteRequestTopic(name="orders", partitions=partitions),)
-    response = await wire.call(pb.OffsetDeleteRequest(group_id="g", topics=topics))
-    return response.error_code or response.topics[0].partitions[0].error_code
-
-
-async def delete(wire):
-    request = schema("delete_groups", 2).DeleteGroupsRequest(groups_names=("g",))
-    return (await wire.call(request)).results[0].error_code
-
-
-async def describe(wire):
-    pb = schema("describe_groups", 2)
-    return (await wire.call(pb.DescribeGroupsRequest(groups=("g",)))).groups[0]
-
-
-async def listed(wire):
-    response = await wire.call(schema("list_groups", 4).ListGroupsRequest(states_filter=()))
-    return {each.group_id: each.group_state for each in response.groups}
-
-
 async def test_looking_at_a_group_does_not_create_it(wire, client):
     assert (await find(wire)).error_code == Code.NONE
     assert await committed(wire, 0, 9) == {0: (-1, -1, ""), 9: (-1, -1, "")}
     assert (await describe(wire)).group_state == "Dead"
     assert await commit(wire, 0, 1, (1, "gone")) == Code.UNKNOWN_MEMBER_ID
     assert await commit(wire, 9, 1) == Code.UNKNOWN_TOPIC_OR_PARTITION
+    assert (await join(wire, member_id="gone")).error_code == Code.UNKNOWN_MEMBER_ID
     assert await delete(wire) == await delete_offset(wire, 0) == Code.GROUP_ID_NOT_FOUND
     assert await client.list_groups() == {}
 
@@ -251,18 +174,16 @@ async def test_a_native_member_waits_for_kafkas_members_and_then_keeps_them_out(
 async def abandoned(node, monkeypatch, send):
     """librdkafka sends a request that waits for the group's table, and closes its connection
     because it has heard of another coordinator. The request continues after the block."""
-    create, has_arrived, may_continue = calls.create_if_missing, asyncio.Future(), asyncio.Event()
+    find, has_arrived, may_continue = Coordinator.find, asyncio.Future(), asyncio.Event()
 
-    async def slowly(call, table):
+    async def slowly(coordinator, table):
         if not has_arrived.done():
             has_arrived.set_result(asyncio.current_task())
             await may_continue.wait()
-        return await create(call, table)
+        return await find(coordinator, table)
 
-    monkeypatch.setattr(calls, "create_if_missing", slowly)
+    monkeypatch.setattr(Coordinator, "find", slowly)
     async with connected(node.kafka_address) as wire:
-        software = {"client_software_name": "librdkafka", "client_software_version": "2"}
-        await wire.call(schema("api_versions", 3).ApiVersionsRequest(**software))
         sending = asyncio.create_task(send(wire))
         session = await has_arrived
         sending.cancel()
@@ -285,6 +206,74 @@ async def test_an_abandoned_commit_does_not_replace_the_next_one(node, wire, mon
     assert await committed(wire) == {0: (2, -1, "")}
 
 
+async def test_an_abandoned_commit_of_a_member_does_not_replace_its_next_one(
+    node, wire, monkeypatch
+):
+    member = await become_member(wire)
+    async with abandoned(node, monkeypatch, lambda first: commit(first, 0, 1, member)):
+        assert await commit(wire, 0, 2, member) == Code.NONE
+    assert await committed(wire) == {0: (2, -1, "")}
+
+
+async def test_a_commit_that_arrives_late_on_an_open_connection_replaces_a_later_one(node, wire):
+    """So does Kafka. The network may deliver a request long after its client has given it up."""
+    member = await become_member(wire)
+    async with connected(node.kafka_address) as slow:
+        in_network = asyncio.Queue()
+        late = asyncio.create_task(commit(Wire(in_network.put_nowait, slow.reader), 0, 1, member))
+        frame = await in_network.get()
+        assert await commit(wire, 0, 2, member) == Code.NONE
+        slow.write(frame)
+        assert await late == Code.NONE
+    assert await committed(wire) == {0: (1, -1, "")}
+
+
+async def test_a_commit_without_a_generation_may_name_a_member_that_has_left(wire):
+    member = await become_member(wire)
+    assert await commit(wire, 0, 1, (-1, member[1])) == Code.ILLEGAL_GENERATION
+    await leave(wire, member)
+    assert await commit(wire, 0, 1, (-1, member[1])) == Code.NONE
+
+
+async def test_each_member_that_leaves_a_missing_group_gets_its_own_error(wire):
+    pb = schema("leave_group", 3)
+    members = (pb.MemberIdentity(member_id="gone", group_instance_id=None),)
+    response = await wire.call(pb.LeaveGroupRequest(group_id="g", members=members))
+    assert response.error_code == Code.NONE
+    assert [each.error_code for each in response.members] == [Code.UNKNOWN_MEMBER_ID]
+    assert await leave(wire, (1, "gone")) == Code.UNKNOWN_MEMBER_ID
+
+
+async def test_a_request_for_too_many_groups_gets_an_error_for_each(wire):
+    names = tuple(map(str, range(MAX_NAMED_GROUPS + 1)))
+    described = await wire.call(schema("describe_groups", 2).DescribeGroupsRequest(groups=names))
+    deleted = await wire.call(schema("delete_groups", 2).DeleteGroupsRequest(groups_names=names))
+    for results in (described.groups, deleted.results):
+        assert [each.error_code for each in results] == [Code.INVALID_REQUEST] * len(names)
+
+
+@pytest.mark.parametrize("version", [5, 8, 9])
+async def test_a_static_leader_that_restarts_is_told_what_its_version_understands(
+    tmp_path, version
+):
+    async with node_with(tmp_path) as node, connected(node.kafka_address) as wire:
+        generation, former_id = await become_member(wire, "one")
+    # The next coordinator has only what the table has.
+    async with node_with(tmp_path) as node, connected(node.kafka_address) as wire:
+
+        async def is_loaded():
+            return await listed(wire) == {"g": "Stable"}
+
+        await until(is_loaded)
+        joined = await join(wire, instance="one", version=version)
+    assert (joined.error_code, joined.generation_id) == (Code.NONE, generation)
+    if version < 9:
+        assert (joined.leader, joined.members) == (former_id, ())
+    else:
+        assert (joined.leader, joined.skip_assignment) == (joined.member_id, True)
+        assert [each.metadata for each in joined.members] == [ORDERS]
+
+
 async def test_a_member_continues_after_a_restart_of_the_node(tmp_path):
     async with node_with(tmp_path) as node, connected(node.kafka_address) as wire:
         async with AsyncClient(node.address) as client:
@@ -298,6 +287,24 @@ async def test_a_member_continues_after_a_restart_of_the_node(tmp_path):
             return code == Code.NONE
 
         await until(commits)
+
+
+async def authorized_operations(wire):
+    pb = schema("describe_groups", 3)
+    request = pb.DescribeGroupsRequest(groups=("g",), include_authorized_operations=True)
+    on_group = (await wire.call(request)).groups[0].authorized_operations
+    pb = schema("describe_cluster", 0)
+    request = pb.DescribeClusterRequest(include_cluster_authorized_operations=True)
+    on_cluster = (await wire.call(request)).cluster_authorized_operations
+    found = {"group": on_group, "cluster": on_cluster}
+    return {name: {bit for bit in range(32) if bits >> bit & 1} for name, bits in found.items()}
+
+
+async def test_without_permissions_all_operations_that_exist_are_authorized(wire):
+    assert await authorized_operations(wire) == {
+        "group": {READ, DELETE, DESCRIBE},
+        "cluster": {DESCRIBE, DESCRIBE_CONFIGS, IDEMPOTENT_WRITE},
+    }
 
 
 async def test_the_rules_of_a_native_consumer_apply(tmp_path):
@@ -326,6 +333,7 @@ async def test_the_rules_of_a_native_consumer_apply(tmp_path):
             assert await committed(app) == {0: (0, -1, "")}
             assert await listed(app) == {"g": "Stable"}
             assert await delete(app) == denied
+            assert await authorized_operations(app) == {"group": {READ, DESCRIBE}, "cluster": set()}
         async with connected(address) as stranger:
             await stranger.authenticate(f"\0\0{tokens[2]}")
             for ask in (find, join, fetch, describe):

@@ -110,6 +110,26 @@ def test_the_verifiable_clients_lose_nothing_while_leaders_and_coordinators_are_
             assert [row[2] for row in rows_of("g", described)] == ["0", "1", "2"]
 
 
+def test_a_static_leader_that_has_restarted_gets_added_partitions(cluster, client, tmp_path):
+    client.create_topic("grows")
+    settings = properties(tmp_path / "consumer.properties", {"metadata.max.age.ms": 500})
+    member = ("--topic", "grows", "--group-id", "grows", "--group-instance-id", "one")
+    command = tool(cluster, "VerifiableConsumer", *member, "--command-config", settings)
+
+    def wait_for_partitions(events, count):
+        def has_them():
+            return count in [len(it["partitions"]) for it in events("partitions_assigned")]
+
+        wait_for(f"{count} partitions", has_them, WAIT_S)
+
+    with verifiable(command, tmp_path / "first") as (_, events):
+        wait_for_partitions(events, 1)
+    with verifiable(command, tmp_path / "second") as (_, events):
+        wait_for_partitions(events, 1)
+        client.alter_topic("grows", 3)
+        wait_for_partitions(events, 3)
+
+
 def place(event):
     return event["partition"], event["offset"]
 

@@ -201,6 +201,9 @@ def test_records_are_copied_once():
 
 
 def test_the_error_codes_are_those_of_kafka():
+    later = (Code.MISMATCHED_ENDPOINT_TYPE, Code.UNSUPPORTED_ENDPOINT_TYPE)
     assert {code.name: code for code in Code} == {
-        code.name.upper(): code for code in ErrorCode if code <= Code.UNKNOWN_TOPIC_ID
+        code.name.upper(): code
+        for code in ErrorCode
+        if code <= Code.UNKNOWN_TOPIC_ID or code in later
     }

@@ -10,7 +10,14 @@ from quorumlog.broker.groups.assignor import needed_writes
 from quorumlog.broker.groups.ports import Layout
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import limits, stored
-from quorumlog.kafka.groups.rebalance import Group, Identity, Member, MemberIdRequired, State
+from quorumlog.kafka.groups.rebalance import (
+    Group,
+    Identity,
+    Joined,
+    Member,
+    MemberIdRequired,
+    State,
+)
 from quorumlog.kafka.groups.subscriptions import topics_in
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol import group_keys as keys
@@ -85,7 +92,7 @@ def test_only_the_leader_gets_the_subscriptions_and_each_member_its_assignment()
     assert driver.heartbeat("m1") == Code.REBALANCE_IN_PROGRESS
     driver.join("m1")
     assert [who.id for who, _ in driver.answers["m1"].subscriptions] == ["m1", "m2"]
-    assert driver.answers["m2"] == (2, "consumer", "range", "m1", "m2", [])
+    assert driver.answers["m2"] == Joined(2, "consumer", "range", "m1", "m2", [])
     driver.sync("m2")
     assert "m2" not in driver.answers
     driver.sync("m1", m1=b"a", m2=b"b")
@@ -155,7 +162,8 @@ def test_a_leader_that_never_assigns_is_removed():
 def test_a_static_member_keeps_its_partitions_and_fences_its_predecessor():
     driver = pair("s")
     assert driver.join(instance="s") == "m3"
-    assert driver.answers["m3"] == (2, "consumer", "range", "m1", "m3", [])
+    subscriptions = [(Identity("m2"), ORDERS), (Identity("m3", "s"), ORDERS)]
+    assert driver.answers["m3"] == Joined(2, "consumer", "range", "m3", "m3", subscriptions, "m1")
     driver.sync("m3")
     assert driver.answers["m3"].assignment == b"a"
     assert driver.heartbeat("m1", "s") == Code.FENCED_INSTANCE_ID

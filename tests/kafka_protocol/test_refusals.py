@@ -7,9 +7,7 @@ import confluent_kafka
 import kafka
 import pytest
 
-from quorumlog.kafka.wire.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from quorumlog.testing import Cluster
-from support.kafka_wire import connected, schema
 
 pytestmark = pytest.mark.cluster
 
@@ -46,20 +44,12 @@ def test_kafka_python_cannot_begin_transactions(servers):
         producer.init_transactions()
 
 
-def test_confluent_kafka_cannot_use_the_new_group_protocol(servers):
+@pytest.mark.parametrize("binding", ["confluent-kafka-python", "confluent-kafka-go"])
+def test_confluent_kafka_cannot_use_the_new_group_protocol(servers, binding):
     settings = {"bootstrap.servers": servers, "group.id": "g", "group.protocol": "consumer"}
+    settings |= {"client.software.name": binding, "client.software.version": "2.16.0"}
     with closing(confluent_kafka.Consumer(settings)) as consumer:
         consumer.subscribe(["t"])
         error = consumer.poll(WAIT_S).error()
     assert error.code() == confluent_kafka.KafkaError._FATAL
     assert "ConsumerGroupHeartbeat fatal error: Broker: API version not supported" in error.str()
-
-
-@pytest.mark.parametrize(("client", "is_listed"), [("librdkafka", True), ("kgo", False)])
-async def test_only_librdkafka_is_offered_the_new_group_protocol(servers, client, is_listed):
-    request = schema("api_versions", 3).ApiVersionsRequest(
-        client_software_name=client, client_software_version="1"
-    )
-    async with connected(servers) as wire:
-        keys = [each.api_key for each in (await wire.call(request)).api_keys]
-    assert (ConsumerGroupHeartbeatRequest.KEY in keys) == is_listed

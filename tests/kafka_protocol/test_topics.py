@@ -22,7 +22,7 @@ from quorumlog import Rule, TopicConfig
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.testing import Cluster
 from support.kafka_java import needs_java, output_of, tool
-from support.kafka_wire import connected
+from support.kafka_wire import connected, schema
 from support.permissions import token_settings
 from support.waiting import wait_for
 
@@ -340,6 +340,31 @@ def test_a_broker_has_the_settings_that_tools_read(admin):
     assert (read["default.replication.factor"], read["num.partitions"]) == ("1", "1")
     assert (read["log.segment.bytes"], read["log.retention.ms"]) == (str(16 << 20), "-1")
     assert int(read["message.max.bytes"]) >= 1_000_000
+
+
+async def test_a_topic_that_is_named_twice_gets_the_settings_of_both_entries(cluster, native, name):
+    native.create_topic(name)
+    pb, keys = schema("describe_configs", 4), ["cleanup.policy", "retention.ms"]
+    resources = tuple(
+        pb.DescribeConfigsResource(resource_type=2, resource_name=name, configuration_keys=(key,))
+        for key in keys
+    )
+    async with connected(cluster.kafka_servers) as wire:
+        [result] = (await wire.call(pb.DescribeConfigsRequest(resources=resources))).results
+    assert sorted(each.name for each in result.configs) == keys
+
+
+@pytest.mark.parametrize(
+    ("endpoint_type", "code"),
+    [(1, Code.NONE), (2, Code.MISMATCHED_ENDPOINT_TYPE), (3, Code.UNSUPPORTED_ENDPOINT_TYPE)],
+)
+async def test_only_brokers_are_described(cluster, endpoint_type, code):
+    request = schema("describe_cluster", 1).DescribeClusterRequest(
+        include_cluster_authorized_operations=False, endpoint_type=endpoint_type
+    )
+    async with connected(cluster.kafka_servers) as wire:
+        response = await wire.call(request)
+    assert (response.error_code, bool(response.brokers)) == (code, code == Code.NONE)
 
 
 def test_kafka_python_manages_a_topic(cluster, native, name):

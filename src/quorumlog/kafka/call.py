@@ -90,7 +90,6 @@ class Peer:
         mechanism: that of its SASL handshake.
         sends_bare_token: its next frame is a SASL message without a header.
         is_refused: the connection ends after the present response.
-        is_librdkafka: as its ApiVersions request has said.
         has_left: it has closed the connection, and may have sent later requests on another one.
     """
 
@@ -100,7 +99,6 @@ class Peer:
     sends_bare_token: bool = False
     is_refused: bool = False
     client: AsyncClient | None = None
-    is_librdkafka: bool = False
     has_left: bool = False
 
 

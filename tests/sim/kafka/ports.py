@@ -79,14 +79,17 @@ class KafkaPort:
 
         session = Session(self._node, Credentials(), requests.readexactly, respond)
         serving = self._loop.spawn(self._process, _serve(session), "kafka")
-        reading = self._loop.spawn(self._process, _read(receive, requests), "kafka requests")
+        reading = self._loop.spawn(
+            self._process, _read(receive, requests, session), "kafka requests"
+        )
         await asyncio.wait([serving, reading], return_when=asyncio.FIRST_COMPLETED)
 
 
-async def _read(receive: Receive, requests: asyncio.StreamReader) -> None:
+async def _read(receive: Receive, requests: asyncio.StreamReader, session: Session) -> None:
     with suppress(ClientGone):
         while (data := await receive()) is not None:
             requests.feed_data(data)
+    session.on_hangup()
     requests.feed_eof()
 
 

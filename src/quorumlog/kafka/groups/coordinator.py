@@ -17,9 +17,10 @@ from quorumlog.broker.broker import Broker
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.table import AsyncTable
-from quorumlog.errors import QuorumlogError, UnknownTopic
+from quorumlog.errors import NotLeader, QuorumlogError, UnknownTopic
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import limits, stored
+from quorumlog.kafka.groups.reading import reading_within
 from quorumlog.kafka.groups.rebalance import Answer, Group, Joined, Member, Reply, Synced
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol._pb import table_pb2 as pb
@@ -140,8 +141,8 @@ class LedGroup:
 
     @asynccontextmanager
     async def in_order(self, sources: Collection[Source]) -> AsyncIterator[None]:
-        """Wait for the earlier commits to these partitions. A client that gets no response in time
-        sends its next commit on another connection."""
+        """Wait for the commits to these partitions that have got here earlier. A client that gets
+        no response in time sends its next commit on another connection."""
         last, ended = self._last_commits, asyncio.Event()
         earlier = dict.fromkeys(last[each] for each in sources if each in last)
         last.update(dict.fromkeys(sources, ended))
@@ -224,6 +225,18 @@ class Coordinator:
         known = self._groups.get(table)
         return known if known is not None and known.is_current else None
 
+    async def confirm_missing(self, table: str) -> None:
+        """Ask the other nodes about a table that this one does not know. It may be cut off.
+
+        Raises:
+            NotLeader: the table exists.
+            Unavailable: too few nodes respond.
+        """
+        async with reading_within():
+            layout = await self.client._groups.find(table)
+        if layout is not None:
+            raise NotLeader(f"this node does not know table {table!r} yet")
+
     async def find(self, table: str) -> LedGroup | None:
         """Return None if the table does not exist. Use the group before the next ``await``, or
         within :meth:`using`.
@@ -235,6 +248,7 @@ class Coordinator:
             topic_id = self._broker.metadata.topic_id(table)
             server = self._broker.tables.table(table, topic_id)
         except UnknownTopic:
+            await self.confirm_missing(table)
             return None
         replica = server.replica
         await replica.lead()

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import ComparisonFailed, Unavailable
+from quorumlog.kafka.groups.reading import reading_within
 from quorumlog.protocol import group_keys as keys
 
 _ATTEMPTS: Final = 5
@@ -30,9 +31,11 @@ async def while_none_joins(
 
 
 async def _look(table: AsyncTable[bytes]) -> Seen:
-    generation = await table.get(keys.GENERATION)
+    async with reading_within():
+        generation = await table.get(keys.GENERATION)
+        entries = await table.list(keys.MEMBER)
     revision = 0 if generation is None else generation.revision
-    found = (keys.decode(keys.Member, it.value) for it in await table.list(keys.MEMBER) if it.lease)
+    found = (keys.decode(keys.Member, it.value) for it in entries if it.lease)
     return Seen(
         [member for member in found if member is not None],
         lambda: table.transaction().if_revision(keys.GENERATION, revision),

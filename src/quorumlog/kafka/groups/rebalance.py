@@ -51,7 +51,12 @@ class Member:
 
 
 class Joined(NamedTuple):
-    """Only the leader gets ``subscriptions``."""
+    """Only the leader gets ``subscriptions``.
+
+    Attributes:
+        replaced_leader: the former id of a static leader that has restarted without a rebalance.
+            The group keeps its assignment.
+    """
 
     generation: int
     protocol_type: str
@@ -59,6 +64,7 @@ class Joined(NamedTuple):
     leader: str
     member: str
     subscriptions: list[tuple[Identity, bytes]]
+    replaced_leader: str | None = None
 
 
 class Synced(NamedTuple):
@@ -138,8 +144,7 @@ class Group:
                 raise MemberIdRequired(member.id)
         self._invited.pop(member.id, None)
         keeps_generation = known is not None and self._keeps_generation(known, member)
-        # A static leader that has restarted is told its former id, so that it assigns nothing.
-        leader = self.leader
+        former_leader = self.leader
         if known is not None:
             self._replace(known, member)
         elif not self.members:
@@ -147,7 +152,8 @@ class Group:
         self.protocol_type = protocol_type
         self.members[member.id], self._heard_s[member.id] = member, now_s
         if keeps_generation:
-            reply(self._joined(member.id, leader))
+            replaced_leader = None if self.leader == former_leader else former_leader
+            reply(self._joined(member.id)._replace(replaced_leader=replaced_leader))
         else:
             self._rebalance(now_s)
             self._wait(member.id, reply)
@@ -346,9 +352,10 @@ class Group:
         self.generation += 1
         self.version += 1
         self._begin_round(State.SYNCING, now_s)
-        self._end_round(lambda id: self._joined(id, self.leader), now_s)
+        self._end_round(self._joined, now_s)
 
-    def _joined(self, id: str, leader: str) -> Joined:
+    def _joined(self, id: str) -> Joined:
+        leader = self.leader
         subscriptions = [
             (Identity(each.id, each.instance), each.protocols[self.protocol])
             for each in (self.members.values() if id == leader else ())

@@ -9,7 +9,6 @@ from quorumlog.kafka.wire.messages.api_versions import (
     ApiVersionsRequest,
     ApiVersionsResponse,
 )
-from quorumlog.kafka.wire.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from quorumlog.kafka.wire.primitives import Request
 
 
@@ -17,13 +16,9 @@ def api_for(others: Sequence[AnyApi]) -> AnyApi:
     versions = [_versions(api.request, api.advertised_from) for api in others]
     versions.append(_versions(ApiVersionsRequest))
     versions.sort(key=lambda each: each.api_key)
-    working = [each for each in versions if each.api_key != ConsumerGroupHeartbeatRequest.KEY]
 
     async def handle(call: Call, request: ApiVersionsRequest) -> ApiVersionsResponse:
-        # The bindings of librdkafka name it in one of these fields.
-        software = request.client_software_name + request.client_software_version
-        call.peer.is_librdkafka = "rdkafka" in software
-        return ApiVersionsResponse(api_keys=versions if call.peer.is_librdkafka else working)
+        return ApiVersionsResponse(api_keys=versions)
 
     return Api(ApiVersionsRequest, OPEN, handle)
 

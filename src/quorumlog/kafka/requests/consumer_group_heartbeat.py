@@ -1,8 +1,7 @@
 """ConsumerGroupHeartbeat (KIP-848) is always refused, as by a Kafka that has it turned off.
 
-ApiVersions lists it only for librdkafka, which otherwise looks for a coordinator forever, without
-an error. Other clients do better if it is missing: the Java client fails, and franz-go joins a
-classic group.
+Such a Kafka lists it in ApiVersions too. Without that, librdkafka looks for a coordinator forever.
+After the refusal, librdkafka and the Java client fail, and franz-go joins a classic group.
 """
 
 from typing import Final

@@ -86,6 +86,8 @@ async def _create(call: Call, topic: CreatableTopic, validate_only: bool) -> Cre
             CreatableTopicConfigs(name=each.name, value=each.value, config_source=each.source)
             for each in settings.of_topic(node, replace(TopicConfig(), **changes), replicas)
         ]
+    else:
+        result.topic_config_error_code = Code.TOPIC_AUTHORIZATION_FAILED
     return result
 
 

@@ -7,6 +7,7 @@ from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import calls
 from quorumlog.kafka.groups.limits import MAX_NAMED_GROUPS
+from quorumlog.kafka.groups.names import group_code
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.delete_groups import (
     DeletableGroupResult,
@@ -36,4 +37,11 @@ async def _delete(call: Call, name: str) -> None:
         raise Refusal(Code.NON_EMPTY_GROUP, str(error)) from error
 
 
-API: Final = Api(DeleteGroupsRequest, CHECKED, _handle)
+def _refuse(request: DeleteGroupsRequest, error: QuorumlogError) -> DeleteGroupsResponse:
+    code, names = group_code(error), dict.fromkeys(request.groups_names)
+    return DeleteGroupsResponse(
+        results=[DeletableGroupResult(group_id=name, error_code=code) for name in names]
+    )
+
+
+API: Final = Api(DeleteGroupsRequest, CHECKED, _handle, _refuse)

@@ -2,16 +2,40 @@
 
 from typing import Final
 
+from quorumlog.kafka import authorized
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.cluster import broker_id
+from quorumlog.kafka.errors import Refusal
+from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.describe_cluster import (
     DescribeClusterBroker,
     DescribeClusterRequest,
     DescribeClusterResponse,
 )
 
+_BROKERS: Final = 1
+_CONTROLLERS: Final = 2
+"""The types of endpoints."""
+
 
 async def _handle(call: Call, request: DescribeClusterRequest) -> DescribeClusterResponse:
+    if request.endpoint_type != _BROKERS:
+        return _other_endpoint(call, request.endpoint_type)
+    response = await _describe(call)
+    if request.include_cluster_authorized_operations:
+        response.cluster_authorized_operations = authorized.on_cluster(call)
+    return response
+
+
+def _other_endpoint(call: Call, kind: int) -> DescribeClusterResponse:
+    refusal = Refusal(
+        Code.MISMATCHED_ENDPOINT_TYPE if kind == _CONTROLLERS else Code.UNSUPPORTED_ENDPOINT_TYPE,
+        f"this is a broker, not an endpoint of type {kind}: use bootstrap.servers",
+    )
+    return DescribeClusterResponse(error_code=call.failed(refusal), error_message=str(refusal))
+
+
+async def _describe(call: Call) -> DescribeClusterResponse:
     cluster = call.node.cluster
     view = await cluster.view()
     return DescribeClusterResponse(

@@ -22,13 +22,23 @@ from quorumlog.permissions.rules import CLUSTER, DESCRIBE
 
 
 async def _handle(call: Call, request: DescribeConfigsRequest) -> DescribeConfigsResponse:
-    # Once each, so that a small request cannot ask for a huge response.
-    asked = {(each.resource_type, each.resource_name): each for each in request.resources}
     results = []
-    for resource in asked.values():
+    for resource in _merged(request.resources):
         await call.node.slices.pause_if_due()
         results.append(_result(call, resource, request.include_synonyms))
     return DescribeConfigsResponse(results=results)
+
+
+def _merged(resources: list[DescribeConfigsResource]) -> list[DescribeConfigsResource]:
+    """Return each resource once, so that a small request cannot ask for a huge response."""
+    merged: dict[tuple[int, str], DescribeConfigsResource] = {}
+    for resource in resources:
+        first = merged.setdefault((resource.resource_type, resource.resource_name), resource)
+        if not resource.configuration_keys:
+            first.configuration_keys = None  # all settings
+        elif first is not resource and first.configuration_keys:
+            first.configuration_keys += resource.configuration_keys
+    return list(merged.values())
 
 
 def _result(call: Call, asked: DescribeConfigsResource, synonyms: bool) -> DescribeConfigsResult:

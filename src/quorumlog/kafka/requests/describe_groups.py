@@ -3,9 +3,12 @@
 from typing import Final
 
 from quorumlog.errors import NotLeader, QuorumlogError
+from quorumlog.kafka import authorized
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.groups import calls, stored
 from quorumlog.kafka.groups.limits import MAX_NAMED_GROUPS
+from quorumlog.kafka.groups.names import group_code
+from quorumlog.kafka.groups.reading import reading_within
 from quorumlog.kafka.groups.rebalance import Group, State
 from quorumlog.kafka.groups.subscriptions import CONSUMER
 from quorumlog.kafka.wire.messages.describe_groups import (
@@ -27,9 +30,12 @@ async def _handle(call: Call, request: DescribeGroupsRequest) -> DescribeGroupsR
     for name in dict.fromkeys(request.groups):
         await call.node.slices.pause_if_due()
         try:
-            described.append(await _describe(call, name))
+            group = await _describe(call, name)
+            if request.include_authorized_operations:
+                group.authorized_operations = authorized.on_group(call, name)
         except QuorumlogError as error:
-            described.append(DescribedGroup(group_id=name, error_code=calls.failed(call, error)))
+            group = DescribedGroup(group_id=name, error_code=calls.failed(call, error))
+        described.append(group)
     return DescribeGroupsResponse(groups=described)
 
 
@@ -39,7 +45,8 @@ async def _describe(call: Call, name: str) -> DescribedGroup:
         led = await groups.find(table)
     except NotLeader:
         # The admin client of librdkafka never asks for the coordinator again.
-        return _described(name, *await stored.fetch(groups.table(table, ANY_TOPIC)))
+        async with reading_within():
+            return _described(name, *await stored.fetch(groups.table(table, ANY_TOPIC)))
     if led is None:
         return DescribedGroup(group_id=name, group_state=_MISSING)
     with led.changing() as (group, _):
@@ -81,4 +88,13 @@ def _members(group: Group) -> list[DescribedGroupMember]:
     ]
 
 
-API: Final = Api(DescribeGroupsRequest, CHECKED, _handle)
+def _refuse(request: DescribeGroupsRequest, error: QuorumlogError) -> DescribeGroupsResponse:
+    code = group_code(error)
+    return DescribeGroupsResponse(
+        groups=[
+            DescribedGroup(group_id=name, error_code=code) for name in dict.fromkeys(request.groups)
+        ]
+    )
+
+
+API: Final = Api(DescribeGroupsRequest, CHECKED, _handle, _refuse)

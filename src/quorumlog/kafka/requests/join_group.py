@@ -6,7 +6,13 @@ from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.groups import calls
 from quorumlog.kafka.groups.names import group_code
-from quorumlog.kafka.groups.rebalance import Member, MemberIdRequired, check_member
+from quorumlog.kafka.groups.rebalance import (
+    Joined,
+    Member,
+    MemberIdRequired,
+    check_member,
+    unknown_member,
+)
 from quorumlog.kafka.wire.messages.join_group import (
     JoinGroupRequest,
     JoinGroupResponse,
@@ -16,6 +22,7 @@ from quorumlog.permissions.rules import WRITE
 
 _CLIENT_ID_CHARACTERS: Final = 100
 _REQUIRES_ID_FROM: Final = 4
+_SKIPS_ASSIGNMENT_FROM: Final = 9
 
 
 async def _handle(call: Call, request: JoinGroupRequest) -> JoinGroupResponse:
@@ -31,12 +38,16 @@ async def _handle(call: Call, request: JoinGroupRequest) -> JoinGroupResponse:
         {each.name: bytes(each.metadata) for each in request.protocols},
     )
     check_member(member, request.protocol_type)
-    await calls.create_if_missing(call, table)
-    if (led := await groups.find(table)) is None:
-        raise Unavailable(f"this node does not know table {table!r} yet")
-    if call.peer.has_left:
-        # This join could fence the next one of its client, or add a member that never syncs.
-        raise Unavailable("the client has closed its connection")
+    led = await groups.find(table)
+    if led is None:
+        if member.id:
+            raise unknown_member()
+        await calls.create_if_missing(call, table)
+        led = await groups.find(table)
+    if led is None:
+        raise Unavailable(f"table {table!r} was deleted again")
+    # This join could fence the next one of its client, or add a member that never syncs.
+    calls.check_connected(call)
     groups.check_room(member.subscription_bytes)
     try:
         with groups.using(led):
@@ -44,8 +55,14 @@ async def _handle(call: Call, request: JoinGroupRequest) -> JoinGroupResponse:
                 member, request.protocol_type, call.version >= _REQUIRES_ID_FROM
             )
     except MemberIdRequired as required:
-        return JoinGroupResponse(error_code=required.code, member_id=required.member)
-    return JoinGroupResponse(
+        return JoinGroupResponse(
+            error_code=required.code, protocol_name=None, member_id=required.member
+        )
+    return _response(joined, call.version)
+
+
+def _response(joined: Joined, version: int) -> JoinGroupResponse:
+    response = JoinGroupResponse(
         generation_id=joined.generation,
         protocol_type=joined.protocol_type,
         protocol_name=joined.protocol,
@@ -56,10 +73,21 @@ async def _handle(call: Call, request: JoinGroupRequest) -> JoinGroupResponse:
             for who, data in joined.subscriptions
         ],
     )
+    if joined.replaced_leader is None:
+        return response
+    if version >= _SKIPS_ASSIGNMENT_FROM:
+        # Only a member that knows that it leads joins again for new partitions (KIP-814).
+        response.skip_assignment = True
+    else:
+        # As in Kafka, it is told that it follows, because its assignment would be ignored.
+        response.leader, response.members = joined.replaced_leader, []
+    return response
 
 
 def _refuse(request: JoinGroupRequest, error: QuorumlogError) -> JoinGroupResponse:
-    return JoinGroupResponse(error_code=group_code(error), member_id=request.member_id)
+    return JoinGroupResponse(
+        error_code=group_code(error), protocol_name=None, member_id=request.member_id
+    )
 
 
 API: Final = Api(JoinGroupRequest, CHECKED, _handle, _refuse)

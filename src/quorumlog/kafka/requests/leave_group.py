@@ -5,10 +5,10 @@ from typing import Final
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
-from quorumlog.kafka.groups.calls import check_count, checked_table, failed, group_of_member
+from quorumlog.kafka.groups.calls import check_count, checked_table, failed
 from quorumlog.kafka.groups.limits import MAX_MEMBERS
 from quorumlog.kafka.groups.names import group_code
-from quorumlog.kafka.groups.rebalance import Identity
+from quorumlog.kafka.groups.rebalance import Identity, unknown_member
 from quorumlog.kafka.wire.messages.leave_group import (
     LeaveGroupRequest,
     LeaveGroupResponse,
@@ -21,11 +21,17 @@ _LISTS_MEMBERS_FROM: Final = 3
 
 async def _handle(call: Call, request: LeaveGroupRequest) -> LeaveGroupResponse:
     check_count(len(request.members), MAX_MEMBERS, "members")
-    led = await group_of_member(call, checked_table(call, WRITE, request.group_id))
+    led = await call.node.groups.find(checked_table(call, WRITE, request.group_id))
     results = [
         MemberResponse(member_id=each.member_id, group_instance_id=each.group_instance_id)
         for each in request.members
     ]
+    if led is None:
+        if call.version < _LISTS_MEMBERS_FROM:
+            raise unknown_member()
+        for each in results:
+            each.error_code = failed(call, unknown_member())
+        return LeaveGroupResponse(members=results)
     with led.changing() as (group, now_s):
         if call.version < _LISTS_MEMBERS_FROM:
             group.leave(Identity(request.member_id), now_s)

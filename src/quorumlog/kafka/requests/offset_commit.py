@@ -1,10 +1,15 @@
-"""OffsetCommit: stores positions, for a member or while the group has no members."""
+"""OffsetCommit: stores positions, for a member or while the group has no members.
 
-import asyncio
+A client that gets no response in time closes its connection, and sends its next commit on another
+one. The first commit is then dropped, or stored before the second. But a commit has no sequence
+number. So if the network delivers it late, and the end of its connection even later, it replaces
+the second one, as in Kafka (decision 0049, point 7).
+"""
+
 from typing import Final
 
 from quorumlog.coordination.transactions import AsyncTransaction
-from quorumlog.errors import ComparisonFailed, NotLeader, QuorumlogError, Unavailable
+from quorumlog.errors import ComparisonFailed, NotLeader, QuorumlogError
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import calls
@@ -12,6 +17,7 @@ from quorumlog.kafka.groups.limits import MAX_METADATA_BYTES, MAX_PARTITIONS
 from quorumlog.kafka.groups.names import group_code
 from quorumlog.kafka.groups.outsiders import Seen, while_none_joins
 from quorumlog.kafka.groups.positions import Commit, Positions
+from quorumlog.kafka.groups.reading import reading_within
 from quorumlog.kafka.groups.rebalance import Identity, unknown_member
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.offset_commit import (
@@ -26,7 +32,7 @@ from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Source
 
 _ARRIVAL_S: Final = 2.0
-"""Far less than the time after which librdkafka gives a request up, and sends a later one."""
+"""Far less than the time after which a client gives a request up, and sends a later one."""
 
 
 async def _handle(call: Call, request: OffsetCommitRequest) -> OffsetCommitResponse:
@@ -42,7 +48,7 @@ async def _handle(call: Call, request: OffsetCommitRequest) -> OffsetCommitRespo
                 commits[source] = _commit(asked)
             except QuorumlogError as error:
                 result.error_code = call.failed(error)
-    if commits and request.generation_id_or_member_epoch < 0 and not request.member_id:
+    if commits and await _is_from_outsider(call, table, request):
         await _store_for_outsider(call, table, commits)
     elif commits:
         await _store_for_member(call, table, request, commits)
@@ -58,6 +64,16 @@ def _commit(asked: OffsetCommitRequestPartition) -> Commit:
     return Commit(asked.committed_offset, max(asked.committed_leader_epoch, -1), metadata)
 
 
+async def _is_from_outsider(call: Call, table: str, request: OffsetCommitRequest) -> bool:
+    if request.generation_id_or_member_epoch >= 0:
+        return False
+    if not request.member_id:
+        return True
+    # Kafka ignores the member id of a commit without a generation if the group is empty.
+    led = await call.node.groups.find(table)
+    return led is None or not led.group.members
+
+
 async def _store_for_member(
     call: Call, table: str, request: OffsetCommitRequest, commits: dict[Source, Commit]
 ) -> None:
@@ -69,6 +85,7 @@ async def _store_for_member(
     topic_id = call.node.broker.metadata.topic_id(table)
 
     def begin() -> AsyncTransaction[bytes]:
+        calls.check_connected(call)
         # The group may rebalance while this commit waits.
         transaction = led.table.transaction().if_value(keys.KAFKA_GENERATION, b"%d" % generation)
         return transaction.if_present(keys.KAFKA_MEMBER + who.id)
@@ -88,12 +105,16 @@ async def _store_for_outsider(call: Call, table: str, commits: dict[Source, Comm
         led = None
     topic_id = await calls.create_if_missing(call, table)
     positions = calls.positions_in(call, table, topic_id)
-    revisions = None if led else await _replaceable(call, positions, commits)
+    revisions = None if led else await _replaceable(positions, commits)
 
     async def store(seen: Seen) -> None:
+        def begin() -> AsyncTransaction[bytes]:
+            calls.check_connected(call)
+            return seen.begin()
+
         if seen.members:
             raise unknown_member()
-        await positions.write(commits, seen.begin, revisions)
+        await positions.write(commits, begin, revisions)
 
     if led is None:
         await while_none_joins(groups.table(table, topic_id), store)
@@ -103,23 +124,15 @@ async def _store_for_outsider(call: Call, table: str, commits: dict[Source, Comm
             await while_none_joins(led.table, store)
 
 
-async def _replaceable(
-    call: Call, positions: Positions, commits: dict[Source, Commit]
-) -> dict[Source, int]:
+async def _replaceable(positions: Positions, commits: dict[Source, Commit]) -> dict[Source, int]:
     """The revisions of the positions that a node other than the coordinator may replace.
 
-    Only the coordinator knows the order of commits, so others only add positions. But the admin
-    client of librdkafka never asks again for the coordinator that it was told before the table
-    existed. It may replace what is stored when its request arrives, unless it has given that up.
+    Such a node cannot refuse the commit: the admin client of librdkafka never asks again for the
+    coordinator that it was told before the table existed. The node does not know the order of the
+    commits, so it replaces only what is stored when the request arrives.
     """
-    if not call.peer.is_librdkafka:
-        return {}
-    try:
-        async with asyncio.timeout(_ARRIVAL_S):
-            revisions = await positions.revisions(list(commits))
-    except TimeoutError as error:
-        raise Unavailable("the coordinator of the group does not respond") from error
-    return {} if call.peer.has_left else revisions
+    async with reading_within(_ARRIVAL_S):
+        return await positions.revisions(list(commits))
 
 
 def _response(request: OffsetCommitRequest, code: Code) -> OffsetCommitResponse:

@@ -25,6 +25,7 @@ async def _handle(call: Call, request: OffsetDeleteRequest) -> OffsetDeleteRespo
     count = sum(len(topic.partitions) for topic in request.topics)
     calls.check_count(count, MAX_PARTITIONS, "partitions")
     if not metadata.has_topic(table):
+        await call.node.groups.confirm_missing(table)
         raise Refusal(Code.GROUP_ID_NOT_FOUND, f"group {request.group_id!r} does not exist")
     topic_id, response = metadata.topic_id(table), OffsetDeleteResponse()
     wanted: list[tuple[Source, OffsetDeleteResponsePartition]] = []

@@ -12,6 +12,7 @@ _I32_I32: Final = Struct(">ii")
 _I32: Final = Struct(">i")
 _I32_I16_I32: Final = Struct(">ihi")
 _I16_I32: Final = Struct(">hi")
+_BOOL: Final = Struct(">?")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -35,7 +36,7 @@ class JoinGroupRequest:
     KEY: ClassVar[int] = 11
     NAME: ClassVar[str] = "JoinGroup"
     MIN_VERSION: ClassVar[int] = 0
-    MAX_VERSION: ClassVar[int] = 7
+    MAX_VERSION: ClassVar[int] = 9
     FIRST_FLEXIBLE: ClassVar[int] = 6
 
     group_id: str = ""
@@ -47,6 +48,8 @@ class JoinGroupRequest:
     """From version 5."""
     protocol_type: str = ""
     protocols: list[JoinGroupRequestProtocol] = field(default_factory=list)
+    reason: str | None = None
+    """From version 8."""
 
     @classmethod
     def read(cls, reader: Reader, version: int) -> Self:
@@ -64,6 +67,8 @@ class JoinGroupRequest:
         self.protocols = [
             JoinGroupRequestProtocol.read(reader, version) for _ in reader.array(flexible)
         ]
+        if version >= 8:
+            self.reason = reader.nullable_string(flexible)
         if version >= 6:
             reader.skip_tags()
         return self
@@ -96,6 +101,8 @@ class JoinGroupResponse:
     """From version 7."""
     protocol_name: str | None = ""
     leader: str = ""
+    skip_assignment: bool = False
+    """From version 9."""
     member_id: str = ""
     members: list[JoinGroupResponseMember] = field(default_factory=list)
 
@@ -111,6 +118,8 @@ class JoinGroupResponse:
             writer.string(self.protocol_type, flexible)
         writer.string(self.protocol_name if version >= 7 else self.protocol_name or "", flexible)
         writer.string(self.leader, flexible)
+        if version >= 9:
+            writer.add(_BOOL.pack(self.skip_assignment))
         writer.string(self.member_id, flexible)
         writer.array(self.members, flexible)
         for members_item in self.members:
