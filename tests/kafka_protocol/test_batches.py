@@ -153,7 +153,7 @@ def test_many_headers_and_many_batches_are_translated_in_slices():
 
 ONE = built([Sent()])
 REFUSED = {
-    "nothing": (b"", InvalidBatch),
+    "nothing": (b"", incoming.InvalidRecord),
     "truncated": (ONE[:-1], InvalidBatch),
     "checksum": (ONE[:-2] + b"w\x00", InvalidBatch),
     "magic 1": (ONE[:16] + b"\x01" + ONE[17:40], incoming.OldFormat),
