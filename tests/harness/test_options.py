@@ -90,8 +90,16 @@ def test_each_test_is_in_one_share_and_the_shares_are_even(count):
     assert min(map(len, shares)) > 0.85 * len(tests) / count
 
 
-def test_the_kafka_port_is_tested_in_every_share():
-    assert all(Share(k, 4).includes("tests/kafka_protocol/test_a.py::test_b") for k in (1, 2, 3, 4))
+@pytest.mark.parametrize(
+    ("test", "shares"),
+    [
+        ("tests/kafka_protocol/test_a.py::test_b", 4),
+        ("tests/upgrade/test_a.py::test_b[0.3]", 4),
+        ("tests/upgrade/test_a.py::test_b[0.2]", 1),
+    ],
+)
+def test_the_kafka_port_and_the_last_release_are_tested_in_every_share(test, shares):
+    assert sum(Share(k, 4).includes(test) for k in (1, 2, 3, 4)) == shares
 
 
 @pytest.mark.parametrize("text", ["0/4", "5/4", "2"])

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import pytest
 
-IN_EVERY_SHARE: Final = ("tests/kafka_protocol/",)
-"""The tests whose ids begin like this do not take turns."""
+IN_EVERY_SHARE: Final = re.compile(r"tests/kafka_protocol/|tests/upgrade/.*0[._]3")
+"""These tests do not take turns: the Kafka port, and upgrades from the last release."""
 
 _LEFT_OUT = pytest.StashKey[int]()
 
@@ -32,7 +32,7 @@ class Share:
         return cls(int(match[1]), int(match[2]))
 
     def includes(self, test_id: str) -> bool:
-        if test_id.startswith(IN_EVERY_SHARE):
+        if IN_EVERY_SHARE.match(test_id):
             return True
         digest = hashlib.sha256(test_id.encode()).digest()
         return int.from_bytes(digest) % self.count + 1 == self.number
