@@ -19,13 +19,12 @@ from quorumlog.broker.partition.client_state_commands import (
 from quorumlog.broker.partition.compaction_state import NOT_COMPACTED
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.producer_snapshot import (
-    MAX_PRODUCERS,
     MAX_TABLE_BYTES,
     REMEMBERED_BATCHES,
     join_entries,
     with_batch,
 )
-from quorumlog.broker.partition.producers import Duplicate, ProducerTable
+from quorumlog.broker.partition.producers import Duplicate, ProducerMemory, ProducerTable
 from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.start_command import StartCommand, sized
 from quorumlog.errors import (
@@ -42,20 +41,25 @@ from quorumlog.types import Index, Offset
 class History:
     """A log whose batches are committed at once, and the state machine that applied them."""
 
-    def __init__(self, max_producers: int = 100, memory_s: int | None = None) -> None:
+    def __init__(
+        self, max_producers: int = 100, memory_s: int | None = None, max_batches: int = 100
+    ) -> None:
         """A second passes with each batch."""
         self.max_producers = max_producers
         self.memory_s = memory_s
+        self.max_batches = max_batches
         self.batches: list[Batch] = []
         self.machine = self.new_machine()
 
     def new_machine(self) -> PartitionMachine:
-        machine = PartitionMachine(remember_since_ms=self.remember_since_ms)
+        machine = PartitionMachine(producer_memory=self.producer_memory)
         machine.producers = ProducerTable(self.max_producers)
         return machine
 
-    def remember_since_ms(self) -> int | None:
-        return None if self.memory_s is None else 1000 * (len(self.batches) - self.memory_s)
+    def producer_memory(self) -> ProducerMemory | None:
+        if self.memory_s is None:
+            return None
+        return ProducerMemory(1000 * (len(self.batches) - self.memory_s), self.max_batches)
 
     @property
     def end_offset(self) -> int:
@@ -210,14 +214,14 @@ def test_the_bytes_of_a_command_with_producers_are_those_of_version_5() -> None:
             StartCommand.decode(with_table(wrong))
 
 
-def test_a_command_with_all_producers_that_a_partition_can_have_fits_into_a_batch() -> None:
-    history = History(MAX_PRODUCERS, memory_s=10**6)
-    for sequence in range(REMEMBERED_BATCHES):
-        for producer in range(1, MAX_PRODUCERS + 1):
-            history.produce(producer, sequence)
-    body = history.machine.start_draft(history.end_offset, 0).body
-    assert len(StartCommand.decode(body).producers) == MAX_PRODUCERS
-    assert len(body) < 500_000
+def test_only_the_newest_batches_without_records_are_remembered() -> None:
+    history = History(memory_s=100, max_batches=3)
+    for producer, sequence in ((1, 0), (2, 0), (3, 0), (2, 1), (4, 0), (5, 0)):
+        history.produce(producer, sequence)
+    history.trim(5, 0)
+    assert history.machine.producers.remembered_offsets() == {2, 3, 4, 5}
+    with pytest.raises(ProducerForgotten):
+        history.machine.producers.check(1, 0, 0, 1)
 
 
 steps = st.lists(
@@ -233,14 +237,21 @@ steps = st.lists(
 )
 
 
-@given(steps, st.sampled_from([2, 3, 100]), st.integers(1, 10), st.none() | st.integers(0, 40))
+@given(
+    steps,
+    st.sampled_from([2, 3, 100]),
+    st.integers(1, 10),
+    st.none() | st.integers(0, 40),
+    st.sampled_from([1, 4, 100]),
+)
 def test_a_state_rebuilt_from_the_rest_of_the_log_equals_the_original(
     script: list[tuple[str, int, int, int]],
     max_producers: int,
     segment_batches: int,
     memory_s: int | None,
+    max_batches: int,
 ) -> None:
-    history = History(max_producers, memory_s)
+    history = History(max_producers, memory_s, max_batches)
     proposed: list[Draft] = []
     sequences: dict[tuple[int, int], int] = {}
     for what, first, second, epoch in script:

@@ -82,6 +82,21 @@ async def test_a_caller_reaches_only_what_its_rules_allow(secured, tmp_path):
     assert ("/kafka/Produce", "app") in denials
 
 
+async def test_metadata_lists_the_operations_that_the_caller_may_do(secured):
+    node, operator = secured
+    pb = schema("metadata", 10)
+    request = pb.MetadataRequest(
+        topics=None,
+        include_cluster_authorized_operations=True,
+        include_topic_authorized_operations=True,
+    )
+    async with signed_in(node, await token_for(operator, "app", ("read", "topic:mine"))) as wire:
+        response = await wire.call(request)
+    read, describe, describe_configs = 1 << 3, 1 << 8, 1 << 10
+    assert response.topics[0].topic_authorized_operations == read | describe | describe_configs
+    assert response.cluster_authorized_operations == 0
+
+
 async def test_a_reader_can_neither_write_nor_create(secured):
     node, operator = secured
     async with signed_in(node, await token_for(operator, "app", ("read", "topic:*"))) as wire:

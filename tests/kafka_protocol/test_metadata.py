@@ -114,6 +114,41 @@ async def test_a_node_that_is_cut_off_only_from_a_leader_sends_its_clients_to_an
         assert "may lead a partition" in str(wire.failure)
 
 
+async def create_on(brokers, nodes, leader):
+    creation = {"name": "t", "partitions": 1, "replicas": len(nodes), "candidates": list(nodes)}
+    await brokers.propose(create_topic=creation)
+    await brokers.elect("t", leader)
+
+
+@simulated
+async def test_the_only_replica_is_named_as_long_as_its_node_is_alive():
+    async with Brokers() as brokers, session_of(brokers) as wire:
+        await create_on(brokers, "c", "c")
+        brokers.down.add("c")
+        assert await leader_in(wire) == broker_id("c")
+        brokers.states["c"] = MemberState.FAILED
+        assert await leader_in(wire) == -1
+
+
+@simulated
+async def test_a_node_that_does_not_reach_most_replicas_does_not_call_a_partition_offline():
+    async with Brokers("abcde") as brokers, session_of(brokers) as wire:
+        await create_on(brokers, "cde", "e")
+        brokers.down |= {"d", "e"}
+        with pytest.raises(EOFError):
+            await wire.metadata(["t"])
+
+
+@simulated
+async def test_a_leader_that_has_left_since_the_last_survey_is_replaced_in_the_answer():
+    async with Brokers("abcd") as brokers, session_of(brokers) as wire:
+        await create_on(brokers, "bcd", "c")
+        assert await leader_in(wire) == broker_id("c")
+        await brokers.lead("t", "d")
+        brokers.states["c"] = MemberState.LEFT
+        assert await leader_in(wire) == broker_id("d")
+
+
 @simulated
 async def test_a_leader_that_only_gossip_has_lost_remains_a_broker():
     async with Brokers() as brokers, session_of(brokers) as wire:

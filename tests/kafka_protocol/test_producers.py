@@ -1,6 +1,7 @@
 """Producers at a partition that is overloaded, changes its leader or has forgotten them."""
 
 import asyncio
+import random
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
@@ -13,6 +14,9 @@ from quorumlog.errors import DiskFull, NotLeader
 from quorumlog.kafka import refused_batches
 from quorumlog.kafka.requests.produce import ROOM_WAIT_S
 from quorumlog.kafka.wire.codes import Code
+from quorumlog.log.batch import Draft
+from quorumlog.log.records import encode_body
+from quorumlog.types import RecordData
 from support.brokers import Brokers
 from support.kafka_wire import batch_of, frame_of, produce_request, records_in, schema, session_of
 from support.virtual_time import simulated
@@ -185,16 +189,21 @@ async def test_batches_wait_for_a_transfer_that_fails(producer):
 
 
 @simulated
-async def test_a_leader_that_accepts_nothing_holds_up_its_connection_only_once():
+async def test_a_leader_that_accepts_nothing_for_long_accepts_no_later_batch_either():
     async with leading() as (brokers, wire):
 
         def refuse(*_, **__):
             raise NotLeader
 
-        replica_of(brokers).propose = refuse
-        async with asyncio.timeout(3):
-            results = await results_of(wire, [produce_request("t", batch_of(b"x"))] * 5)
-        assert [each.error_code for each in results] == [NOT_LEADER] * 5
+        replica = replica_of(brokers)
+        replica.propose = refuse
+        asyncio.get_running_loop().call_later(ROOM_WAIT_S + 1, delattr, replica, "propose")
+        request = produce_request("t", batch_of(b"x"))
+        wire.write(frame_of(request) * 2)
+        (result,) = (await wire.receive(request)).responses[0].partition_responses
+        assert (result.error_code, await wire.reader.read()) == (TRY_AGAIN, b"")
+        await asyncio.sleep(5)
+        assert brokers.end("t") == 0
 
 
 @simulated
@@ -256,6 +265,30 @@ async def test_a_producer_that_asks_for_a_new_epoch_names_its_present_one(epoch,
     )
     async with Brokers("a") as brokers, session_of(brokers) as wire:
         assert (await wire.call(request)).error_code == code
+
+
+async def records_kept_of_many_producers(level):
+    rng = random.Random(1)
+    async with Brokers("a", level) as brokers:
+        await brokers.create("t", retention_bytes=200_000)
+        draft = Draft.of(encode_body([RecordData(b"x" * 50)]), 1)
+        for producer in range(1, 4001):
+            brokers.now_ms += rng.randrange(2000)
+            outcome = brokers.broker.produce_for_kafka("t", 0, replace(draft, producer_id=producer))
+            if producer % 100 == 0:
+                await outcome
+                brokers.nodes["a"].controller.retention_loop.trigger()
+                await asyncio.sleep(0.1)
+        await asyncio.sleep(5)
+        return brokers.end("t") - replica_of(brokers).log.start_offset
+
+
+@simulated
+async def test_remembered_producers_do_not_take_the_place_of_the_records_that_a_limit_keeps():
+    without_memory = await records_kept_of_many_producers(LEVEL_0_3)
+    assert 0 < without_memory < 2000
+    kept = await records_kept_of_many_producers(NEWEST)
+    assert kept >= 0.9 * without_memory
 
 
 @simulated

@@ -132,7 +132,7 @@ def _producers_not_rebuilt(remember: Any) -> Any:
 
 
 def _producers_forgotten_with_records(recent_before: Any) -> Any:
-    return lambda self, offset, since_ms: {}
+    return lambda self, offset, memory: {}
 
 
 def _forgetful(drawn: Swarm) -> Swarm:

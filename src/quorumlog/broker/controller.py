@@ -20,6 +20,7 @@ from quorumlog.broker.metadata.past_groups import is_durable_here
 from quorumlog.broker.metadata.proposer import MetadataProposer
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.broker.partition.producers import ProducerMemory
 from quorumlog.broker.peer_calls import PeerCalls, Unreachable
 from quorumlog.broker.reconcilers.balance import BalanceReconciler
 from quorumlog.broker.reconcilers.bucket_upkeep import BucketUpkeep
@@ -35,6 +36,7 @@ from quorumlog.broker.reconcilers.local_compaction import LocalCompactionReconci
 from quorumlog.broker.reconcilers.local_replicas import LocalReplicaReconciler
 from quorumlog.broker.reconcilers.loop import ReconcileLoop, Reconciler
 from quorumlog.broker.reconcilers.metadata_voters import MetadataVoterReconciler
+from quorumlog.broker.reconcilers.producer_memory import remembered_batches
 from quorumlog.broker.reconcilers.purge import PurgeReconciler
 from quorumlog.broker.reconcilers.rates import RateMeter
 from quorumlog.broker.reconcilers.reachability import Peer, Reachability
@@ -215,8 +217,8 @@ class Controller:
             is_durable=partial(is_durable_here, self._host, self.metadata),
             is_confirmed=partial(self._freshness.is_confirmed, "deletion"),
             requeue=self._replica_loop.trigger,
-            new_machine=lambda: PartitionMachine(
-                lambda: self.metadata.next_producer_id, self._remember_producers_since_ms
+            new_machine=lambda group: PartitionMachine(
+                lambda: self.metadata.next_producer_id, partial(self._producer_memory, group)
             ),
             capacity=capacity,
         )
@@ -235,11 +237,16 @@ class Controller:
         )
         self.key_indexes = self._key_indexes.indexes
 
-    def _remember_producers_since_ms(self) -> int | None:
-        """None: release 0.3 could not read the command that repeats their batches."""
+    def _producer_memory(self, group: GroupId) -> ProducerMemory | None:
+        """None: release 0.3 could not read the command that repeats the batches of producers."""
         if not self.metadata.has_level(LEVEL_0_4):
             return None
-        return self.cluster_time_ms() - round(1000 * self._retention_config.producer_memory_s)
+        config = self._config_of(group)
+        segment_bytes = self._log_config(config).segment_bytes
+        return ProducerMemory(
+            self.cluster_time_ms() - round(1000 * self._retention_config.producer_memory_s),
+            remembered_batches(config, segment_bytes, is_disk_full=self._host.space.is_low),
+        )
 
     def _create_cleanup(self, retention: RetentionConfig, compaction_worker: Worker) -> None:
         self._retention = RetentionReconciler(

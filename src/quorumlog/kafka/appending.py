@@ -20,11 +20,6 @@ from quorumlog.kafka.wire.codes import Code
 from quorumlog.log.batch import Draft
 from quorumlog.protocol.topic_id import ANY_TOPIC
 
-_LEADER_WAIT_S: Final = 2.0
-"""For a transfer of the leadership to end, or for a new leader to commit its first batch."""
-_LEADER_REST_S: Final = 10.0
-"""After such a wait has failed, the connection does not wait again for this time. Otherwise one
-stuck partition would hold up the batches of all others."""
 _POLL_S: Final = 0.02
 """A commit ends a wait at once. Free space and the end of a transfer are found at this interval."""
 
@@ -45,7 +40,6 @@ class Appender:
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._refused = RefusedBatches()
-        self._waits_for_leaders_from_s = 0.0
 
     async def append(
         self, topic: str, partition: int, draft: Draft, may_wait: Callable[[], bool]
@@ -53,11 +47,12 @@ class Appender:
         """Return when the batch is in the log. The future is that of :meth:`Broker.produce`.
 
         Args:
-            may_wait: returns whether to go on waiting for room in the partition or on the disk.
+            may_wait: returns whether to go on waiting: for room in the partition or on the disk,
+                for the first commit of a new leader, or for the end of a transfer.
 
         Raises:
-            Overloaded, DiskFull: there was no room. The caller must end the connection before the
-                next batch of this partition.
+            Overloaded, DiskFull: the wait was in vain. The caller must end the connection before
+                the next batch of this partition.
             QuorumlogError: any other reason why nothing was appended.
         """
         append = partial(self._broker.produce_for_kafka, topic, partition, draft)
@@ -117,8 +112,6 @@ class Appender:
         may_wait: Callable[[], bool],
     ) -> "asyncio.Future[ProduceAck]":
         """Call ``append`` until it succeeds, or until waiting has no use."""
-        loop = asyncio.get_running_loop()
-        leader_deadline_s = None
         while True:
             if self._broker.metadata.topic(topic).config.table:
                 raise UnknownTopic(topic)
@@ -127,14 +120,12 @@ class Appender:
             except (Overloaded, DiskFull):
                 if not may_wait():
                     raise
-            except NotLeader:
-                now_s = loop.time()
-                is_resting = now_s < self._waits_for_leaders_from_s
-                if is_resting or not self._broker.is_elected(topic, partition):
+            except NotLeader as error:
+                if not self._broker.is_elected(topic, partition):
                     raise
-                if leader_deadline_s is None:
-                    leader_deadline_s = now_s + _LEADER_WAIT_S
-                elif now_s >= leader_deadline_s:
-                    self._waits_for_leaders_from_s = now_s + _LEADER_REST_S
-                    raise
+                if not may_wait():
+                    raise Overloaded(
+                        "this node leads the partition, but has not been able to commit since its "
+                        "election, or to hand its leadership over: check the disks of the replicas"
+                    ) from error
             await self._broker.wait_for_commit(topic, partition, _POLL_S)

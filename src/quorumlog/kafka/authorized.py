@@ -2,19 +2,38 @@
 
 from enum import IntEnum
 
-from quorumlog.broker.access.call_rules import SOME_TOPIC, Need
+from quorumlog.broker.access.call_rules import SOME_TOPIC, STORED, Need
 from quorumlog.kafka.call import Call
-from quorumlog.permissions.rules import CLUSTER, DESCRIBE, GROUP, MANAGE, READ, WRITE
+from quorumlog.permissions.rules import CLUSTER, CREATE, DESCRIBE, GROUP, MANAGE, READ, WRITE
 
 
 class _Operation(IntEnum):
     """The number of each operation is that of its bit."""
 
     READ = 3
+    WRITE = 4
+    CREATE = 5
     DELETE = 6
+    ALTER = 7
     DESCRIBE = 8
     DESCRIBE_CONFIGS = 10
+    ALTER_CONFIGS = 11
     IDEMPOTENT_WRITE = 12
+
+
+def on_topic(call: Call, name: str) -> int:
+    describes, manages = (DESCRIBE, STORED, name), (MANAGE, STORED, name)
+    needs = {
+        _Operation.READ: [(READ, STORED, name)],
+        _Operation.WRITE: [(WRITE, STORED, name)],
+        _Operation.CREATE: [(CREATE, STORED, name)],
+        _Operation.DELETE: [manages],
+        _Operation.ALTER: [manages],
+        _Operation.DESCRIBE: [describes],
+        _Operation.DESCRIBE_CONFIGS: [describes],
+        _Operation.ALTER_CONFIGS: [manages],
+    }
+    return _allowed(call, needs)
 
 
 def on_group(call: Call, name: str) -> int:

@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.model import PartitionInfo
-from quorumlog.broker.status.gossip_view import KAFKA_TAG, RUNNING, GossipView
+from quorumlog.broker.status.gossip_view import KAFKA_TAG, GossipView
 from quorumlog.errors import ConfigError, Unavailable
-from quorumlog.kafka.leaders import Leader, Leaders
+from quorumlog.kafka.leaders import NO_LEADER, Leader, Leaders
 from quorumlog.net.addresses import parse_address
 from quorumlog.ports import MemberState
 from quorumlog.types import NodeId
@@ -60,7 +60,7 @@ class Cluster:
     def __init__(self, broker: Broker, gossip: GossipView) -> None:
         self._broker = broker
         self._gossip = gossip
-        self.leaders = Leaders(broker)
+        self.leaders = Leaders(broker, gossip)
 
     @property
     def id(self) -> str:
@@ -88,21 +88,23 @@ class Cluster:
         await self.until_started()
         if not await self.leaders.reaches_majority():
             return self._view_of_minority(partitions, needs_all_topics)
-        leaders = await self.leaders.of(partitions)
-        for partition, leader in zip(partitions, leaders, strict=True):
-            if leader.node is None:
-                self._check_no_hidden_leader(partition)
+        found = await self.leaders.of(partitions)
+        leaders = [
+            leader if leader.node else self._hidden_leader(partition)
+            for partition, leader in zip(partitions, found, strict=True)
+        ]
         await self._until_known({leader.node for leader in leaders if leader.node})
         return ClusterView(self._brokers(), leaders)
 
     def _view_of_minority(
         self, partitions: Sequence[PartitionInfo], needs_all_topics: bool
     ) -> ClusterView:
-        """Such a node knows only what it leads itself, such as a partition with one replica."""
-        leaders = [self.leaders.known(partition) for partition in partitions]
-        leads_all = all(leader.node == self._broker.node_id for leader in leaders)
+        """Such a node knows only the partitions that work on its side, such as those with one
+        replica."""
+        leaders = self.leaders.known(partitions)
+        are_led = all(each.node and self.leaders.has_answered(each.node) for each in leaders)
         has_majorities = all(map(self.leaders.can_elect, partitions))
-        if needs_all_topics or not (partitions and leads_all and has_majorities):
+        if needs_all_topics or not (partitions and are_led and has_majorities):
             raise CannotVouch(
                 "this node reaches neither the metadata's leader nor a majority of the nodes, so "
                 "clients must ask another one: check the network, and `quorumlog cluster status`"
@@ -110,17 +112,23 @@ class Cluster:
         # The other nodes may be well, and the client needs their addresses for its next topic.
         return ClusterView(self._brokers(with_failed=True), leaders)
 
-    def _check_no_hidden_leader(self, partition: PartitionInfo) -> None:
-        """Raise CannotVouch if ``partition`` should have a leader, and a node with one of its
-        replicas is alive but does not answer this one."""
-        if not self.leaders.can_elect(partition):
-            return
+    def _hidden_leader(self, partition: PartitionInfo) -> Leader:
+        """The leader of a partition that no node has reported. It may be on a node that is alive,
+        but does not answer this one.
+
+        Raises:
+            CannotVouch: so it is, and the partition has several replicas.
+        """
         for node in partition.replicas:
-            if not self.leaders.has_answered(node) and self._gossip.is_alive(node):
-                raise CannotVouch(
-                    f"node {node} may lead a partition, but does not answer this node, so clients "
-                    "must ask another one: check the network between the two"
-                )
+            if self.leaders.has_answered(node) or not self._gossip.is_alive(node):
+                continue
+            if len(partition.holders) == 1:
+                return NO_LEADER._replace(node=node, in_sync=frozenset([node]))
+            raise CannotVouch(
+                f"node {node} may lead a partition, but does not answer this node, so clients "
+                "must ask another one: check the network between the two"
+            )
+        return NO_LEADER
 
     async def _until_known(self, nodes: Iterable[NodeId]) -> None:
         """Wait until ``nodes`` are in the metadata and in gossip. Raises CannotVouch."""
@@ -145,14 +153,13 @@ class Cluster:
     def _brokers(self, *, with_failed: bool = False) -> dict[NodeId, KafkaBroker]:
         """The running nodes that have a Kafka port."""
         found, claims = {}, self._gossip.claims()
+        stopped = self.leaders.stopped_nodes()
         for node in self._broker.metadata.nodes():
             members = claims.get(node.id, [])
             if len(members) != 1:
                 continue
             state, tags = members[0].state, members[0].tags
-            # Gossip has a port of its own, which may be the only one that is blocked.
-            may_run = with_failed or self.leaders.has_answered(node.id)
-            if state in RUNNING or (state is MemberState.FAILED and may_run):
+            if node.id not in stopped or (with_failed and state is MemberState.FAILED):
                 with suppress(ConfigError):
                     host, port = parse_address(KAFKA_TAG, tags.get(KAFKA_TAG, ""))
                     found[node.id] = KafkaBroker(broker_id(node.id), host, port, tags.get("rack"))

@@ -15,12 +15,16 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.events import Change, PartitionAdded, PartitionRemoved
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.reports.replica_states import ReplicaStates
+from quorumlog.broker.status.gossip_view import RUNNING, GossipView
 from quorumlog.errors import Unavailable
+from quorumlog.ports import MemberState
 from quorumlog.protocol.workers import machines_of
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 ELECTION_WAIT_S: Final = 3.0
 """From when a partition is first found without a leader. Later requests do not wait again."""
+_SAME_ELECTION_S: Final = 60.0
+"""After this time, the partition may have had a leader while no client asked this node."""
 NEW_S: Final = 30.0
 """A topic counts as new until all its partitions have a leader, but at most for this time."""
 
@@ -46,8 +50,9 @@ NO_LEADER: Final = Leader(None, 0, frozenset())
 class Leaders:
     """The last survey of the nodes, and the partitions for whose election requests have waited."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: Broker, gossip: GossipView) -> None:
         self._broker = broker
+        self._gossip = gossip
         self._states = ReplicaStates({})
         self._surveyed_s = -math.inf
         self._surveying: asyncio.Task[None] | None = None
@@ -72,6 +77,15 @@ class Leaders:
     def has_answered(self, node: NodeId) -> bool:
         """In the last survey."""
         return node in self._answered
+
+    def stopped_nodes(self) -> set[NodeId]:
+        """The nodes that have left, or have failed and do not answer. Gossip has a port of its own,
+        which may be the only one that is blocked."""
+        return {
+            node
+            for node, state in self._gossip.states().items()
+            if state not in RUNNING and (state is MemberState.LEFT or not self.has_answered(node))
+        }
 
     def can_elect(self, partition: PartitionInfo) -> bool:
         """Whether the nodes with a majority of the replicas have answered."""
@@ -101,19 +115,21 @@ class Leaders:
 
     # -- partitions ----------------------------------------------------------------------------
 
-    def known(self, partition: PartitionInfo) -> Leader:
-        """The leader according to the last survey, or to this node's replica."""
-        return self._leader_in(self._states, partition.group)
+    def known(self, partitions: Sequence[PartitionInfo]) -> list[Leader]:
+        """The leaders according to the last survey, or to this node's replicas."""
+        return self._running_leaders(self._states, partitions)
 
     async def of(self, partitions: Sequence[PartitionInfo]) -> list[Leader]:
         """The leader of each partition, after waiting for the elections that are due. Call
         :meth:`reaches_majority` first, which takes the survey."""
-        leaders = {each.group: self.known(each) for each in partitions}
+        leaders = dict(zip((it.group for it in partitions), self.known(partitions), strict=True))
         now_s = asyncio.get_running_loop().time()
         electing, deadline_s = [], now_s
         for partition in partitions:
             if leaders[partition.group].node is None and self.can_elect(partition):
-                since_s = self._leaderless_since_s.setdefault(partition.group, now_s)
+                since_s = self._leaderless_since_s.get(partition.group, -math.inf)
+                if now_s - since_s > _SAME_ELECTION_S:
+                    since_s = self._leaderless_since_s[partition.group] = now_s
                 electing.append(partition)
                 deadline_s = max(deadline_s, since_s + ELECTION_WAIT_S)
             else:
@@ -132,14 +148,23 @@ class Leaders:
             # A replica of this node learns of its leader without a question.
             elsewhere = [it.group for it in partitions if self._broker.node_id not in it.replicas]
             states = await self._broker.replica_states(elsewhere) if elsewhere else self._states
-            for partition in partitions:
-                leader = leaders[partition.group] = self._leader_in(states, partition.group)
+            found = self._running_leaders(states, partitions)
+            for partition, leader in zip(partitions, found, strict=True):
                 if leader.node is not None:
+                    leaders[partition.group] = leader
                     self._leaderless_since_s.pop(partition.group, None)
             partitions = [each for each in partitions if leaders[each.group].node is None]
             if not partitions:
                 return
             await asyncio.sleep(_POLL_S)
+
+    def _running_leaders(
+        self, states: ReplicaStates, partitions: Sequence[PartitionInfo]
+    ) -> list[Leader]:
+        """A leader that has stopped since ``states`` were taken is about to be replaced."""
+        stopped = self.stopped_nodes()
+        leaders = [self._leader_in(states, each.group) for each in partitions]
+        return [NO_LEADER if each.node in stopped else each for each in leaders]
 
     def _leader_in(self, states: ReplicaStates, group: GroupId) -> Leader:
         view, term = states.view(group), states.term(group)

@@ -14,7 +14,7 @@ from quorumlog.broker.partition.client_state_commands import (
     is_client_state_command,
 )
 from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
-from quorumlog.broker.partition.producers import PendingProducers, ProducerTable
+from quorumlog.broker.partition.producers import PendingProducers, ProducerMemory, ProducerTable
 from quorumlog.broker.partition.selections import Selections
 from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.start_command import StartCommand
@@ -45,17 +45,17 @@ class PartitionMachine:
     def __init__(
         self,
         next_producer_id: Callable[[], float] = lambda: math.inf,
-        remember_since_ms: Callable[[], int | None] = lambda: None,
+        producer_memory: Callable[[], ProducerMemory | None] = lambda: None,
     ) -> None:
         """The arguments affect only the commands that a leader proposes.
 
         Args:
             next_producer_id: returns the id that the cluster allocates next.
-            remember_since_ms: returns the time of the oldest batches that the producer table keeps
-                after their records have left the log. None: it keeps no such batches.
+            producer_memory: returns which batches the producer table keeps after their records
+                have left the log. None: it keeps none.
         """
         self._next_producer_id = next_producer_id
-        self._remember_since_ms = remember_since_ms
+        self._producer_memory = producer_memory
         self.producers = ProducerTable()
         self.pending = PendingProducers(self.producers)
         self.client_state = EMPTY
@@ -140,7 +140,7 @@ class PartitionMachine:
     ) -> Draft:
         start = self._start
         offset, free_index = max(offset, start.offset), max(free_index, start.free_index)
-        since_ms = self._remember_since_ms()
+        memory = self._producer_memory()
         command = StartCommand(
             Offset(offset),
             Index(free_index),
@@ -148,7 +148,7 @@ class PartitionMachine:
             self.latest_client_state,
             compaction,
             catalog,
-            {} if since_ms is None else self.producers.recent_before(offset, since_ms),
+            {} if memory is None else self.producers.recent_before(offset, memory),
         )
         limit = self._next_producer_id() + _UNSEEN_PRODUCER_IDS
         forgotten_now = self.producers.largest_id_before(command.remembered_from, limit)

@@ -78,15 +78,15 @@ def recent_batches_before(entry: bytes, offset: int, since_ms: int) -> bytes:
     appended at ``since_ms`` or later; perhaps empty."""
     end = _PRODUCER.size + _count_before(entry, offset) * _BATCH.size
     for at in range(_PRODUCER.size, end, _BATCH.size):
-        if _batch_at(entry, at).timestamp_ms >= since_ms:
-            return _with_batches(entry, entry[at:end])
+        _, _, _, timestamp_ms = _BATCH.unpack_from(entry, at)
+        if timestamp_ms >= since_ms:
+            is_whole = at == _PRODUCER.size and end == len(entry)
+            return entry if is_whole else _with_batches(entry, entry[at:end])
     return b""
 
 
 def merged(entry: bytes, other: bytes) -> bytes:
     """The entry of a producer that has the batches of two of its entries."""
-    if entry == other:
-        return entry
     older, newer = sorted((entry, other), key=next_offset_of)
     if epoch_and_next_sequence(older)[0] != epoch_and_next_sequence(newer)[0]:
         return newer
@@ -95,9 +95,9 @@ def merged(entry: bytes, other: bytes) -> bytes:
     return _with_batches(newer, b"".join(_BATCH.pack(*by_offset[each]) for each in last_offsets))
 
 
-def first_offset_of(entry: bytes) -> int:
-    """The offset of the producer's oldest batch in ``entry``."""
-    return _batch_at(entry, _PRODUCER.size).base_offset
+def base_offsets_of(entry: bytes) -> list[int]:
+    """The offsets of the producer's last batches, oldest first."""
+    return [base_offset for _, _, base_offset, _ in _BATCH.iter_unpack(entry[_PRODUCER.size :])]
 
 
 def next_offset_of(entry: bytes) -> int:
@@ -151,10 +151,6 @@ def split_entries(encoded: bytes) -> dict[int, bytes]:
             f"{len(entries)} producers"
         )
     return entries
-
-
-def _batch_at(entry: bytes, at: int) -> AppliedBatch:
-    return AppliedBatch._make(_BATCH.unpack_from(entry, at))
 
 
 def _count_before(entry: bytes, offset: int) -> int:

@@ -14,6 +14,7 @@ from typing import Final
 
 from quorumlog.broker.partition.producer_snapshot import (
     MAX_PRODUCERS,
+    base_offsets_of,
     batches_of,
     epoch_and_next_sequence,
     join_entries,
@@ -52,6 +53,15 @@ class InFlight:
     """The batch is already in the log at ``index``, but not committed yet."""
 
     index: Index
+
+
+@dataclass(frozen=True, slots=True)
+class ProducerMemory:
+    """Which batches a table keeps after their records have left the log: the newest
+    ``max_batches`` of those that were appended at ``since_ms`` or later."""
+
+    since_ms: int
+    max_batches: int
 
 
 class ProducerTable:
@@ -108,23 +118,32 @@ class ProducerTable:
             if (kept := without_batches_before(entry, offset))
         )
 
-    def recent_before(self, offset: int, since_ms: int) -> dict[int, bytes]:
-        """The batches to remember when the records before ``offset`` leave the log: those that
-        were appended at ``since_ms`` or later. They are entries, by producer id."""
+    def recent_before(self, offset: int, memory: ProducerMemory) -> dict[int, bytes]:
+        """The batches to remember when the records before ``offset`` leave the log, as entries by
+        producer id. They are all batches of the table from some offset on."""
         found = {}
         for producer_id, entry in self._producers.items():
-            recent = recent_batches_before(entry, offset, since_ms)
+            recent = recent_batches_before(entry, offset, memory.since_ms)
             if recent:
                 found[producer_id] = recent
-        return found
+        offsets = [each for entry in found.values() for each in base_offsets_of(entry)]
+        if len(offsets) <= memory.max_batches:
+            return found
+        first_offset = sorted(offsets)[-memory.max_batches]
+        return {
+            producer_id: without_batches_before(entry, first_offset)
+            for producer_id, entry in found.items()
+            if next_offset_of(entry) > first_offset
+        }
 
     def remember(self, entries: Mapping[int, bytes]) -> None:
-        """Add the batches of :meth:`recent_before`. This changes only a table that was built
-        without the part of the log that had them."""
-        if not entries:
-            return
+        """Add the batches of :meth:`recent_before`. A table lacks them if it was built without the
+        part of the log that had them."""
         known = self._producers
-        for producer_id, entry in entries.items():
+        lacking = {key: entry for key, entry in entries.items() if known.get(key) != entry}
+        if not lacking:
+            return
+        for producer_id, entry in lacking.items():
             known[producer_id] = merged(known.get(producer_id, entry), entry)
         by_last_batch = sorted(known.items(), key=lambda item: next_offset_of(item[1]))
         self._producers = OrderedDict(by_last_batch[-self._max_producers :])
@@ -187,7 +206,7 @@ class ProducerTable:
     def remembered_offsets(self) -> frozenset[int]:
         """The base offsets of all batches in the table."""
         entries = self._producers.values()
-        return frozenset(batch.base_offset for entry in entries for batch in batches_of(entry))
+        return frozenset(offset for entry in entries for offset in base_offsets_of(entry))
 
     def snapshot(self) -> bytes:
         """The table as bytes. Equal tables give equal bytes."""

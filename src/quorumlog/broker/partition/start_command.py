@@ -41,7 +41,7 @@ from quorumlog.broker.partition.compaction_state import (
 )
 from quorumlog.broker.partition.producer_snapshot import (
     MAX_TABLE_BYTES,
-    first_offset_of,
+    base_offsets_of,
     join_entries,
     split_entries,
 )
@@ -79,7 +79,8 @@ class StartCommand:
     @property
     def remembered_from(self) -> int:
         """The batches of producers before this offset are forgotten."""
-        return min(map(first_offset_of, self.producers.values()), default=self.start_offset)
+        first_offsets = (base_offsets_of(entry)[0] for entry in self.producers.values())
+        return min(first_offsets, default=self.start_offset)
 
     def encode(self) -> bytes:
         """In the oldest version that can hold the command, so that earlier releases can read it."""

@@ -86,7 +86,7 @@ class LocalReplicaReconciler:
         is_durable: Callable[[], bool],
         is_confirmed: Callable[[GroupId, int], bool],
         requeue: Callable[[], None],
-        new_machine: Callable[[], PartitionMachine] = PartitionMachine,
+        new_machine: Callable[[GroupId], PartitionMachine] = lambda group: PartitionMachine(),
         capacity: PartitionCapacity | None = None,
     ) -> None:
         """
@@ -421,7 +421,7 @@ class LocalReplicaReconciler:
 
     async def _open(self, partition: PartitionInfo, config: LogConfig) -> None:
         group = partition.group
-        self.machines[group] = machine = self._new_machine()
+        self.machines[group] = machine = self._new_machine(group)
         self._opened_with[group] = config
         # A replica that was added later gets the configuration from the group's leader.
         is_member = self._node_id in partition.replicas

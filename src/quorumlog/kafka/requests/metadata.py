@@ -16,6 +16,7 @@ from quorumlog.errors import (
     TopicExists,
     UnknownTopic,
 )
+from quorumlog.kafka import authorized
 from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.cluster import NO_BROKER, Cluster, broker_id
 from quorumlog.kafka.errors import Refusal
@@ -61,7 +62,9 @@ async def _handle(call: Call, request: MetadataRequest) -> MetadataResponse:
         await call.node.slices.pause_if_due()
         leaders = list(islice(remaining_leaders, len(topic.partitions)))
         described.append(_topic(cluster, topic, leaders, view.brokers))
-    return MetadataResponse(
+        if request.include_topic_authorized_operations:
+            described[-1].topic_authorized_operations = authorized.on_topic(call, topic.name)
+    response = MetadataResponse(
         brokers=[
             MetadataResponseBroker(node_id=each.id, host=each.host, port=each.port, rack=each.rack)
             for each in view.brokers.values()
@@ -71,6 +74,9 @@ async def _handle(call: Call, request: MetadataRequest) -> MetadataResponse:
         controller_id=broker_id(call.node.broker.node_id),
         topics=described + refused,
     )
+    if request.include_cluster_authorized_operations:
+        response.cluster_authorized_operations = authorized.on_cluster(call)
+    return response
 
 
 def _visible(call: Call) -> list[Topic]:

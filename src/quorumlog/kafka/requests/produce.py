@@ -36,7 +36,7 @@ _LEADER_ACKS: Final = 1
 _ALL_ACKS: Final = -1
 
 ROOM_WAIT_S: Final = 25.0
-"""For room in a partition or on the disk. Clients give up after 30 s, and should learn why."""
+"""For a leader that accepts no batch. Clients give up after 30 s, and should learn why."""
 ROOM_WAIT_WITHOUT_ACKS_S: Final = 600.0
 """With ``acks=0``, a client repeats nothing: a refusal loses its records."""
 
