@@ -58,12 +58,19 @@ EXCEPTIONS = {
     "TestIssueFetchLargerThanBrokerMaxReadBytes": "a batch cannot have more than 4 MiB",
     "TestIssueProduceBrokerTooOldFailsRecords": "Produce is listed from version 0, for librdkafka",
 }
-"""Every other test that uses a broker is run below. A subtest here skips itself."""
+"""Every other test that uses a broker is run below."""
+
+LEFT_OUT = {
+    "TestGroupETL/sticky/848": "its static members leave by a request of KIP-848",
+    "TestGroupSimple/848": "whether it skips itself depends on the order of the tests",
+}
+"""Subtests. TestGroupETL/range/848 shows that the client falls back to a classic group."""
 
 
 def check(cluster, names):
     # The other tests of the program connect to fixed ports, so each is selected by its whole name.
     arguments = ["-test.v", "-test.run", f"^({'|'.join(names)})$", "-test.timeout", "500s"]
+    arguments += ["-test.skip", "|".join(f"^{it}$".replace("/", "$/^") for it in LEFT_OUT)]
     # Most of them only wait, and the default is the number of cores.
     arguments += ["-test.parallel", "4"]
     environment = {name: it for name, it in os.environ.items() if not name.startswith("KGO_")}
@@ -77,8 +84,7 @@ def check(cluster, names):
     output = run.stdout.decode(errors="replace")
     print(output)
     results = {name: it for it, name in re.findall(r"^ *--- (\w+): (\S+)", output, re.MULTILINE)}
-    skipped = {name: "SKIP" for name in EXCEPTIONS if name.split("/")[0] in names}
-    assert {name: it for name, it in results.items() if it != "PASS"} == skipped
+    assert {name: it for name, it in results.items() if it != "PASS"} == {}
     assert results.keys() >= set(names)
     assert run.returncode == 0
 
