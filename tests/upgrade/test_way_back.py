@@ -18,7 +18,7 @@ from support.command_line import succeed, succeed_json
 from support.waiting import wait_for
 from upgrade.release import REFUSALS, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASES, source_of
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(600)]
 
 PAGE = ROOT / "docs" / "operations" / "upgrade.md"
 
