@@ -448,6 +448,7 @@ class Broker:
         allow_follower: bool = False,
         topic_id: TopicId = ANY_TOPIC,
         wanted: ReadFilter | None = None,
+        only_local: bool = False,
     ) -> Fetch:
         """Committed batches from ``offset`` on: about ``max_bytes``, at least one batch.
 
@@ -455,6 +456,7 @@ class Broker:
         data. With ``allow_follower``, every replica returns what it knows to be committed.
         Otherwise only the leader answers. With ``max_bytes`` 0, the call never returns data. With
         ``wanted``, it returns the matching records of a limited part of the log, perhaps none.
+        With ``only_local``, it returns no data instead of reading the bucket.
 
         Raises:
             UnknownTopic, PartitionOutOfRange, NotLeader, OffsetOutOfRange.
@@ -473,7 +475,7 @@ class Broker:
             raise NotLeader("this node's replica of the partition is catching up")
         if not start <= offset <= end:
             raise OffsetOutOfRange(offset, start, end)
-        if offset == end or not max_bytes:
+        if offset == end or not max_bytes or (only_local and offset < replica.log.start_offset):
             return Fetch(b"", offset, start, end)
         try:
             if offset < replica.log.start_offset:

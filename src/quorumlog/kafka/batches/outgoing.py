@@ -64,7 +64,7 @@ def translate(data: bytes, offset: int, max_bytes: int) -> Generator[None, None,
         if end <= start:
             continue
         try:
-            result = yield from _records(header, bytes(body), deltas, start, work)
+            result = yield from _records(header, bytes(body), deltas, start, end, work)
         except (IndexError, DecodeError) as error:
             raise _mismatch(header) from error
         if results and max_bytes < len(result):
@@ -128,7 +128,7 @@ def _batch(
 
 
 def _records(
-    header: BatchHeader, data: bytes, deltas: Sequence[int], start: int, work: Work
+    header: BatchHeader, data: bytes, deltas: Sequence[int], start: int, stop: int, work: Work
 ) -> Generator[None, None, bytes]:
     """Keys and values in the usual encoding are cut out inline. Protobuf decodes the rest of a
     record, unless that is only a time or equals that of the previous record."""
@@ -215,7 +215,7 @@ def _records(
     chunks.append(b"".join(parts))
     attributes = 0 if has_times else layout.LOG_APPEND_TIME
     times = (first_ms, largest_ms) if has_times else (append_time_ms, append_time_ms)
-    return _batch(start, _end_of(header, deltas), header.term, attributes, times, count, chunks)
+    return _batch(start, stop, header.term, attributes, times, count, chunks)
 
 
 def _headers(record: Record, work: Work) -> Generator[None, None, bytes]:

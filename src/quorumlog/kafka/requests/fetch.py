@@ -38,6 +38,9 @@ _SLOW_WAIT_S: Final = 0.5
 """A request that has no records yet waits at least this long for slow partitions, as in Kafka.
 Otherwise a client with a short ``max_wait_ms`` would ask again and again."""
 
+_SHORTEST_WAIT_S: Final = 0.001
+"""A shorter timer may end before the clock of the event loop has advanced."""
+
 
 @dataclass(slots=True)
 class _Read:
@@ -144,17 +147,19 @@ class _Passes:
             remaining_s = began_s + self._longest_wait_s() - loop.time()
             if remaining_s <= 0:
                 return
-            await self._wait(remaining_s)
+            await self._wait(max(remaining_s, _SHORTEST_WAIT_S))
 
     def _longest_wait_s(self) -> float:
         """How long the request may take, with what it has so far."""
         request, reads = self._request, self._reads
+        if self._size_bytes >= max(request.min_bytes, 1):
+            return 0
         if any(read.result.error_code or read.has_more for read in reads):
             return 0
         max_wait_s = min(request.max_wait_ms / 1000, self._call.node.limits.max_wait_s)
         if not self._size_bytes and any(read.is_slow for read in reads):
             return max(max_wait_s, _SLOW_WAIT_S)
-        return 0 if self._size_bytes >= request.min_bytes else max_wait_s
+        return max_wait_s if request.min_bytes > 0 else 0
 
     # -- one partition -------------------------------------------------------------------------
 
@@ -163,8 +168,8 @@ class _Passes:
 
         The first batch of a response is added whatever its size, so that a consumer makes progress.
         """
-        room_bytes = max(min(self._max_bytes - self._size_bytes, read.room_bytes), 0)
-        step_bytes = room_bytes if self._size_bytes else max(room_bytes, 1)
+        room_bytes = min(self._max_bytes - self._size_bytes, read.room_bytes)
+        step_bytes = max(room_bytes, 0 if self._size_bytes else 1)
         while True:
             fetched = await self._fetch(read, step_bytes)
             read.is_slow = fetched is None
@@ -217,15 +222,16 @@ class _Passes:
         self._call.check_leader(topic, partition, read.leader_epoch)
         if read.task is not None:
             return self._take_result(read)
-        is_local = read.offset >= self._broker.local_start(topic, partition)
         try:
-            local_bytes = max_bytes if is_local else 0
-            fetched = await self._broker.fetch(topic, partition, read.offset, local_bytes, 0)
+            fetched = await self._broker.fetch(
+                topic, partition, read.offset, max_bytes, 0, only_local=True
+            )
         except OffsetOutOfRange as error:
             read.set_range(error.start, error.end)
             return await self._start(read, self._confirm_out_of_range(read))
         read.set_range(fetched.log_start_offset, fetched.high_watermark)
-        if is_local or not max_bytes:
+        is_uploaded = fetched.next_offset == read.offset < fetched.high_watermark
+        if not is_uploaded or not max_bytes:
             return fetched
         if len(self._downloads) >= _MAX_DOWNLOADS:
             return None
