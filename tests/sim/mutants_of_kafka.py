@@ -1,33 +1,66 @@
 """Known bugs of the Kafka listener, which the simulator must find."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any, Final
 
+from quorumlog.broker.broker import Broker
+from quorumlog.broker.partition.producers import ProducerTable
+from quorumlog.broker.reconcilers import compaction
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.transactions import TransactionBuilder
 from quorumlog.errors import OutcomeUnknown
-from quorumlog.kafka import call
-from quorumlog.kafka.groups import coordinator
+from quorumlog.kafka import call, holes
+from quorumlog.kafka.appending import Appender
+from quorumlog.kafka.batches import layout, outgoing
+from quorumlog.kafka.cluster import Cluster
+from quorumlog.kafka.groups import calls, coordinator
 from quorumlog.kafka.groups.positions import Positions
 from quorumlog.kafka.groups.rebalance import Group
+from quorumlog.kafka.leaders import Leaders
+from quorumlog.kafka.refused_batches import RefusedBatches
+from quorumlog.kafka.requests import produce
 from quorumlog.kafka.wire.codes import Code
-from sim.kafka.workload import ASSIGNER, MEMBER, PRODUCER, with_kafka
+from quorumlog.log.batch import iterate_batches
+from sim.kafka import seeds
+from sim.kafka.seeds import (
+    ACKS_0,
+    ACKS_1,
+    ACKS_ALL,
+    ASSIGNER,
+    CREATOR,
+    FAUST,
+    JAVA,
+    KAFKA_GO,
+    KAFKA_PYTHON,
+    KAFKAJS,
+    LIBRDKAFKA,
+    MEMBER,
+    QUIX,
+)
+from sim.kafka.workload import keep_nothing
 from sim.mutant import Mutant
 from sim.network import LinkQuality
 from sim.swarm import Swarm
 from sim.worker import WorkerSpeed
 
-_WITHIN: Final = 30
+_FEW: Final = 5
+_SOME: Final = 15
+_MANY: Final = 30
+
+_Shape = Callable[[Swarm], Swarm]
 
 
-def _with(kinds: tuple[str, ...], *faults: str, breaks: float = 0.0) -> Callable[[Swarm], Swarm]:
-    """Use three nodes with two producers, these consumers and these faults, and little else."""
+def _with(
+    kinds: tuple[str, ...], *faults: str, topic: str = seeds.KEPT, breaks: float = 0.0, **more: Any
+) -> _Shape:
+    """Use three nodes with these clients and these faults, and little else. ``more`` are other
+    fields of the swarm."""
 
     def shape(drawn: Swarm) -> Swarm:
-        return replace(
-            with_kafka(drawn, PRODUCER, PRODUCER, *kinds),
+        swarm = replace(
+            seeds.with_kafka_clients(drawn, *kinds, topic=topic),
             nodes=3,
             moves=False,
             churns=False,
@@ -35,11 +68,31 @@ def _with(kinds: tuple[str, ...], *faults: str, breaks: float = 0.0) -> Callable
             slow_disks=False,
             faults=faults,
             fault_interval_s=0.4,
+            fault_duration_s=6.0,
             link=LinkQuality(longest_s=0.01, stream_break=breaks),
             worker=WorkerSpeed(),
         )
+        return replace(swarm, **more)
 
     return shape
+
+
+def _overloaded(producer: str) -> _Shape:
+    return lambda drawn: seeds.with_overload(_with((producer,) * 4)(drawn))
+
+
+def _returns(value: Any) -> Callable[[Any], Any]:
+    return lambda right: lambda *arguments: value
+
+
+def _returns_at_once(value: Any) -> Callable[[Any], Any]:
+    async def wrong(*arguments: Any) -> Any:
+        return value
+
+    return lambda right: wrong
+
+
+# -- producers ---------------------------------------------------------------------------------
 
 
 def _unknown_as_not_leader(code_of: Any) -> Any:
@@ -48,30 +101,256 @@ def _unknown_as_not_leader(code_of: Any) -> Any:
     )
 
 
-def _any_generation(check_commit: Any) -> Any:
-    return lambda self, who, generation, now_s: check_commit(self, who, self.generation, now_s)
+def _refuses_and_goes_on(append: Any) -> Any:
+    async def wrong(call: Any, acks: int, topic: str, data: Any, may_wait: Any) -> Any:
+        outcome = await append(call, acks, topic, data, lambda: False)
+        call.peer.is_refused = False
+        return outcome
+
+    return wrong
 
 
-async def _at_once(self: Any) -> None:
-    """The answers of a rebalance do not wait for its commit."""
+def _only_from_sequence_0(produce_for_kafka: Any) -> Any:
+    def wrong(self: Broker, topic: str, partition: int, draft: Any) -> Any:
+        append = Broker.produce if draft.sequence else produce_for_kafka
+        return append(self, topic, partition, draft)
+
+    return wrong
 
 
-KAFKA_MUTANTS: Final = (
+def _no_turn_for_the_unknown(check_turn: Any) -> Any:
+    def wrong(self: Appender, sender: Any, number: Any) -> None:
+        if self._broker.next_sequence(*sender, number.epoch) is not None:
+            check_turn(self, sender, number)
+
+    return wrong
+
+
+_NO_WAIT: Final = Mutant("no wait for a transfer", Broker, "is_elected", _returns(False), 0)
+
+_FORGETS: Final = Mutant(
+    "Kafka producer forgotten with its expired records",
+    ProducerTable,
+    "recent_before",
+    _returns({}),
+    _SOME,
+    _with((LIBRDKAFKA, JAVA, KAFKA_PYTHON), "pause", "reset", topic=seeds.EXPIRED, breaks=0.05),
+)
+
+_OF_PRODUCERS: Final = (
     Mutant(
         "unknown outcome answered as NOT_LEADER",
         call,
         "code_of",
         _unknown_as_not_leader,
-        5,
-        _with((), "transfer"),
+        _FEW,
+        _with((LIBRDKAFKA, LIBRDKAFKA), "transfer"),
     ),
+    Mutant(
+        "batch behind a refused one looks like a gap",
+        RefusedBatches,
+        "awaits_retry",
+        _returns(False),
+        _SOME,
+        _with((LIBRDKAFKA,) * 4, "transfer", fault_interval_s=0.05),
+        also=_NO_WAIT,
+    ),
+    Mutant(
+        "overload refuses one batch and accepts the next",
+        produce,
+        "_append",
+        _refuses_and_goes_on,
+        _SOME,
+        _overloaded(ACKS_ALL),
+    ),
+    Mutant(
+        "overload reorders batches with acks=1",
+        produce,
+        "_append",
+        _refuses_and_goes_on,
+        _SOME,
+        _overloaded(ACKS_1),
+    ),
+    Mutant(
+        "overload drops batches with acks=0",
+        produce,
+        "_patience",
+        _returns(lambda: False),
+        _SOME,
+        _overloaded(ACKS_0),
+    ),
+    _FORGETS,
+    replace(
+        _FORGETS,
+        name="Kafka producer forgotten with its uploaded records",
+        shape=_with(
+            (LIBRDKAFKA, JAVA, KAFKA_PYTHON), "pause", "reset", topic=seeds.UPLOADED, breaks=0.05
+        ),
+    ),
+    Mutant(
+        "quiet producer refused after retention",
+        Broker,
+        "produce_for_kafka",
+        _only_from_sequence_0,
+        _FEW,
+        _with((KAFKA_PYTHON,), topic=seeds.EXPIRED),
+        also=_FORGETS,
+    ),
+    Mutant(
+        "producer refused in a topic created again",
+        Broker,
+        "produce_for_kafka",
+        _only_from_sequence_0,
+        _FEW,
+        _with((LIBRDKAFKA,), "transfer", topic=seeds.RECREATED),
+    ),
+    Mutant(
+        "unknown producer overtakes its refused batch",
+        Appender,
+        "_check_turn",
+        _no_turn_for_the_unknown,
+        _SOME,
+        _with((LIBRDKAFKA, JAVA) * 2, "transfer", topic=seeds.RECREATED, fault_interval_s=0.1),
+        also=_NO_WAIT,
+    ),
+)
+
+
+# -- compacted topics --------------------------------------------------------------------------
+
+
+def _empty_batch_for_a_hole(translate: Any) -> Any:
+    def wrong(data: bytes, offset: int, max_bytes: int) -> Generator[None, None, tuple[bytes, int]]:
+        batches, end = yield from translate(data, offset, max_bytes)
+        hole_end = max((each.header.next_offset for each in iterate_batches(data)), default=0)
+        if batches or hole_end <= offset:
+            return batches, end
+        no_times = layout.NO_TIME, layout.NO_TIME
+        return outgoing._batch(offset, hole_end, -1, 0, no_times, 0, []), hole_end
+
+    return wrong
+
+
+_NO_MARKERS: Final = Mutant(
+    "no marker in a last hole",
+    holes,
+    "skips_markers",
+    _returns(False),
+    _FEW,
+    _with((JAVA, QUIX), topic=seeds.ENDS_IN_A_HOLE),
+)
+
+_OF_HOLES: Final = (
+    Mutant(
+        "fetch in a hole has no record for kafka-go",
+        outgoing,
+        "translate",
+        _empty_batch_for_a_hole,
+        _FEW,
+        _with((JAVA, KAFKA_GO), topic=seeds.COMPACTED),
+    ),
+    Mutant(
+        "fetch in a hole has no record for KafkaJS",
+        outgoing,
+        "translate",
+        _empty_batch_for_a_hole,
+        _SOME,
+        _with((JAVA, JAVA, KAFKAJS), topic=seeds.COMPACTED),
+    ),
+    Mutant(
+        "last record of a changelog compacted away",
+        compaction,
+        "_first_kept_offset",
+        lambda right: keep_nothing,
+        _FEW,
+        _with((JAVA, QUIX), topic=seeds.COMPACTED),
+        also=_NO_MARKERS,
+    ),
+    _NO_MARKERS,
+    Mutant(
+        "marker for a client that takes it for a record",
+        holes,
+        "skips_markers",
+        _returns(True),
+        _FEW,
+        _with((JAVA, KAFKA_GO), topic=seeds.ENDS_IN_A_HOLE),
+    ),
+    Mutant(
+        "end after a last hole for a client that waits for a record",
+        holes,
+        "needs_last_record",
+        _returns(False),
+        _FEW,
+        _with((JAVA, FAUST), topic=seeds.ENDS_IN_A_HOLE),
+    ),
+)
+
+
+# -- metadata ----------------------------------------------------------------------------------
+
+
+def _always_in_the_majority(reaches_majority: Any) -> Any:
+    async def wrong(self: Leaders) -> bool:
+        await reaches_majority(self)
+        return True
+
+    return wrong
+
+
+_OF_METADATA: Final = (
+    Mutant(
+        "node that is cut off gives Metadata",
+        Leaders,
+        "reaches_majority",
+        _always_in_the_majority,
+        _FEW,
+        _with((JAVA, KAFKAJS), long_cut=True),
+    ),
+    Mutant(
+        "node gives Metadata before it is a broker",
+        Cluster,
+        "_are_known",
+        lambda are_known: lambda self, nodes: are_known(self, ()),
+        _SOME,
+        _with((JAVA,)),
+    ),
+    Mutant(
+        "new topic without a leader has no error",
+        Leaders,
+        "is_being_created",
+        _returns(False),
+        _FEW,
+        _with((CREATOR,)),
+        also=Mutant(
+            "no wait for an election", Leaders, "_until_elected", _returns_at_once(None), 0
+        ),
+    ),
+)
+
+
+# -- groups ------------------------------------------------------------------------------------
+
+
+def _any_generation(check_commit: Any) -> Any:
+    return lambda self, who, generation, now_s: check_commit(self, who, self.generation, now_s)
+
+
+def _in_groups(kinds: tuple[str, ...], *faults: str, breaks: float = 0.0) -> _Shape:
+    return _with((LIBRDKAFKA, JAVA, *kinds), *faults, breaks=breaks)
+
+
+_STILL_CONNECTED: Final = Mutant(
+    "closed connection not noticed", calls, "check_connected", _returns(None), 0
+)
+
+_OF_GROUPS: Final = (
     Mutant(
         "commit of any generation",
         Group,
         "check_commit",
         _any_generation,
-        _WITHIN,
-        _with((MEMBER,) * 3, "transfer"),
+        _MANY,
+        _in_groups((MEMBER,) * 3, "transfer"),
         also=Mutant(
             "generation not compared",
             TransactionBuilder,
@@ -84,32 +363,37 @@ KAFKA_MUTANTS: Final = (
         "generation given out before its commit",
         coordinator.LedGroup,
         "committed",
-        lambda committed: _at_once,
-        5,
-        _with((MEMBER,) * 3, "isolate"),
+        _returns_at_once(None),
+        _FEW,
+        _in_groups((MEMBER,) * 3, "isolate"),
     ),
     Mutant(
         "commit repeated at the next coordinator",
         coordinator._OneTerm,
         "write",
         lambda write: ClusterTable.write,
-        _WITHIN,
-        _with((MEMBER, ASSIGNER), "isolate", "pause_leader"),
+        _MANY,
+        _in_groups((MEMBER, ASSIGNER), "isolate", "pause_leader"),
+        also=_STILL_CONNECTED,
     ),
     Mutant(
         "commit at another node replaces any position",
         Positions,
         "write",
         lambda write: lambda self, commits, begin, revisions=None: write(self, commits, begin),
-        _WITHIN,
-        _with((ASSIGNER,), "isolate", "pause_leader", breaks=0.05),
+        _MANY,
+        _in_groups((ASSIGNER,), "isolate", "pause_leader", breaks=0.05),
+        also=_STILL_CONNECTED,
     ),
     Mutant(
         "commit overtaken at the same coordinator",
         coordinator.LedGroup,
         "in_order",
         lambda in_order: lambda self, sources: nullcontext(),
-        _WITHIN,
-        _with((MEMBER, ASSIGNER), "reset", breaks=0.05),
+        _MANY,
+        _in_groups((MEMBER, ASSIGNER), "reset", breaks=0.05),
+        also=_STILL_CONNECTED,
     ),
 )
+
+KAFKA_MUTANTS: Final = (*_OF_PRODUCERS, *_OF_HOLES, *_OF_METADATA, *_OF_GROUPS)

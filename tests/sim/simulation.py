@@ -35,7 +35,8 @@ from sim.groups.workload import GROUP_SEEDS, Groups, with_groups
 from sim.history import Violation
 from sim.holders import HELD_TOPIC, Holders
 from sim.isolation import captured_logs, garbage_collector_disabled
-from sim.kafka.workload import KafkaClients, has_kafka, with_kafka
+from sim.kafka.seeds import has_kafka, with_kafka
+from sim.kafka.workload import KafkaClients
 from sim.keyed import KEYED_TOPIC, KeyedWriters
 from sim.loop import SimLoop, SimulationError
 from sim.machine_faults import AgeWatch, with_machine_faults
@@ -255,7 +256,7 @@ class Simulation:
             self.loop,
             self._world.fabric,
             self.machines,
-            lambda topic, partition: self.checker.history(self._group_of(partition, topic)),
+            self.checker.histories,
             self.trace,
         )
         for node in self.nodes.values():
@@ -379,7 +380,8 @@ class Simulation:
         while not all(self._knows_all(node) for node in self.nodes.values()):
             await asyncio.sleep(0.05)
         for topic, config in self._topics():
-            tiering = self.tiering.settings if topic in (TOPIC, KEYED_TOPIC) else {}
+            is_uploaded = topic in (TOPIC, KEYED_TOPIC, self.kafka.TOPIC)
+            tiering = self.tiering.settings if is_uploaded else {}
             await self.workload.create_topic(topic, **config, **tiering)
             while not all(node.metadata.has_topic(topic) for node in self.nodes.values()):
                 await asyncio.sleep(0.05)
@@ -586,7 +588,7 @@ def _settings(swarm: Swarm) -> NodeSettings:
         coalesce_bytes=swarm.coalesce_bytes,
         max_inflight_bytes=max(swarm.max_inflight_bytes, swarm.max_append_bytes),
     )
-    return NodeSettings(
+    settings = NodeSettings(
         replication=ReplicationConfig(
             raft=raft,
             state_interval_bytes=swarm.state_interval_bytes,
@@ -615,3 +617,8 @@ def _settings(swarm: Swarm) -> NodeSettings:
         max_drift=swarm.max_drift,
         max_skew_ms=swarm.max_skew_ms,
     )
+    if swarm.max_pending_bytes:
+        # The configuration demands room for the largest batch, which would take long to fill. A
+        # replica without uncommitted batches accepts a batch of any size.
+        object.__setattr__(settings.replication, "max_pending_bytes", swarm.max_pending_bytes)
+    return settings

@@ -138,6 +138,12 @@ class Swarm:
     """The group of each member and worker (:mod:`sim.groups.workload`)."""
     kafka: tuple[str, ...] = ()
     """The kinds of the clients of Kafka's protocol (:mod:`sim.kafka.workload`)."""
+    kafka_topic: str = ""
+    """What happens to the records of their topic. Empty: they stay on the disks."""
+    long_cut: bool = False
+    """After the other faults, one node is cut off from the others (:mod:`sim.kafka.long_cut`)."""
+    max_pending_bytes: int = 0
+    """The limit of uncommitted bytes in each replica. 0: the default, which no seed reaches."""
     balances: bool = False
     """The cluster balances itself, and a topic is brought back (:mod:`sim.operations`)."""
     tiers: bool = False

@@ -81,7 +81,7 @@ class TopicRecreation:
         self._loop = loop
         self._client = partial(fabric.new_client, addresses)
         self._trace = trace
-        self._topics = _Topics(histories)
+        self._topics = TopicsOfName(RECREATED_TOPIC, histories)
         self._committed: dict[Place, int] = {}
         """The newest checkpoint that was acknowledged."""
         self._requested: dict[Place, int] = {}
@@ -254,10 +254,11 @@ class TopicRecreation:
         return all(task.done() for name, task in self._tasks.items() if name != "renewed-reader")
 
 
-class _Topics:
-    """All topics that have had the name, according to the committed metadata."""
+class TopicsOfName:
+    """All topics that have had a name, according to the committed metadata."""
 
-    def __init__(self, histories: Mapping[int, GroupHistory]) -> None:
+    def __init__(self, name: str, histories: Mapping[int, GroupHistory]) -> None:
+        self._name = name
         self._histories = histories
         self._metadata = MetadataState()
         self._metadata.on_change(self._changed)
@@ -265,7 +266,7 @@ class _Topics:
         """The place of each group."""
 
     def _changed(self, change: Change) -> None:
-        if isinstance(change, PartitionAdded) and change.topic.name == RECREATED_TOPIC:
+        if isinstance(change, PartitionAdded) and change.topic.name == self._name:
             first = change.topic.partitions[0].group
             self._places[change.partition.group] = first, change.partition.partition
 
@@ -275,6 +276,11 @@ class _Topics:
             if batch.header.kind is Kind.COMMAND:
                 self._metadata.apply(bytes(batch.body), batch.header.index)
             self._metadata.applied_index = batch.header.index
+
+    def places(self) -> Mapping[int, Place]:
+        """Return the place of each group, in the order of their creation."""
+        self._follow()
+        return self._places
 
     def find(self, value: bytes) -> tuple[Place, int]:
         """Return the place and the offset of a committed record.
@@ -307,7 +313,7 @@ class _Session:
     """Checks the records of one consumer: they must be from one topic, in order, without gaps."""
 
     def __init__(
-        self, topics: _Topics, committed: dict[Place, int], requested: dict[Place, int]
+        self, topics: TopicsOfName, committed: dict[Place, int], requested: dict[Place, int]
     ) -> None:
         self.positions: dict[Place, int] = {}
         self._topics = topics

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
@@ -10,11 +11,12 @@ from quorumlog.api.methods import Receive, Send
 from quorumlog.broker.access.callers import Caller, Credentials
 from quorumlog.broker.status.gossip_view import KAFKA_TAG, GossipView
 from quorumlog.client.client import AsyncClient
-from quorumlog.errors import Unavailable
+from quorumlog.errors import NotFound, Overloaded, StorageError, Unavailable
 from quorumlog.kafka.call import KafkaNode
 from quorumlog.kafka.cluster import Cluster
 from quorumlog.kafka.session import Session
-from quorumlog.ports import Member
+from quorumlog.ports import Member, MemberState
+from sim.history import Violation
 from sim.membership import RosterMembership
 from sim.node import SimNode
 from sim.rpc import ClientGone
@@ -23,11 +25,28 @@ METHOD: Final = "/Kafka"
 
 _PAUSE_CHANCE: Final = 0.2
 
+Misses = Callable[[str, str], bool]
+"""Returns whether the gossip of a node reports a member as failed."""
+
 
 class _WithPorts(RosterMembership):
+    """The members have a Kafka port. Some may have failed, as far as this node can tell."""
+
+    def __init__(self, node: SimNode, misses: Misses) -> None:
+        super().__init__(node.world.roster, node.process)
+        self._node_id = node.node_id
+        self._misses = misses
+
     def members(self) -> list[Member]:
-        members = super().members()
-        return [replace(it, tags={**it.tags, KAFKA_TAG: it.tags["rpc"]}) for it in members]
+        return [self._as_seen(each) for each in super().members()]
+
+    def _as_seen(self, member: Member) -> Member:
+        has_failed = self._misses(self._node_id, member.name)
+        return replace(
+            member,
+            tags={**member.tags, KAFKA_TAG: member.tags["rpc"]},
+            state=MemberState.FAILED if has_failed else member.state,
+        )
 
 
 class _RandomSlices:
@@ -46,14 +65,16 @@ class KafkaPort:
 
     is_stream = True
 
-    def __init__(self, node: SimNode, rng: random.Random) -> None:
+    def __init__(
+        self, node: SimNode, rng: random.Random, misses: Misses = lambda node, member: False
+    ) -> None:
         world, process, services = node.world, node.process, node.services
         self._loop, self._process = world.loop, process
 
         def own_client(_: Credentials, timeout_s: float) -> AsyncClient:
             return world.fabric.new_client([node.address], process, rng, timeout_s, node.clock)
 
-        gossip = GossipView(_WithPorts(world.roster, process), lambda: world.cluster_id)
+        gossip = GossipView(_WithPorts(node, misses), lambda: world.cluster_id)
         slices: Any = _RandomSlices(rng)
         self._node = KafkaNode(
             node.broker,
@@ -98,8 +119,13 @@ async def _serve(session: Session) -> None:
     running = session.run()
     try:
         await running
-    except* (ConnectionResetError, Unavailable):
-        pass  # a node without metadata ends the connection, so that the client asks another one
+    except* Overloaded as errors:
+        # With acks=0, the records that are on their way would be lost.
+        raise Violation("a node ends a connection because of its load") from errors
+    except* (ConnectionResetError, Unavailable, NotFound, StorageError):
+        # A node ends the connection if it lacks metadata, or refuses a batch with acks=0. Then the
+        # client asks another one.
+        pass
     finally:
         # At the end of a run, its task group still waits after the loop has closed it once.
         with suppress(Exception):

@@ -1,22 +1,36 @@
-"""Producers and consumers that use Kafka's protocol. The consumers are paused and killed."""
+"""Runs the clients that use Kafka's protocol, and checks that they make progress.
+
+They work during the faults, and the consumers of groups are paused and killed. After the faults:
+
+1. All clients have to finish their work.
+2. In some seeds, they have to go on while one node is cut off from the others.
+3. If the topic loses records, the producers are quiet until it has, and then write again.
+4. The readers read the topic once more from its start.
+
+The clients are imported only when they start, because other seeds need not wait a second for that.
+"""
 
 import asyncio
 import random
 import uuid
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
-from dataclasses import replace
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 from unittest.mock import patch
 
+from quorumlog.broker.reconcilers import compaction
+from quorumlog.broker.reconcilers.open_partitions import OpenPartition
+from quorumlog.errors import QuorumlogError, TopicExists
 from quorumlog.kafka.groups import coordinator
 from quorumlog.protocol.names import GROUP_TABLE
-from sim.coordination.workload import with_clients
-from sim.history import GroupHistory
-from sim.kafka.ledgers import GroupLedger, PartitionLedger
+from sim.history import GroupHistory, Violation
+from sim.kafka import seeds
+from sim.kafka.group_ledger import GroupLedger
+from sim.kafka.long_cut import NOTICED_AFTER_S, LongCut
 from sim.kafka.ports import KafkaPort
+from sim.kafka.topic_ledger import Change, TopicLedger
 from sim.loop import SimLoop
 from sim.machines import Machines
 from sim.node import SimNode
@@ -25,43 +39,31 @@ from sim.rpc import RpcFabric
 from sim.swarm import Swarm, rng_for
 from sim.trace import Trace
 
-KAFKA_SEEDS: Final = range(9_000_000, 10_000_000)
-"""All of these seeds have this workload."""
-_FIRST_SEED: Final = 100_000_000
-"""From here on, this share of the seeds has it. Earlier seeds keep their meaning."""
-_SHARE: Final = 0.05
+_RECREATOR: Final = "recreator"
+_EARLY: Final = "early"
+"""The name of all clients that start together with a node."""
 
-PRODUCER: Final = "writer"
-MEMBER: Final = "member"
-ASSIGNER: Final = "assigner"
-"""A consumer that commits without being a member. Each kind of consumer has its own group."""
-
-_PARTITIONS: Final = 2
 _POLL_S: Final = 0.1
+_PROGRESS_S: Final = 40.0
+"""The time in which the clients have to finish what they were given."""
+_QUIET_S: Final = 3.0
+"""Long enough for retention, uploads, and all steps of compaction."""
 
-
-def has_kafka(seed: int) -> bool:
-    is_drawn = seed >= _FIRST_SEED and rng_for(seed, "has kafka").random() < _SHARE
-    return is_drawn or seed in KAFKA_SEEDS
-
-
-def with_kafka(drawn: Swarm, *kinds: str) -> Swarm:
-    """Use these clients in place of most others. Without ``kinds``, the seed draws them."""
-    rng = rng_for(drawn.seed, "kafka")
-    consumers = (MEMBER,) * rng.choice((1, 2, 3, 3)) + (ASSIGNER,) * rng.choice((0, 1))
-    return replace(
-        with_clients(drawn),
-        kafka=kinds or (PRODUCER,) * rng.choice((2, 3)) + consumers,
-        election_timeout_s=0.3,
-        fault_duration_s=max(drawn.fault_duration_s, 6.0),
-        fault_interval_s=max(drawn.fault_interval_s, 0.3),
-    )
+_RETENTION: Final = {"retention_ms": 300}
+_COMPACTION: Final = {
+    "cleanup": "compact",
+    "min_compaction_lag_ms": 0,
+    "max_compaction_lag_ms": 300,
+    "tombstone_retention_ms": 100,
+    "max_tombstone_retention_ms": 200,
+}
 
 
 class KafkaClients:
     """The clients of ``swarm.kafka``, and the ports that serve them."""
 
     TOPIC: Final = "orders"
+    PARTITIONS: Final = range(2)
 
     def __init__(
         self,
@@ -69,25 +71,29 @@ class KafkaClients:
         loop: SimLoop,
         fabric: RpcFabric,
         machines: Machines,
-        history: Callable[[str, int], GroupHistory],
+        histories: Mapping[int, GroupHistory],
         trace: Trace,
     ) -> None:
-        """``history`` returns that of a topic's partition."""
+        """``histories`` contains the histories of all groups."""
         sizes = Counter(swarm.kafka)
         self.names = [f"{kind}-{number}" for kind in sizes for number in range(sizes[kind])]
         self.swarm = swarm
+        self.loop = loop
         self.fabric = fabric
         self.machines = machines
+        self.histories = histories
         self.trace = trace
         self.counts: Counter[str] = Counter()
-        self.partitions: list[PartitionLedger] = []
+        self.ledger = TopicLedger(self.TOPIC, histories, self.counts)
+        self.cut = LongCut(fabric.network, machines, self.counts)
         self.is_calm = self.is_over = False
-        self._loop = loop
-        self._history = history
+        self.is_compacted = swarm.kafka_topic in seeds.WITH_COMPACTION
+        self.topic_may_be_missing = True
+        self.topic_is_final = swarm.kafka_topic != seeds.RECREATED
         self._groups = {
             kind: GroupLedger(kind, partial(self._history_of_group, kind), self.counts)
-            for kind in sizes
-            if kind != PRODUCER
+            for kind in (seeds.MEMBER, seeds.ASSIGNER)
+            if kind in sizes
         }
         self._started = 0
         self._clients: dict[str, Any] = {}
@@ -96,11 +102,17 @@ class KafkaClients:
     @property
     def topics(self) -> dict[str, dict[str, Any]]:
         """The clients create the tables of their groups, during the faults."""
-        return {self.TOPIC: {"partitions": _PARTITIONS}} if self.names else {}
+        settings: dict[str, Any] = {"partitions": len(self.PARTITIONS)}
+        if self.swarm.kafka_topic == seeds.EXPIRED:
+            settings |= _RETENTION
+        if self.is_compacted:
+            settings |= _COMPACTION
+        return {self.TOPIC: settings} if self.names else {}
 
     @contextmanager
     def seeded_modules(self) -> Iterator[None]:
-        """Set the request ids, which are stored, and let the lease of a group end within a run."""
+        """Set the request ids, which are stored, let the lease of a group end within a run, and
+        choose the release of compaction."""
         rng = rng_for(self.swarm.seed, "kafka modules")
         lease_s = rng.choice((2, 6, 15))
         with ExitStack() as stack:
@@ -111,93 +123,188 @@ class KafkaClients:
                     (coordinator, "_RENEW_S", lease_s / 6),
                 ):
                     stack.enter_context(patch.object(module, name, value))
+            if self.swarm.kafka_topic == seeds.ENDS_IN_A_HOLE:
+                stack.enter_context(patch.object(compaction, "_first_kept_offset", keep_nothing))
             yield
 
     def serve(self, node: SimNode) -> None:
-        """Open the port of a node's new process."""
-        if self.names:
-            KafkaPort(node, rng_for(self.swarm.seed, f"port {node.node_id} {node.incarnation}"))
+        """Open the port of a node's new process, and start a client together with it."""
+        if not self.names:
+            return
+        from sim.kafka.beginners import EarlyClient
+
+        rng = rng_for(self.swarm.seed, f"port {node.node_id} {node.incarnation}")
+        KafkaPort(node, rng, self.cut.is_noticed_between)
+        process = Process(_EARLY)
+        self.loop.spawn(process, EarlyClient(self, process, rng, node).run(), "kafka")
+
+    def group_of(self, client: str) -> GroupLedger:
+        return self._groups[_kind_of(client)]
 
     def _history_of_group(self, group: str) -> GroupHistory | None:
-        table = GROUP_TABLE + group
-        return self._history(table, 0) if self.machines.metadata.has_topic(table) else None
+        metadata, table = self.machines.metadata, GROUP_TABLE + group
+        if not metadata.has_topic(table):
+            return None
+        return self.histories.get(metadata.partition(table, 0).group)
+
+    def note_batch(self, address: str, group: int, size_bytes: int) -> None:
+        """Count the situation of the replica that a producer sends a batch to."""
+        node = next(each for each in self.machines.nodes.values() if each.address == address)
+        replica = node.host.replicas.get(group) if node.up and node.host else None
+        if replica is None:
+            return
+        self.counts["batches during a transfer"] += replica.transferring
+        limit_bytes = node.world.settings.replication.max_pending_bytes
+        is_full = replica._proposals.pending_bytes + size_bytes > limit_bytes
+        self.counts["batches for a full partition"] += is_full
 
     # -- processes -----------------------------------------------------------------------------
 
     def start(self) -> None:
-        for partition in range(_PARTITIONS if self.names else 0):
-            history = self._history(self.TOPIC, partition)
-            self.partitions.append(PartitionLedger(history, self.counts))
+        self.topic_may_be_missing = not self.topic_is_final
         for name in self.names:
             self._start(name)
+        if not self.topic_is_final:
+            process = Process(_RECREATOR)
+            self._tasks[_RECREATOR] = self.loop.spawn(process, self._recreate(process), "kafka")
 
     def _start(self, name: str) -> None:
-        # Here, because other seeds need not wait a second for the import of two clients.
-        from sim.kafka.clients import Consumer, Member, Producer
+        from sim.kafka.profiles import PROFILES
 
         self._started += 1
-        process, kind = Process(name), name.partition("-")[0]
-        rng = rng_for(self.swarm.seed, f"{name}.{self._started}")
-        if kind == PRODUCER:
-            client: Any = Producer(self, process, rng)
-        else:
-            client = (Member if kind == MEMBER else Consumer)(
-                self, process, rng, self._groups[kind]
-            )
-        self._clients[name] = client
-        self._tasks[name] = self._loop.spawn(process, client.run(), "kafka")
+        process, rng = Process(name), rng_for(self.swarm.seed, f"{name}.{self._started}")
+        self._clients[name] = PROFILES[_kind_of(name)](self, process, rng)
+        self._tasks[name] = self.loop.spawn(process, self._clients[name].run(), "kafka")
+
+    def _of_kinds(self, *kinds: str) -> list[Any]:
+        return [client for name, client in self._clients.items() if _kind_of(name) in kinds]
+
+    async def _recreate(self, process: Process) -> None:
+        """Delete the topic and create it again, until the faults end."""
+        rng = rng_for(self.swarm.seed, _RECREATOR)
+        servers, partitions = self.machines.servers, len(self.PARTITIONS)
+        async with self.fabric.new_client(servers, process, rng, _PROGRESS_S) as client:
+            while not self.topic_is_final:
+                await asyncio.sleep(rng.uniform(0, self.swarm.fault_duration_s / 2))
+                is_last = self.is_calm
+                try:
+                    if not is_last and self.machines.metadata.has_topic(self.TOPIC):
+                        await client.delete_topic(self.TOPIC)
+                        await asyncio.sleep(rng.choice((0, 0, 0.3)))
+                    with suppress(TopicExists):
+                        await client.create_topic(self.TOPIC, partitions=partitions, replicas=3)
+                except QuorumlogError as error:
+                    self.trace.add(f"not recreated: {error}")
+                else:
+                    self.topic_is_final = is_last and self._is_topic_known_everywhere()
+
+    def _is_topic_known_everywhere(self) -> bool:
+        newest = self.machines.metadata.applied_index
+        return all(node.metadata.applied_index == newest for node in self.machines.members)
 
     async def linger(self, process: Process, rng: random.Random) -> None:
         """Sometimes the process is paused or killed, now or during its next requests."""
         chance, after_s = 1.0 if self.is_calm else rng.random(), rng.uniform(0, 0.06)
         if chance < 0.02:
-            self._loop.call_outside(after_s, self._pause, process, rng.uniform(0.5, 3.0))
+            self.loop.call_outside(after_s, self._pause, process, rng.uniform(0.5, 3.0))
         elif chance < 0.04:
-            self._loop.call_outside(after_s, self._kill, process)
+            self.loop.call_outside(after_s, self._kill, process)
         await asyncio.sleep(rng.uniform(0, 0.05))
 
     def _pause(self, process: Process, for_s: float) -> None:
         self.trace.add(f"{process.name} pauses for {for_s:.3f} s")
         process.pause()
-        self._loop.call_outside(for_s, self._loop.resume, process)
+        self.loop.call_outside(for_s, self.loop.resume, process)
 
     def _kill(self, process: Process) -> None:
         if process.alive and not self.is_calm:
             self.trace.add(f"{process.name} is killed")
             process.kill()
-            self._loop.call_outside(0.1, self._start, process.name)
+            self.loop.call_outside(0.1, self._start, process.name)
 
-    # -- the end -------------------------------------------------------------------------------
+    # -- after the faults ----------------------------------------------------------------------
 
     async def finish(self) -> None:
-        """Wait until all records are acknowledged, and the groups have committed them. Then the
-        members stop without leaving, and their group has to become empty."""
+        """Raises Violation if a client is stuck. In the end, the members stop without leaving, and
+        their group has to become empty."""
         if not self.names:
             return
-        await asyncio.wait([self._tasks[it] for it in self.names if it.startswith(PRODUCER)])
-        while not self._is_settled():
-            await asyncio.sleep(_POLL_S)
+        remaining_s = self.loop.end_s - self.loop.time()
+        if _RECREATOR in self._tasks:
+            await asyncio.wait([self._tasks[_RECREATOR]])
+        await self._settle("after the faults")
+        if self.swarm.long_cut:
+            await self._work_during_a_cut()
+        if self.swarm.kafka_topic not in (seeds.KEPT, seeds.RECREATED):
+            await self._work_after_a_pause()
+        for reader in self._of_kinds(*seeds.READERS):
+            reader.must_restart = True
+        await self._settle("from the start")
         self.is_over = True
-        await asyncio.wait(self._tasks.values())
+        for producer in self._of_kinds(*seeds.IDEMPOTENT, *seeds.PLAIN):
+            producer.process.kill()
         for group in self._groups.values():
             while group.members:
                 await asyncio.sleep(_POLL_S)
                 group.catch_up()
+        self.loop.end_s = self.loop.time() + remaining_s
 
-    def _is_settled(self) -> bool:
-        members = [self._clients[name] for name in self.names if name.startswith(MEMBER)]
-        is_stable = len({each.generation for each in members}) <= 1
-        return (
-            is_stable
-            and all(each.partitions is not None for each in members)
-            and all(
-                max(group.positions(at)[-1][0], 0) == partition.end
-                for group in self._groups.values()
-                for at, partition in enumerate(self.partitions)
-            )
-        )
+    async def _work_during_a_cut(self) -> None:
+        """The clients write at once. When the node knows that it is alone, they ask it first."""
+        groups = [self.ledger.log_of(at).group for at in self.PARTITIONS]
+        node = self.cut.choose(groups, rng_for(self.swarm.seed, "long cut"))
+        if node is None:
+            return
+        with self.cut.around(node):
+            self._write([Change(b"at the cut", is_tombstone=False)])
+            await asyncio.sleep(NOTICED_AFTER_S + 1)
+            for client in self._clients.values():
+                client.start_at(node.address)
+            self._write([Change(b"in the cut", is_tombstone=False)])
+            await self._settle(f"while {node.node_id} is cut off")
+
+    async def _work_after_a_pause(self) -> None:
+        """The last record of a compacted partition is a tombstone, and it becomes old too."""
+        await asyncio.sleep(_QUIET_S)
+        self._write([Change(b"last", is_tombstone=self.is_compacted)])
+        await self._settle("after a pause")
+        if self.is_compacted:
+            await asyncio.sleep(_QUIET_S)
+
+    def _write(self, changes: Sequence[Change]) -> None:
+        for producer in self._of_kinds(*seeds.IDEMPOTENT, *seeds.PLAIN):
+            for partition in self.PARTITIONS:
+                producer.write(partition, changes)
+
+    async def _settle(self, when: str) -> None:
+        """Wait until all records are acknowledged, read and committed."""
+        deadline_s = self.loop.time() + _PROGRESS_S
+        self.loop.end_s = deadline_s + _PROGRESS_S
+        while waiting := self._waiting():
+            if self.loop.time() > deadline_s:
+                raise Violation(f"no progress {when}: {'; '.join(waiting)}")
+            await asyncio.sleep(_POLL_S)
+
+    def _waiting(self) -> list[str]:
+        needs = {name: client.waits_for() for name, client in self._clients.items()}
+        waiting = [f"{name} waits for {need}" for name, need in needs.items() if need]
+        generations = {member.generation for member in self._of_kinds(seeds.MEMBER)}
+        if len(generations) > 1:
+            waiting.append(f"the members are in the generations {sorted(generations)}")
+        return waiting
 
     def check(self) -> None:
-        """Check the commits that were stored after their clients had ended."""
+        """Check what was stored after the clients had ended."""
+        if self.names:
+            self.ledger.check()
         for group in self._groups.values():
             group.catch_up()
+
+
+def keep_nothing(partition: OpenPartition) -> int:
+    """Let compaction also remove a tombstone that is the last record."""
+    return partition.replica.high_watermark.value
+
+
+def _kind_of(client: str) -> str:
+    return client.partition("-")[0]

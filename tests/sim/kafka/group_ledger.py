@@ -1,27 +1,17 @@
-"""Compares what Kafka's clients are told with the committed logs. The methods raise Violation."""
+"""Compares what the clients of a group are told with its table. The methods raise Violation."""
 
 import json
 from base64 import b64decode
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.kafka.wire.codes import Code
-from quorumlog.log.batch import Batch, Kind
-from quorumlog.log.records import decode_records
+from quorumlog.log.batch import Batch
 from quorumlog.protocol import group_keys as keys
 from quorumlog.tables.rows import decode_rows
 from sim.history import GroupHistory, Violation
-
-NOT_APPENDED: Final = (
-    Code.UNKNOWN_TOPIC_OR_PARTITION,
-    Code.NOT_LEADER_OR_FOLLOWER,
-    Code.NOT_ENOUGH_REPLICAS,
-    Code.OUT_OF_ORDER_SEQUENCE_NUMBER,
-    Code.KAFKA_STORAGE_ERROR,
-)
-"""After these errors, librdkafka reports a record as not persisted."""
 
 NOT_STORED: Final = (
     Code.ILLEGAL_GENERATION,
@@ -35,69 +25,6 @@ Position = tuple[int, int, str]
 """The offset, the leader epoch and the metadata of a commit."""
 
 _NO_POSITION: Final = (-1, -1, "")
-
-
-class PartitionLedger:
-    """The history itself checks that each record is stored once, in the order of its producer.
-
-    Each attempt to send a batch has its number as the event time. So the log shows which attempt
-    it has.
-    """
-
-    def __init__(self, history: GroupHistory, counts: Counter[str]) -> None:
-        self.history = history
-        self.attempts = 0
-        self._counts = counts
-        self._terms: list[int] = []
-        """By offset."""
-        self._stored: set[int] = set()
-        self._refused: dict[int, Code] = {}
-        history.on_commit = self._committed
-
-    @property
-    def end(self) -> int:
-        return self.history.end_offset
-
-    def _committed(self, batch: Batch) -> None:
-        if batch.header.kind is Kind.RECORDS:
-            for record in decode_records(batch.header, batch.body):
-                self._terms.append(batch.header.term)
-                self._stored.add(record.event_time_ms)
-                self._check_attempt(record.event_time_ms)
-
-    def _check_attempt(self, attempt: int) -> None:
-        if attempt in self._stored and attempt in self._refused:
-            raise Violation(f"attempt {attempt} got {self._refused[attempt].name}, but is stored")
-
-    def produced(self, attempt: int, values: Sequence[bytes], code: Code, offset: int) -> None:
-        if code is Code.NONE:
-            self._counts["Kafka records"] += len(values)
-            for at, value in enumerate(values, offset):
-                self.history.acknowledged(at, value)
-        elif offset != -1:
-            raise Violation(f"attempt {attempt} got {code.name} with offset {offset}")
-        elif code in NOT_APPENDED:
-            self._counts["refused batches"] += 1
-            self._refused[attempt] = code
-            self._check_attempt(attempt)
-
-    def fetched(self, offset: int, records: list[tuple[int, bytes, int]], end: int) -> None:
-        """``records`` have their offset, value and leader epoch. ``end`` is the high watermark."""
-        offsets = range(offset, min(offset + len(records), end, self.end))
-        expected = [(at, self.history.records[at], self._terms[at]) for at in offsets]
-        if records != expected or not offset <= end <= self.end:
-            raise Violation(
-                f"a fetch from {offset} has {records} and the end {end}, but the log has "
-                f"{expected} and the end {self.end}"
-            )
-
-    def check_end_of_epoch(self, epoch: int, position: int, found: tuple[int, int]) -> None:
-        """A consumer has read up to ``position``, last in ``epoch``. It would go back if the end
-        that it has ``found`` were earlier."""
-        self._counts["checked epochs"] += 1
-        end = sum(term <= epoch for term in self._terms)
-        if found[0] != epoch or not position <= found[1] <= end:
-            raise Violation(f"epoch {epoch} ends at {end}, but the node says {found}")
 
 
 @dataclass(slots=True)
