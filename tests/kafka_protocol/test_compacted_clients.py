@@ -113,28 +113,34 @@ def processor(name):
 
 def process(node, name, directory, *commands):
     """Run a program until it has committed ``commands``, such as "set anna". Returns its output."""
-    with node.client.producer(name) as producer:
-        for command in commands:
-            action, key = command.split()
-            end = producer.send(action.encode(), key=key.encode()).offset + 1
     python = ENVIRONMENTS / name / "bin" / "python"
     program = TESTS / "support" / "stream_processors" / f"{name}_program.py"
     arguments = [python, "-I", program, node.servers, name, directory]
+    output = directory.with_suffix(".out")
+
+    def is_ready():
+        assert running.poll() is None, f"{name} has ended"
+        return output.read_text().startswith("ready")
 
     def has_committed():
-        assert running.poll() is None, f"{name} has ended"
-        if name not in node.client.list_groups():
+        if not is_ready() or name not in node.client.list_groups():
             return False
         partitions = node.client.group(name).describe().partitions
         return any(it.topic == name and it.position == end for it in partitions)
 
-    with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as running:
+    with output.open("w") as file, subprocess.Popen(arguments, stdout=file) as running:
         try:
+            wait_for(f"the start of {name}", is_ready, WAIT_S)
+            with node.client.producer(name) as producer:
+                for command in commands:
+                    action, key = command.split()
+                    end = producer.send(action.encode(), key=key.encode()).offset + 1
             wait_for(f"the commit of {name}", has_committed, WAIT_S)
             running.terminate()
-            return running.communicate(timeout=WAIT_S)[0].splitlines()
+            running.wait(WAIT_S)
         finally:
             running.kill()
+    return output.read_text().splitlines()[1:]
 
 
 @pytest.mark.parametrize("name", [processor("quix"), processor("faust")])

@@ -26,5 +26,11 @@ async def apply(commands):
         print(key, table.get(key), flush=True)
 
 
+@app.task
+async def report_ready():
+    """Runs after the table is restored. Faust may drop an input record that arrives earlier."""
+    print("ready", flush=True)
+
+
 worker = faust.Worker(app, loglevel="info", quiet=True, redirect_stdouts=False, logfile=sys.stderr)
 worker.execute_from_commandline()

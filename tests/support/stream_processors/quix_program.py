@@ -2,7 +2,7 @@
 
 Arguments: the servers, the name of the input topic and of the group, and a directory for the state.
 An input record has the value ``set``, ``delete`` or ``get``. After each, the program prints its key
-and the stored value.
+and the stored value. Its first line is "ready", and tells that input can be sent.
 """
 
 import sys
@@ -25,4 +25,5 @@ def apply(command, key, timestamp, headers, state):
 
 commands = app.dataframe(app.topic(name, value_deserializer="str"))
 commands.update(apply, stateful=True, metadata=True)
+print("ready", flush=True)
 app.run()
