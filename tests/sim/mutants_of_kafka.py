@@ -391,7 +391,7 @@ _OF_GROUPS: Final = (
         "in_order",
         lambda in_order: lambda self, sources: nullcontext(),
         _MANY,
-        _in_groups((MEMBER, ASSIGNER), "reset", breaks=0.05),
+        _with((ACKS_ALL,) * 3 + (ASSIGNER,), "reset", breaks=0.1, fault_interval_s=0.2),
         also=_STILL_CONNECTED,
     ),
 )
