@@ -141,6 +141,11 @@ screenshots: playwright ## Take the pictures of the web console in docs/console 
 cluster: setup ## The tests with real processes only
 	$(PYTEST) -q tests/cluster
 
+.PHONY: comparison
+comparison: setup ## Run Kafka's clients against a real Kafka and against quorumlog, and compare what they see
+	@# In one process, because the scenarios share the brokers.
+	$(PYTEST) -q -rs tests/kafka_comparison
+
 .PHONY: deployment
 deployment: setup ## Check the files in deploy/, and run their commands in namespaces. Names the tools that are missing
 	$(PYTEST) -q -rs tests/deploy

@@ -8,9 +8,9 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from examples.local_cluster import free_address
 from quorumlog.testing import Cluster
-from support.kafka_java import java, needs_java, output_of, running
+from support.kafka_brokers import BrokerPlace, running_brokers
+from support.kafka_java import needs_java, output_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(600), needs_java]
 
@@ -20,27 +20,9 @@ JULY_2013_MS = 1_373_900_000_000
 
 @pytest.fixture
 def kafka(tmp_path):
-    broker, controller = free_address(), free_address()
-    settings = tmp_path / "kafka.properties"
-    settings.write_text(
-        f"""
-        process.roles=broker,controller
-        node.id=1
-        controller.quorum.voters=1@{controller}
-        controller.listener.names=CONTROLLER
-        listeners=PLAINTEXT://{broker},CONTROLLER://{controller}
-        log.dirs={tmp_path / "kafka"}
-        log.retention.ms=-1
-        offsets.topic.replication.factor=1
-        offsets.topic.num.partitions=1
-        transaction.state.log.replication.factor=1
-        transaction.state.log.min.isr=1
-        transaction.state.log.num.partitions=1
-        """
-    )
-    output_of(java("kafka.tools.StorageTool", "format", "-t", "A" * 21 + "g", "-c", settings))
-    with running(java("kafka.Kafka", settings)):
-        yield broker
+    place = BrokerPlace()
+    with running_brokers(tmp_path, [place]):
+        yield place.address
 
 
 def test_a_topic_and_its_group_move_over_in_two_runs(kafka):

@@ -53,9 +53,9 @@ def output_of(command):
 
 
 @contextmanager
-def running(command, output=None):
-    """Yields the process, and kills it at the end. ``output`` is a file for its stdout."""
-    with subprocess.Popen(command, stdout=output) as process:
+def running(command, output=None, errors=None):
+    """Yields the process, and kills it at the end. The files are for its stdout and stderr."""
+    with subprocess.Popen(command, stdout=output, stderr=errors) as process:
         try:
             yield process
         finally:

@@ -83,10 +83,10 @@ class Wire:
         )
         return await self.call(request)
 
-    async def offset_at(self, topic, time_ms):
+    async def offset_at(self, topic, time_ms, partition=0):
         pb = schema("list_offsets", 6)
-        partition = pb.ListOffsetsPartition(partition_index=0, timestamp=time_ms)
-        topics = (pb.ListOffsetsTopic(name=topic, partitions=(partition,)),)
+        asked = pb.ListOffsetsPartition(partition_index=partition, timestamp=time_ms)
+        topics = (pb.ListOffsetsTopic(name=topic, partitions=(asked,)),)
         request = pb.ListOffsetsRequest(replica_id=-1, isolation_level=0, topics=topics)
         return (await self.call(request)).topics[0].partitions[0]
 
@@ -111,13 +111,21 @@ def produce_request(topic, records, partition=0, acks=-1, timeout_s=20):
 
 
 def fetch_request(
-    topic, *offsets, epoch=-1, wait_s=0, min_bytes=1, max_bytes=1 << 20, version=12, **fields
+    topic,
+    *offsets,
+    first_partition=0,
+    epoch=-1,
+    wait_s=0,
+    min_bytes=1,
+    max_bytes=1 << 20,
+    version=12,
+    **fields,
 ):
     pb = schema("fetch", version)
     with_epoch = {"current_leader_epoch": epoch} if version >= 9 else {}
     partitions = tuple(
         pb.FetchPartition(partition=n, fetch_offset=it, partition_max_bytes=1 << 20, **with_epoch)
-        for n, it in enumerate(offsets)
+        for n, it in enumerate(offsets, first_partition)
     )
     if version >= 7:
         fields["forgotten_topics_data"] = ()

@@ -1,8 +1,9 @@
 """Kafka's client libraries behind one interface. tools/kafka_clients.sh installs them.
 
 Each library runs in a program of its own, with its defaults where that is possible. Producers wait
-for all replicas, and consumers without a valid offset begin at the earliest one. The program's
-argument is a JSON object with the fields of ``_job``. Its ``action`` is one of these:
+for all replicas, and consumers without a valid offset begin at the earliest one. The only
+codec in use is gzip, which all can read. The program's argument is a JSON object with the fields of
+``_job``. Its ``action`` is one of these:
 
 produce
     Each line of the input is a list of objects with ``key`` and ``value``. The program sends them,

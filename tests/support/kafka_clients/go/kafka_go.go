@@ -25,7 +25,7 @@ func (j job) kafkaGoProduce() {
 		Balancer:     &kafka.Hash{},
 		RequiredAcks: kafka.RequireAll,
 		BatchTimeout: 10 * time.Millisecond,
-		Compression:  kafka.Lz4,
+		Compression:  kafka.Gzip,
 		Transport:    &kafka.Transport{SASL: j.kafkaGoLogin()},
 		ErrorLogger:  log.Default(),
 	}
@@ -71,7 +71,11 @@ func (j job) kafkaGoGroup() {
 
 func reportNext(reader *kafka.Reader) kafka.Message {
 	message, err := reader.FetchMessage(context.Background())
-	check(err)
+	// The reader connects again after an error.
+	for err != nil {
+		log.Print(err)
+		message, err = reader.FetchMessage(context.Background())
+	}
 	report(record{message.Partition, message.Offset, textOf(message.Key), textOf(message.Value)})
 	return message
 }

@@ -12,7 +12,7 @@ func (j job) saramaConfig() *sarama.Config {
 	sarama.Logger = log.Default()
 	config := sarama.NewConfig()
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
-	config.Producer.Compression = sarama.CompressionSnappy
+	config.Producer.Compression = sarama.CompressionGZIP
 	config.Producer.RequiredAcks = sarama.WaitForAll
 	config.Producer.Return.Successes = true
 	if j.Idempotent {

@@ -49,9 +49,12 @@ async function subscribed(groupId) {
 // KafkaJS reads only in groups.
 async function consume() {
   const consumer = await subscribed(randomUUID());
-  const running = consumer.run({ autoCommit: false, eachMessage: reportRecord });
-  consumer.seek({ topic, partition: 0, offset: String(job.offset) });
-  await running;
+  // An earlier seek is lost if the consumer restarts because its coordinator is not ready.
+  const stopListening = consumer.on(consumer.events.GROUP_JOIN, () => {
+    stopListening();
+    consumer.seek({ topic, partition: 0, offset: String(job.offset) });
+  });
+  await consumer.run({ eachMessage: reportRecord });
 }
 
 async function group() {

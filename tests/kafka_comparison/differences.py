@@ -1,0 +1,56 @@
+"""The differences from Kafka that scenarios see, and that stay."""
+
+from enum import Enum, unique
+
+from support.comparison.pair import Known
+
+
+@unique
+class Difference(Enum):
+    """Each value is the text in docs/guides/kafka.md that gives the effect on a program."""
+
+    BATCHES_ARE_REBUILT = (
+        "Consumers get new batches: from the offset that they ask for, without compression and "
+        "without a producer id. They see the same records, but receive more bytes."
+    )
+    NO_FETCH_SESSIONS = (
+        "There are no fetch sessions, so each fetch of a consumer names all its partitions."
+    )
+    ONLY_LEADERS_SERVE = (
+        "Only leaders serve fetches, so `client.rack` has no effect. When a leadership moves, a "
+        "consumer of KafkaJS joins its group again, and continues at its last commit."
+    )
+    OFFSETS_HAVE_NO_EPOCH = (
+        "A listed offset has no leader epoch. Clients need one only to notice that records were "
+        "lost in an election, which does not happen here."
+    )
+    KEYLESS_RECORDS_ARE_KEPT = (
+        "A compacted topic accepts a record without a key, and never compacts it. With Kafka, the "
+        "producer gets an error."
+    )
+    FUTURE_TIMES_ARE_ACCEPTED = (
+        "A record may have a time in the future. With Kafka, the producer gets an error if that is "
+        "more than an hour ahead."
+    )
+    SIZE_LIMIT_IS_PER_RECORD = (
+        "The size limit applies to each record before compression, and in Kafka to each batch "
+        "after it. So a producer gets `MESSAGE_TOO_LARGE` for a record above 1 MiB even if it "
+        "compresses well, and may send larger batches."
+    )
+    SHORT_SESSIONS = "A consumer may have a `session.timeout.ms` from 1 s, and in Kafka from 6 s."
+    GROUP_IDS = (
+        "A group id has at most 100 letters, digits, `.`, `_` and `-`. A consumer with another one "
+        "fails with `INVALID_GROUP_ID`."
+    )
+    CUT_OFF_NODE_IS_SILENT = (
+        "A node that is cut off from the majority ends the connection when a client asks for "
+        "metadata, so the client asks another one. Kafka answers with what it knew last."
+    )
+    KAFKAJS_KEEPS_ITS_FIRST_ADDRESS = (
+        "A new client of KafkaJS asks only the first address at which it can connect. If that node "
+        "is cut off, `connect` fails: shuffle the addresses, and try again with a new client."
+    )
+
+    def here(self, value):
+        """The last argument of an observation, in which quorumlog shows ``value``."""
+        return Known(self, value)
