@@ -210,7 +210,13 @@ _OF_PRODUCERS: Final = (
         "_check_turn",
         _no_turn_for_the_unknown,
         _SOME,
-        _with((LIBRDKAFKA, JAVA) * 2, "transfer", topic=seeds.RECREATED, fault_interval_s=0.1),
+        _with(
+            (LIBRDKAFKA,) * 8,
+            "transfer",
+            topic=seeds.RECREATED,
+            fault_interval_s=0.1,
+            link=LinkQuality(longest_s=0.04),
+        ),
         also=_NO_WAIT,
     ),
 )

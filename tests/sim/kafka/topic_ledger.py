@@ -201,6 +201,7 @@ class TopicLedger:
         self._newest: dict[int, PartitionLog] = {}
         """By the number of the partition."""
         self._attempts: list[Attempt] = []
+        self._delivered: list[Batch] = []
         self._believed_gap = ""
 
     def log_of(self, partition: int) -> PartitionLog:
@@ -266,6 +267,7 @@ class TopicLedger:
     def delivered(self, batch: Batch) -> None:
         """The producer tells its program that the batch is stored."""
         self._counts["Kafka records"] += len(batch.changes)
+        self._delivered.append(batch)
         newest = self.log_of(batch.partition)
         # The producer cannot know whether such an attempt was stored before the deletion.
         may_be_deleted = any(
@@ -284,11 +286,23 @@ class TopicLedger:
 
     def believes_in_a_gap(self, attempt: Attempt) -> None:
         """The error of this attempt makes its producer begin a new epoch."""
-        self._believed_gap = self._believed_gap or f"{attempt.batch}"
+        if not self._believed_gap and not self._follows_deleted_batches(attempt.batch):
+            self._believed_gap = str(attempt.batch)
+
+    def _follows_deleted_batches(self, batch: Batch) -> bool:
+        """Whether the gap is real, as it would be in Kafka: the producer has repeated an old batch
+        in the topic that was created again, and those after it were delivered to the deleted one.
+        """
+        newest = self.log_of(batch.partition).newest.get(batch.producer)
+        return newest is not None and any(
+            (each.producer, each.partition) == (batch.producer, batch.partition)
+            and newest.batch.number < each.number < batch.number
+            for each in self._delivered
+        )
 
     def check(self) -> None:
-        """Check the end of a run. No producer has left a gap. So a new epoch shows a fault, even if
-        the producer has had the luck to store nothing twice in it."""
+        """Check the end of a run. A new epoch without a real gap shows a fault, even if the
+        producer has had the luck to store nothing twice in it."""
         self._catch_up()
         if self._believed_gap:
             raise Violation(f"a producer has begun a new epoch because of {self._believed_gap}")
