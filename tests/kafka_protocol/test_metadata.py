@@ -199,6 +199,17 @@ async def create_without_leader(brokers):
 
 
 @simulated
+async def test_the_first_answer_of_a_node_has_the_topics_that_it_has_missed():
+    async with Brokers() as brokers, session_of(brokers, "c") as wire:
+        await brokers.create("known")
+        brokers.hold("c")
+        await brokers.create("missed")
+        asyncio.get_running_loop().call_later(0.2, brokers.release)
+        assert not brokers.nodes["c"].broker.metadata.has_topic("missed")
+        assert {each.name for each in (await wire.metadata()).topics} == {"known", "missed"}
+
+
+@simulated
 async def test_the_first_answer_with_a_new_topic_waits_for_its_leader():
     async with Brokers() as brokers, session_of(brokers) as wire:
         await create_without_leader(brokers)

@@ -11,10 +11,12 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import Final, NamedTuple
 
+from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.status.gossip_view import KAFKA_TAG, GossipView
-from quorumlog.errors import ConfigError, Unavailable
+from quorumlog.errors import ConfigError, QuorumlogError, Unavailable
 from quorumlog.kafka.leaders import NO_LEADER, Leader, Leaders
 from quorumlog.net.addresses import parse_address
 from quorumlog.ports import MemberState
@@ -26,6 +28,8 @@ _ID_BITS: Final = 30
 """Java's client names its connection to a coordinator 2**31 - 1 minus the broker id."""
 _START_WAIT_S: Final = 3.0
 """For a node that has just started to load the metadata, and to learn the addresses of brokers."""
+_CATCH_UP_WAIT_S: Final = 1.0
+"""For the commands that a node has missed while it was down."""
 _POLL_S: Final = 0.02
 
 
@@ -61,6 +65,7 @@ class Cluster:
         self._broker = broker
         self._gossip = gossip
         self.leaders = Leaders(broker, gossip)
+        self._has_started = False
 
     @property
     def id(self) -> str:
@@ -73,6 +78,13 @@ class Cluster:
             CannotVouch: that takes too long.
         """
         await self._until_known([self._broker.node_id])
+        if not self._has_started:
+            # The node has applied its own log, but may lack the topics that were created while it
+            # was down. It asks only once, because it also has to answer without that leader.
+            with suppress(QuorumlogError, TimeoutError):
+                async with asyncio.timeout(_CATCH_UP_WAIT_S):
+                    await apply_command(self._broker, BARRIER)
+            self._has_started = True
 
     async def view(
         self, partitions: Sequence[PartitionInfo] = (), *, needs_all_topics: bool = False
