@@ -46,10 +46,6 @@ class Difference(Enum):
         "A node that is cut off from the majority ends the connection when a client asks for "
         "metadata, so the client asks another one. Kafka answers with what it knew last."
     )
-    KAFKAJS_KEEPS_ITS_FIRST_ADDRESS = (
-        "A new client of KafkaJS asks only the first address at which it can connect. If that node "
-        "is cut off, `connect` fails: shuffle the addresses, and try again with a new client."
-    )
 
     def here(self, value):
         """The last argument of an observation, in which quorumlog shows ``value``."""

@@ -221,8 +221,6 @@ async def test_a_broker_that_is_cut_off_keeps_no_client_from_the_others(clusters
                     f"{alone},{leader},{third}", topic, [("k", client.name)]
                 )
 
-            fails = Difference.KAFKAJS_KEEPS_ITS_FIRST_ADDRESS.here("kafkajs has ended")
-            known = {"kafkajs": fails}
-            await with_each_client(seen, "starts and has the errors", deliver, [], known=known)
+            await with_each_client(seen, "starts and has the errors", deliver, [])
 
     await clusters.compare(scenario)

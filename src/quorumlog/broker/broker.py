@@ -66,7 +66,7 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.tasks import shielded
 from quorumlog.runtime.turn_cache import TurnCache
-from quorumlog.types import CheckpointMove, ExpectedVersions, GroupId, NodeId
+from quorumlog.types import METADATA_GROUP, CheckpointMove, ExpectedVersions, GroupId, NodeId
 
 _TRANSFER_TIMEOUT_S = 5.0
 _COMMIT_TIMEOUT_S = 10.0
@@ -707,6 +707,15 @@ class Broker:
             for node in self._metadata.nodes()
             if seen.get(node.id) is MemberState.ALIVE or node.id == self.node_id
         ]
+
+    def leads_or_follows(self) -> bool:
+        """Whether this node hears the metadata's leader, or leads a group itself. Unlike a survey,
+        this costs no message."""
+        replicas = self._host.replicas
+        leader = replicas[METADATA_GROUP].core.leader_id if METADATA_GROUP in replicas else None
+        if leader is not None and self._host.has_contact(leader):
+            return True
+        return any(replica.serving for replica in replicas.values())
 
     def ineligible_nodes(self) -> set[NodeId]:
         """The nodes that cannot get a replica of an existing partition, only of new partitions.

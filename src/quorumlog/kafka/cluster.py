@@ -86,6 +86,12 @@ class Cluster:
                     await apply_command(self._broker, BARRIER)
             self._has_started = True
 
+    async def check_can_serve(self) -> None:
+        """Raise CannotVouch if this node is cut off, and leads nothing for which a client could
+        need it."""
+        if not self._broker.leads_or_follows():
+            await self.view()
+
     async def view(
         self, partitions: Sequence[PartitionInfo] = (), *, needs_all_topics: bool = False
     ) -> ClusterView:

@@ -3,12 +3,15 @@
 import asyncio
 import socket
 import ssl
+import struct
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from quorumlog.broker.access.callers import credentials_of_http
 from quorumlog.errors import QuorumlogError
 from quorumlog.kafka.call import KafkaNode
+from quorumlog.kafka.cluster import CannotVouch
 from quorumlog.kafka.session import ADMISSION_S, Session
 from quorumlog.runtime.logger import error_text, get_logger
 from quorumlog.runtime.rate_limit import RateLimit
@@ -19,6 +22,7 @@ _RETRY_S: Final = 0.5
 """After an error of ``accept``, usually because the process has no free file descriptor."""
 _LOG_INTERVAL_S: Final = 10.0
 _TLS_HANDSHAKE: Final = b"\x16"
+_LINGER_FOR_NO_TIME: Final = struct.pack("ii", 1, 0)
 
 _log = get_logger(__name__)
 
@@ -115,7 +119,11 @@ class Listener:
             raise
         writer = asyncio.StreamWriter(transport, protocol, reader, self._loop)
 
+        has_answered = False
+
         async def send(frame: bytes) -> None:
+            nonlocal has_answered
+            has_answered = True
             if transport.is_closing():
                 raise ConnectionResetError  # uvloop would raise RuntimeError
             writer.write(frame)
@@ -131,6 +139,10 @@ class Listener:
         reader.on_end = session.on_hangup
         try:
             await session.run()
+        except* CannotVouch:
+            if not has_answered:  # a reset may discard the answers that the client has not read
+                _reset_at_close(transport)
+            raise
         finally:
             transport.abort()
 
@@ -153,3 +165,11 @@ class Listener:
                 error=cause,
                 not_logged=self._warnings.take_suppressed(),
             )
+
+
+def _reset_at_close(transport: asyncio.BaseTransport) -> None:
+    """After an orderly end of its first connection, KafkaJS would ask the same node again."""
+    connection = transport.get_extra_info("socket")
+    if connection is not None:
+        with suppress(OSError):  # the client has closed it already
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_FOR_NO_TIME)

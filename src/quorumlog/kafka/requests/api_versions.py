@@ -18,6 +18,8 @@ def api_for(others: Sequence[AnyApi]) -> AnyApi:
     versions.sort(key=lambda each: each.api_key)
 
     async def handle(call: Call, request: ApiVersionsRequest) -> ApiVersionsResponse:
+        # KafkaJS tries its next bootstrap address only if this first request fails.
+        await call.node.cluster.check_can_serve()
         return ApiVersionsResponse(api_keys=versions)
 
     return Api(ApiVersionsRequest, OPEN, handle)
