@@ -139,3 +139,12 @@ async def test_for_an_older_client_a_partition_ends_after_its_last_record(batche
         (found,) = await wire.fetch("t", records_end, version=WITHOUT_MARKERS)
         assert records_in(found) == [(end, b"z")]
         assert found.high_watermark == await latest(wire, 3) == end + 1
+
+
+@pytest.mark.usefixtures("as_release_0_3")
+@simulated
+async def test_a_full_fetch_before_a_hole_at_the_end_waits_without_spinning():
+    async with compacted("ba", "B") as wire:
+        limits = {"max_bytes": 1, "min_bytes": 1000, "wait_s": 2}
+        (found,) = await wire.fetch("t", 1, version=WITHOUT_MARKERS, **limits)
+        assert (records_in(found), found.high_watermark) == ([(1, b"a")], 2)

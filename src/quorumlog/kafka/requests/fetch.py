@@ -212,6 +212,8 @@ class _Passes:
         elif read.chunks and read.position >= self._broker.local_start(topic, partition):
             rest = range(read.position, end)
             end = await holes.end_of_records(self._call.node, topic, partition, rest)
+            if end == read.position:
+                read.offset = rest.stop  # a wait for records before the hole would return at once
         read.set_range(read.result.log_start_offset, end)
 
     async def _fetch(self, read: _Read, max_bytes: int) -> Fetch | None:
