@@ -17,6 +17,7 @@ COMPACTED = {
     "max.compaction.lag.ms": "500",
     "min.cleanable.dirty.ratio": "0",
     "delete.retention.ms": "1",
+    "segment.bytes": str(1 << 20),
 }
 
 
@@ -110,19 +111,20 @@ async def wait_until_removed(system, topic, *offsets):
 
 
 async def create_with_holes(system, topic):
-    """Leaves the offsets 1, 8, 9 and 10. The holes are at the start, at both ends of a batch, of
-    whole batches, and of a tombstone. Kafka removes that in a later pass than its key's value."""
+    """Leaves the offsets 1, 8, 9 and 10. The holes are at the start of a batch, of whole batches,
+    and of a tombstone. Kafka removes that in a later pass than the value of its key."""
+    # Two of these do not fit into one segment, so a hole also ends a segment.
+    large = b"x" * 700_000
     await system.create_topic(topic, settings=COMPACTED)
     await write_batches(
         system,
         topic,
         0,
-        [(b"a", b"0")],
-        [(b"rare", b"1"), (b"a", b"2")],
-        [(b"a", b"3"), (b"gone", b"4")],
-        [(b"a", b"5")],
+        [(b"a", b"0"), (b"rare", large)],
+        [(b"a", b"2"), (b"a", b"3"), (b"gone", b"4")],
+        [(b"a", large)],
         [(b"gone", None)],
-        [(b"b", b"7"), (b"a", b"8"), (b"b", b"9")],
+        [(b"b", b"7"), (b"a", large), (b"b", b"9")],
     )
     await wait_until_removed(system, topic, 4)
     await write_batches(system, topic, 10, [(b"last", b"10")])

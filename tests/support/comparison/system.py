@@ -7,7 +7,8 @@ from datetime import timedelta
 
 from kio.schema.errors import ErrorCode
 
-from support.kafka_wire import connected, records_in, schema
+from support.kafka_batches import batches_in
+from support.kafka_wire import connected, schema
 
 WAIT_S = 120
 EARLIEST, LATEST = -2, -1
@@ -183,16 +184,17 @@ class System(ABC):
         records = []
 
         async def has_all():
+            records.clear()
             async with self.wire(await self.leader(topic, partition)) as wire:
-                start = await wire.offset_at(topic, EARLIEST, partition)
-                offset = records[-1][0] + 1 if records else start.offset
+                offset = (await wire.offset_at(topic, EARLIEST, partition)).offset
                 while True:
                     [found] = await wire.fetch(topic, offset, first_partition=partition, wait_s=0.1)
-                    new = [(at, value) for at, value in records_in(found) if at >= offset]
-                    if not new:
+                    batches = batches_in(bytes(found.records or b""))
+                    if not batches:
                         return found.error_code == ErrorCode.none and offset >= found.high_watermark
-                    records.extend(new)
-                    offset = new[-1][0] + 1
+                    read = (each for batch in batches for each in batch)
+                    records.extend((it.offset, it.value) for it in read if it.offset >= offset)
+                    offset = batches[-1].next_offset
 
         await eventually(f"the records of {topic}/{partition}", has_all)
         return records
