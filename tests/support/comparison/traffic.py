@@ -9,7 +9,7 @@ from support.comparison.system import eventually
 from support.kafka_clients import CLIENTS
 
 _ROUND_RECORDS = 5
-_PAUSE_S = 0.1
+_PAUSE_S = 0.5
 
 _PERSISTENT = ("confluent-kafka", "java", "aiokafka", "kafka-python")
 """These producers are idempotent, and by default repeat a batch for longer than any fault here
@@ -26,15 +26,18 @@ class _Writer:
         self.errors = []
         self.stops = False
 
+    async def send_round(self):
+        first = self.rounds * _ROUND_RECORDS
+        values = [f"{self.name} {n}" for n in range(first, first + _ROUND_RECORDS)]
+        errors = await self._producer.send([(self.name, value) for value in values])
+        self.errors += errors
+        if not errors:
+            self.acknowledged += values
+        self.rounds += 1
+
     async def run(self):
         while not self.stops:
-            first = self.rounds * _ROUND_RECORDS
-            values = [f"{self.name} {n}" for n in range(first, first + _ROUND_RECORDS)]
-            errors = await self._producer.send([(self.name, value) for value in values])
-            self.errors += errors
-            if not errors:
-                self.acknowledged += values
-            self.rounds += 1
+            await self.send_round()
             await asyncio.sleep(_PAUSE_S)
 
 
@@ -69,12 +72,14 @@ async def traffic(system, seen, topic):
             consumers[name] = await stack.enter_async_context(
                 client.consumer(system.servers, topic)
             )
+        # Steady traffic would take the CPU from the clients that are still starting.
+        for writer in writers:
+            await writer.send_round()
+        first_records = {name: await each.take(1) for name, each in consumers.items()}
         async with asyncio.TaskGroup() as tasks:
             for writer in writers:
                 tasks.create_task(writer.run())
             running = Traffic(writers)
-            await running.progress()
-            first_records = {name: await each.take(1) for name, each in consumers.items()}
             yield running
             await running.progress()
             for writer in writers:
