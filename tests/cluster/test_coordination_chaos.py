@@ -74,6 +74,7 @@ async def pause(node: NodeProcess) -> None:
         node.resume()
 
 
+@pytest.mark.slow
 async def test_tables_and_locks_hold_while_leaders_are_killed_and_paused(
     cluster: LocalCluster,
 ) -> None:

@@ -34,6 +34,7 @@ def dev(tmp_path: Path) -> Iterator[Dev]:
         dev.kill()
 
 
+@pytest.mark.slow
 def test_dev_restarts_a_killed_node_and_ends_on_ctrl_c(dev: Dev) -> None:
     servers = dev.servers
     succeed(servers, "topic", "create", "t", "--partitions", "3", "--replicas", "3")

@@ -58,6 +58,7 @@ def started(language: str, servers: list[str], topic: str, output: Path) -> Iter
         process.communicate()
 
 
+@pytest.mark.slow
 def test_clients_in_other_languages_continue_while_nodes_are_killed_drained_and_stopped(
     cluster: LocalCluster, client: Client, tmp_path: Path
 ) -> None:

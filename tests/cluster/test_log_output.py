@@ -60,6 +60,7 @@ def use(listen: str) -> None:
             assert len(list(consumer)) == 2
 
 
+@pytest.mark.slow
 def test_a_node_works_if_its_log_pipe_is_full(tmp_path: Path) -> None:
     reading, writing = os.pipe()
     fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, PIPE_BYTES)

@@ -82,6 +82,7 @@ async def test_agent_handles_event_of_node(stack: AsyncExitStack, tmp_path: Path
     await until(lambda: out.exists() and out.read_text() == "deploy v1.2\n")
 
 
+@pytest.mark.slow
 async def test_query_of_agent_is_acknowledged_by_matching_members(stack: AsyncExitStack) -> None:
     _, agents = await start_cluster(stack)
     for options, heard in (
@@ -100,6 +101,7 @@ async def test_query_of_agent_is_acknowledged_by_matching_members(stack: AsyncEx
                 assert acks <= heard, options
 
 
+@pytest.mark.slow
 async def test_failed_node_after_force_leave_has_left(stack: AsyncExitStack) -> None:
     nodes, agents = await start_cluster(stack)
     three = await start_node(stack, "three", address_of(nodes[0]))
@@ -114,6 +116,7 @@ async def test_failed_node_after_force_leave_has_left(stack: AsyncExitStack) -> 
     await agents[1].until("three", "left")
 
 
+@pytest.mark.slow
 async def test_running_node_refutes_force_leave(stack: AsyncExitStack) -> None:
     nodes, agents = await start_cluster(stack)
     await agents[0].run("force-leave", "two")
@@ -230,6 +233,7 @@ async def test_agent_and_node_use_same_key_file(stack: AsyncExitStack, tmp_path:
     assert f"{base64_key(OLD)}  [2/2]" in listed
 
 
+@pytest.mark.slow
 async def test_agents_rotate_keys_of_five_joined_nodes(
     stack: AsyncExitStack,
 ) -> None:

@@ -143,6 +143,7 @@ async def test_memberlist_member_of_each_version_joins_and_leaves(
     assert not mixed.two.rejected
 
 
+@pytest.mark.slow
 async def test_only_killed_member_fails_in_cluster_of_all_versions(
     stack: AsyncExitStack, program: Path
 ) -> None:

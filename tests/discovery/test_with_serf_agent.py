@@ -97,6 +97,7 @@ async def test_agent_joins_after_packet_with_incompatible_member(
     assert set(await agent.members()) == {"one", "agent"}
 
 
+@pytest.mark.slow
 async def test_agent_that_leaves_is_left_and_killed_one_is_failed(
     stack: AsyncExitStack,
 ) -> None:

@@ -219,6 +219,7 @@ def run_release_0_2(program, directory):
     subprocess.run([sys.executable, "-c", program], cwd=directory, env=environment, check=True)
 
 
+@pytest.mark.slow
 def test_the_key_files_of_release_0_2(tmp_path):
     def opened(name, keys):
         return quorumlog.open_event_store(tmp_path / name, subject_keys=tmp_path / f"{keys}.keys")

@@ -97,6 +97,7 @@ async def test_a_separate_log_inside_the_directory_of_a_node_can_be_opened(stopp
         assert log.append(b"x") == 1
 
 
+@pytest.mark.slow
 async def test_release_0_1_cannot_write_to_a_replica(
     stopped: Path,
 ) -> None:

@@ -19,6 +19,7 @@ def small(seed: int, groups: tuple[str, ...], kinds: tuple[str, ...] = ()) -> Sw
     return replace(swarm, fault_duration_s=1.5, faults=("kill",))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("swarm", "counted"),
     [
