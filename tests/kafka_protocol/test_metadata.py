@@ -93,13 +93,14 @@ async def test_a_node_that_is_cut_off_serves_what_it_leads_and_names_all_brokers
 
 @simulated
 async def test_a_node_that_is_cut_off_takes_new_connections_only_while_it_leads_something():
-    request = schema("api_versions", 0).ApiVersionsRequest()
+    request = schema("api_versions", 2).ApiVersionsRequest()
     async with cut_off() as wire:
         assert (await wire.call(request)).api_keys
     async with Brokers() as brokers, session_of(brokers) as wire:
         brokers.deliver = lambda *message: None
         brokers.down |= {"b", "c"}
         await asyncio.sleep(10)
+        assert (await wire.call(schema("api_versions", 0).ApiVersionsRequest())).api_keys
         with pytest.raises(EOFError):
             await wire.call(request)
 

@@ -1,6 +1,7 @@
 """ApiVersions: the requests that this node serves."""
 
 from collections.abc import Sequence
+from typing import Final
 
 from quorumlog.kafka.call import OPEN, AnyApi, Api, Call
 from quorumlog.kafka.wire.codes import Code
@@ -11,6 +12,10 @@ from quorumlog.kafka.wire.messages.api_versions import (
 )
 from quorumlog.kafka.wire.primitives import Request
 
+_FAILS_WHEN_CUT_OFF: Final = 2
+"""KafkaJS asks with this version, and tries its next bootstrap address only if that fails. Other
+clients move on when Metadata fails, and some would take a failure here for a very old broker."""
+
 
 def api_for(others: Sequence[AnyApi]) -> AnyApi:
     versions = [_versions(api.request, api.advertised_from) for api in others]
@@ -18,8 +23,8 @@ def api_for(others: Sequence[AnyApi]) -> AnyApi:
     versions.sort(key=lambda each: each.api_key)
 
     async def handle(call: Call, request: ApiVersionsRequest) -> ApiVersionsResponse:
-        # KafkaJS tries its next bootstrap address only if this first request fails.
-        await call.node.cluster.check_can_serve()
+        if call.version == _FAILS_WHEN_CUT_OFF:
+            await call.node.cluster.check_can_serve()
         return ApiVersionsResponse(api_keys=versions)
 
     return Api(ApiVersionsRequest, OPEN, handle)
