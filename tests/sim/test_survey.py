@@ -11,7 +11,7 @@ from quorumlog.replication.core.leadership import Leadership
 from quorumlog.replication.replica import Replica
 from sim.mutant import Mutant, find_failing_seed
 from sim.simulation import Simulation, SimulationFailed
-from sim.swarm import Swarm
+from sim.swarm import NEVER_S, Swarm
 from support.history.operations import Append, EndOfLog, Read, Refused
 
 
@@ -58,9 +58,32 @@ def test_stale_ends_of_deposed_leaders_that_do_not_ask_the_group_are_found() -> 
     assert find_failing_seed(STALE_ENDS, _run_until_a_stale_end) is not None
 
 
+def _with_isolated_leaders(seed: int) -> Swarm:
+    """Many clients ask a node that is cut off for long enough to get a successor. Little else
+    happens, so that a seed is short."""
+    return replace(
+        with_partitions(seed),
+        faults=("isolate",),
+        fault_interval_s=1.0,
+        surveyors=8,
+        quiesce_after_s=NEVER_S,
+        election_timeout_s=0.15,
+        nodes=3,
+        producers=1,
+        records_per_producer=10,
+        holders=0,
+        keyed=0,
+        slow_disks=False,
+        moves=False,
+        churns=False,
+        replaces=False,
+        recreates_topic=False,
+    )
+
+
 def _run_until_a_stale_end(mutant: Mutant, seed: int) -> None:
     try:
-        Simulation(with_partitions(seed)).run()
+        Simulation(_with_isolated_leaders(seed)).run()
     except SimulationFailed as failure:
         if "end_of_log" in str(failure):
             raise
