@@ -159,9 +159,20 @@ async def test_in_added_partitions_only_what_came_before_the_last_commit_is_skip
     assert await scene.read("latest") == []
     await scene.client.alter_topic("orders", 5)
     await scene.send(b"skipped", 3)
-    await scene.commit(1)
+    member = await become_member(scene.wire)
+    assert await commit(scene.wire, 1, OLD, member) == Code.NONE
+    await leave(scene.wire, member)
     await scene.send(b"between", 3, 4)
     assert await scene.read("latest") == [(3, b"between"), (4, b"between")]
+
+
+@in_scene
+async def test_a_tool_that_moves_one_position_makes_native_members_skip_no_added_partition(scene):
+    assert await scene.read("latest") == []
+    await scene.client.alter_topic("orders", 4)
+    await scene.send(b"added", 3)
+    await scene.commit(1)
+    assert await scene.read("latest") == [(3, b"added")]
 
 
 @in_scene

@@ -386,7 +386,7 @@ _OF_GROUPS: Final = (
         "commit at another node replaces any position",
         Positions,
         "write",
-        lambda write: lambda self, commits, begin, revisions=None: write(self, commits, begin),
+        lambda write: lambda self, commits, begin, *_, **more: write(self, commits, begin, **more),
         _MANY,
         _in_groups((ASSIGNER,), "isolate", "pause_leader", breaks=0.05),
         also=_STILL_CONNECTED,

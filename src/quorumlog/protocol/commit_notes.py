@@ -21,6 +21,7 @@ class CommitNote(NamedTuple):
         offset: negative if the partition has no commit. Its position then only holds the place.
         cluster: the id of the cluster in which ``leader_epoch`` is valid.
         time_ms: when the commit was stored. Release 0.3 does not write it.
+        by_member: a member of the group has committed, and not a tool.
     """
 
     offset: int = NO_OFFSET
@@ -28,6 +29,7 @@ class CommitNote(NamedTuple):
     metadata: str = ""
     cluster: str = ""
     time_ms: int | None = None
+    by_member: bool = False
 
 
 def note_key(source: Source) -> str:
@@ -48,6 +50,7 @@ def decode_note(data: bytes) -> CommitNote | None:
             tree["metadata"],
             tree["cluster"],
             tree.get("time_ms"),
+            tree.get("by_member") is True,
         )
         metadata_bytes = len(str.encode(note.metadata))
     except (ValueError, KeyError, TypeError, RecursionError):

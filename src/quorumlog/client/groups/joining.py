@@ -228,7 +228,7 @@ async def store_starts(
                 if await table.get(keys.KAFKA_MEMBERS) is None:
                     await _store_start(services, table, topic, layout, first)
                 else:
-                    await _hold_place(services, table, topic, layout)
+                    await _hold_place(services, table, topic, layout, is_later=topic in later)
             except QuorumlogError as error:
                 if finder is None or not finder.drops(topic, error):
                     raise
@@ -290,7 +290,12 @@ async def _claim_start(
 
 
 async def _hold_place(
-    services: GroupServices, table: AsyncTable[bytes], topic: str, layout: TopicLayout
+    services: GroupServices,
+    table: AsyncTable[bytes],
+    topic: str,
+    layout: TopicLayout,
+    *,
+    is_later: bool,
 ) -> None:
     """Store a position that Kafka's running members do not take for a commit.
 
@@ -299,7 +304,8 @@ async def _hold_place(
     """
     source = _first_source(topic, layout)
     offset = await services.offset(TopicPartition(topic, 0), layout.id, "earliest")
-    note = CommitNote(time_ms=services.tables.clock.wall_ms())
+    # A topic that is newer than the subscription is read from its first record.
+    note = CommitNote(time_ms=0 if is_later else services.tables.clock.wall_ms())
     transaction = table.transaction().if_absent(position_key(source))
     transaction.put(position_key(source), b"%d" % offset).put(note_key(source), encode_note(note))
     with suppress(ComparisonFailed):  # one of them has committed meanwhile

@@ -57,6 +57,12 @@ def position_in(entries: Entries, source: Source) -> int | None:
     return keys.number_of(position.value)
 
 
+def _has_note(position: Entry[bytes], entries: Entries) -> bool:
+    """Whether a client of Kafka has written ``position``, and not a native member."""
+    stored_note = entries.get(keys.KAFKA_COMMIT + position.key.removeprefix(keys.POSITION))
+    return stored_note is not None and stored_note.revision == position.revision
+
+
 class MissingPositions:
     """The partitions without a position in one topic, for a member that was assigned some."""
 
@@ -96,23 +102,25 @@ class MissingPositions:
             return
         positions = await self._table.list(keys.POSITION + topic_prefix)
         entries = {entry.key: entry for entry in (*notes, *positions)}
-        # Also those of other members, for which a note without a time would no longer be the newest
-        # key. The layout may be older than the partition.
-        sources = sorted({source, *sources_of(source.topic, self._layout)})
-        missing = [each for each in sources if position_in(entries, each) is None]
-        await self._put(missing, self._starts_after(notes, positions), entries)
-
-    def _starts_after(
-        self, notes: Sequence[Entry[bytes]], positions: Sequence[Entry[bytes]]
-    ) -> list[Start]:
-        """Return the starts after commits of Kafka's clients. The earliest of them applies."""
         newest = max(notes, key=lambda entry: entry.revision)
+        native_revisions = [each.revision for each in positions if not _has_note(each, entries)]
         note = decode_note(newest.value)
-        if note is not None and note.time_ms is not None:
-            return [self._start, _EPOCH + timedelta(milliseconds=note.time_ms)]
-        # Without a time, an added partition can be told only by a native member's later commit.
-        has_native_commit = any(entry.revision > newest.revision for entry in positions)
-        return ["earliest"] if has_native_commit else [self._start]
+        if note is None or note.time_ms is None:
+            # Without a time, an added partition can be told only by a native member's later commit.
+            # This position will look like one, so those of the other members are stored with it.
+            # The layout may be older than the partition.
+            sources = sorted({source, *sources_of(source.topic, self._layout)})
+            missing = [each for each in sources if position_in(entries, each) is None]
+            has_later_native = any(each > newest.revision for each in native_revisions)
+            await self._put(missing, ["earliest"] if has_later_native else [self._start], entries)
+            return
+        starts: list[Start] = [self._start, _EPOCH + timedelta(milliseconds=note.time_ms)]
+        # A tool has changed a group of native members, which had a position in every partition. So
+        # this one was added, unless the tool has deleted its position.
+        has_earlier_native = any(each < newest.revision for each in native_revisions)
+        if has_earlier_native and not note.by_member and note_key(source) not in entries:
+            starts = ["earliest"]
+        await self._put([source], starts, entries)
 
     async def _put(self, sources: list[Source], starts: list[Start], entries: Entries) -> None:
         """Raises ComparisonFailed if a position is no longer as in ``entries``."""

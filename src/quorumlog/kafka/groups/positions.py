@@ -84,6 +84,8 @@ class Positions:
         commits: Mapping[Source, Commit],
         begin: Callable[[], AsyncTransaction[bytes]],
         revisions: Mapping[Source, int] | None = None,
+        *,
+        by_member: bool = False,
     ) -> None:
         """``begin`` returns a transaction with the conditions of the writer. With ``revisions``,
         each position must also have its revision there, or be absent.
@@ -100,11 +102,12 @@ class Positions:
                 for first in sorted(firsts - missing):
                     transaction.if_present(position_key(first))
                 for first in sorted(missing):
-                    await self._put(transaction.if_absent(position_key(first)), first, Commit())
+                    transaction.if_absent(position_key(first))
+                    await self._put(transaction, first, Commit(), by_member)
                 for source in some:
                     if revisions is not None:
                         transaction.if_revision(position_key(source), revisions.get(source, 0))
-                    await self._put(transaction, source, commits[source])
+                    await self._put(transaction, source, commits[source], by_member)
                 try:
                     await transaction.commit()
                     break
@@ -133,18 +136,18 @@ class Positions:
                     transaction.delete(note_key(source))
                 else:
                     # Otherwise a native member would take the partition for one that was added.
-                    transaction.put(note_key(source), self._note_of(Commit()))
+                    transaction.put(note_key(source), self._note_of(Commit(), by_member=False))
             await transaction.commit()
 
     async def _put(
-        self, transaction: AsyncTransaction[bytes], source: Source, commit: Commit
+        self, transaction: AsyncTransaction[bytes], source: Source, commit: Commit, by_member: bool
     ) -> None:
         position = commit.offset if commit.offset >= 0 else await self._start_of(source)
         transaction.put(position_key(source), b"%d" % position)
-        transaction.put(note_key(source), self._note_of(commit))
+        transaction.put(note_key(source), self._note_of(commit, by_member))
 
-    def _note_of(self, commit: Commit) -> bytes:
-        return encode_note(CommitNote(*commit, self._cluster_id, self._clock.wall_ms()))
+    def _note_of(self, commit: Commit, by_member: bool) -> bytes:
+        return encode_note(CommitNote(*commit, self._cluster_id, self._clock.wall_ms(), by_member))
 
     def _decode(self, position: Entry[bytes], stored_note: Entry[bytes] | None) -> Commit:
         if stored_note is not None and stored_note.revision == position.revision:

@@ -92,7 +92,7 @@ async def _store_for_member(
 
     try:
         async with led.in_order(commits):
-            await calls.positions_in(call, table, topic_id).write(commits, begin)
+            await calls.positions_in(call, table, topic_id).write(commits, begin, by_member=True)
     except ComparisonFailed as error:
         raise Refusal(Code.ILLEGAL_GENERATION, f"generation {generation} has ended") from error
 
