@@ -847,9 +847,9 @@ class OutOfOrderSequence(SequenceError):
 
 
 class ProducerForgotten(OutOfOrderSequence):
-    """The partition no longer knows this producer, because its batches were deleted, and are over
-    a day old. So it cannot know whether this batch was among them. Continue with a new producer
-    id."""
+    """The partition no longer knows this producer, because its batches have left the log, usually
+    over a day ago. So it cannot know whether this batch was among them. Continue with a new
+    producer id."""
 
     retryable = False
     reason = "PRODUCER_FORGOTTEN"

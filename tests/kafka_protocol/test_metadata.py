@@ -205,6 +205,14 @@ async def test_a_node_that_starts_answers_when_it_is_a_broker_itself():
             await wire.metadata()
 
 
+@simulated
+async def test_a_node_that_is_leaving_does_not_name_itself_as_the_controller():
+    async with Brokers() as brokers, session_of(brokers) as wire:
+        brokers.states["a"] = MemberState.LEFT
+        with pytest.raises(EOFError):
+            await wire.metadata()
+
+
 async def create_without_leader(brokers):
     group = brokers.metadata.next_group
     for node in "ab":

@@ -217,6 +217,15 @@ async def test_batches_wait_until_a_full_disk_has_room():
 
 
 @simulated
+async def test_a_batch_that_waits_while_its_replica_closes_is_known_not_to_be_stored():
+    async with leading() as (brokers, wire):
+        replica = replica_of(brokers)
+        replica._driver.persister.full = DiskFull("no space")
+        asyncio.get_running_loop().call_later(0.01, replica.stop)
+        assert (await wire.produce("t", batch_of(b"x"))).error_code == NOT_LEADER
+
+
+@simulated
 async def test_after_waiting_in_vain_the_node_names_the_cause_and_reads_no_further_batch():
     async with leading("a") as (brokers, wire):
         persister = replica_of(brokers)._driver.persister

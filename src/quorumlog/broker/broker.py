@@ -6,6 +6,7 @@ The services, the simulator and nodes embedded in a program use this class.
 import asyncio
 from bisect import bisect_right
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from quorumlog.broker._pb import metadata_pb2
@@ -48,6 +49,7 @@ from quorumlog.broker.values import (
     Start,
 )
 from quorumlog.errors import (
+    Closed,
     Corrupt,
     InvalidArgument,
     NotLeader,
@@ -193,9 +195,10 @@ class Broker:
 
     async def wait_for_commit(self, topic: str, partition: int, timeout_s: float) -> None:
         """Wait until this node's replica has committed more records, or ``timeout_s`` has passed.
-        Raises UnknownTopic, PartitionOutOfRange, NotLeader, Closed."""
+        Raises UnknownTopic, PartitionOutOfRange, NotLeader."""
         watermark = self._hosted(self.metadata.partition(topic, partition)).high_watermark
-        await watermark.wait_above(watermark.value, timeout_s)
+        with suppress(Closed):  # the next append finds out who leads now
+            await watermark.wait_above(watermark.value, timeout_s)
 
     async def append_at(
         self,

@@ -112,7 +112,13 @@ class Cluster:
             for partition, leader in zip(partitions, found, strict=True)
         ]
         await self._until_known({leader.node for leader in leaders if leader.node})
-        return ClusterView(self._brokers(), leaders)
+        return self._view_with(self._brokers(), leaders)
+
+    def _view_with(self, brokers: dict[NodeId, KafkaBroker], leaders: list[Leader]) -> ClusterView:
+        if self._broker.node_id not in brokers:
+            # Its answers name this node as the controller, for which clients would wait.
+            raise CannotVouch("this node is leaving its cluster, so clients must ask another one")
+        return ClusterView(brokers, leaders)
 
     def _view_of_minority(
         self, partitions: Sequence[PartitionInfo], needs_all_topics: bool
@@ -128,7 +134,7 @@ class Cluster:
                 "clients must ask another one: check the network, and `quorumlog cluster status`"
             )
         # The other nodes may be well, and the client needs their addresses for its next topic.
-        return ClusterView(self._brokers(with_failed=True), leaders)
+        return self._view_with(self._brokers(with_failed=True), leaders)
 
     def _hidden_leader(self, partition: PartitionInfo) -> Leader:
         """The leader of a partition that no node has reported. It may be on a node that is alive,

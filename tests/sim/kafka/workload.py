@@ -196,7 +196,10 @@ class KafkaClients:
                 except QuorumlogError as error:
                     self.trace.add(f"not recreated: {error}")
                 else:
-                    self.topic_is_final = is_last and self._is_topic_known_everywhere()
+                    # Each further creation would be a command that the followers do not have yet.
+                    while is_last and not self._is_topic_known_everywhere():
+                        await asyncio.sleep(_POLL_S)
+                    self.topic_is_final = is_last
 
     def _is_topic_known_everywhere(self) -> bool:
         newest = self.machines.metadata.applied_index

@@ -9,7 +9,7 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.metadata.level_raise import available_level
+from quorumlog.broker.metadata.level_raise import available_level, check_releases
 from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, NEWEST, raise_command
 from quorumlog.broker.metadata.model import (
     MAX_NAMED_VOTERS,
@@ -195,7 +195,9 @@ class ClusterAdmin:
         if not metadata.has_level(NEWEST):
             level = available_level(metadata)
             if metadata.has_level(level):
-                level = NEWEST  # Its refusal names the nodes that need an upgrade.
+                # Here, because an old leader would only say that it does not know the level.
+                level = NEWEST
+                check_releases(metadata, level)
             await apply_command(self._broker, raise_command(level))
         return metadata.level
 
