@@ -53,10 +53,11 @@ class Program:
         with self._output.open("rb") as output:
             output.seek(self._read_bytes)
             for line in output:
-                if line.endswith(b"\n"):
-                    self._read_bytes += len(line)
-                    found, *values = json.loads(line)
-                    self.seen[found].append(values)
+                if not line.endswith(b"\n"):
+                    break  # its rest may arrive now, and would look like a line
+                self._read_bytes += len(line)
+                found, *values = json.loads(line)
+                self.seen[found].append(values)
         return len(self.seen[kind])
 
     def wait_for(self, kind, count):
