@@ -8,6 +8,7 @@ parts of ``served_surface.py``.
 
 import ast
 import dataclasses
+import enum
 import functools
 import importlib
 import inspect
@@ -153,6 +154,8 @@ def _parameters(function: Any) -> list[str] | None:
     """As in a signature: ``name=`` is optional, and keywords follow ``*`` or ``*name``."""
     if not callable(function):
         return None
+    if isinstance(function, enum.EnumType):
+        return None  # its signature is Python's, and differs between releases of Python
     try:
         signature = inspect.signature(function)
     except ValueError:  # built in
