@@ -217,9 +217,15 @@ async def test_a_broker_that_is_cut_off_keeps_no_client_from_the_others(clusters
             )
 
             async def deliver(client):
-                return await client.produce(
-                    f"{alone},{leader},{third}", topic, [("k", client.name)]
-                )
+                # kafka-go asks one address at random, and fails its first write if that gives no
+                # metadata. The guide tells programs to repeat that write.
+                attempts = 20 if client.name == "kafka-go" else 1
+                servers = f"{alone},{leader},{third}"
+                for _ in range(attempts):
+                    errors = await client.produce(servers, topic, [("k", client.name)])
+                    if not errors:
+                        break
+                return errors
 
             await with_each_client(seen, "starts and has the errors", deliver, [])
 

@@ -14,7 +14,7 @@ from quorumlog.errors import OutcomeUnknown
 from quorumlog.kafka import call, holes
 from quorumlog.kafka.appending import Appender
 from quorumlog.kafka.batches import layout, outgoing
-from quorumlog.kafka.cluster import Cluster
+from quorumlog.kafka.cluster import Cluster, ClusterView
 from quorumlog.kafka.groups import calls, coordinator
 from quorumlog.kafka.groups.positions import Positions
 from quorumlog.kafka.groups.rebalance import Group
@@ -319,6 +319,7 @@ _OF_METADATA: Final = (
         lambda are_known: lambda self, nodes: are_known(self, ()),
         _SOME,
         _with((JAVA,)),
+        also=Mutant("", Cluster, "_view_with", lambda _: lambda self, *view: ClusterView(*view), 0),
     ),
     Mutant(
         "new topic without a leader has no error",

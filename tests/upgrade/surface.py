@@ -8,7 +8,6 @@ parts of ``served_surface.py``.
 
 import ast
 import dataclasses
-import enum
 import functools
 import importlib
 import inspect
@@ -16,6 +15,7 @@ import json
 import re
 import sys
 from collections.abc import Iterator
+from enum import EnumType
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -154,7 +154,7 @@ def _parameters(function: Any) -> list[str] | None:
     """As in a signature: ``name=`` is optional, and keywords follow ``*`` or ``*name``."""
     if not callable(function):
         return None
-    if isinstance(function, enum.EnumType):
+    if isinstance(function, EnumType):
         return None  # its signature is Python's, and differs between releases of Python
     try:
         signature = inspect.signature(function)
