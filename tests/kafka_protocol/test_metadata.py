@@ -80,6 +80,8 @@ async def test_a_node_that_is_cut_off_answers_the_batches_before_it_ends_the_con
         pb = schema("metadata", 1)
         wire.write(frame_of(pb.MetadataRequest(topics=None)))
         assert (await wire.receive(request)).responses[0].partition_responses[0].base_offset == 0
+        await asyncio.sleep(0.1)
+        assert not wire.reader.at_eof(), "kafka-python 2.0 would discard the answer"
         assert await wire.reader.read() == b""
 
 

@@ -37,6 +37,9 @@ ADMISSION_S: Final = 10.0
 IDLE_S: Final = 600.0
 TRANSFER_S: Final = 60.0
 """The time for sending the rest of a request, and for taking a response."""
+LINGER_S: Final = 0.5
+"""Before a node that cannot answer ends the connection. kafka-python 2.0 discards an answer that it
+reads together with the end. Without that of ApiVersions, it assumes Kafka 0.9 for good."""
 
 _USE_SASL: Final = (
     "set security.protocol=SASL_SSL, or SASL_PLAINTEXT without TLS, and sasl.mechanism=PLAIN, with "
@@ -96,6 +99,7 @@ class Session:
                 except CannotVouch:
                     # Without the answers to its earlier batches, a producer would repeat them.
                     await self._answers.join()
+                    await asyncio.sleep(LINGER_S)
                     raise
                 await self._answers.join()
                 responder.cancel()
