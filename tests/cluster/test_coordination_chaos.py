@@ -27,6 +27,7 @@ SECONDS = float(os.environ.get("CHAOS_SECONDS", "0"))
 TABLE = "chaos-table"
 DAY_MS = 86_400_000
 
+# These tests run for the time that only `make chaos` sets.
 only_in_long_runs = pytest.mark.skipif(not SECONDS, reason=not_applicable("`make chaos` runs it"))
 
 Fault = Callable[[NodeProcess], Awaitable[None]]

@@ -61,6 +61,7 @@ async def test_groups_and_queues_hold_while_members_and_nodes_are_killed_and_pau
     await check_under(cluster, tmp_path, rng, lambda: kill(rng.choice(cluster.nodes)))
 
 
+# This test runs for the time that only `make chaos` sets.
 @pytest.mark.skipif(not SECONDS, reason=not_applicable("`make chaos` runs it"))
 async def test_groups_and_queues_hold_while_members_fail_and_nodes_are_cut_off(
     tmp_path: Path, namespaces: Namespaces

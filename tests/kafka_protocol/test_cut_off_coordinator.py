@@ -2,7 +2,7 @@
 
 import asyncio
 
-from quorumlog.kafka.groups.reading import READ_LIMIT_S
+from quorumlog.kafka.lookups import READ_LIMIT_S
 from quorumlog.kafka.wire.codes import Code
 from support.coordinators import on_nodes
 from support.kafka_groups import (

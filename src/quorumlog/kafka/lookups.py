@@ -1,13 +1,17 @@
-"""Lookups of offsets that a leader has to confirm, for the requests that name many partitions."""
+"""Reads that need other nodes: their time limits, and running many of them at once."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from typing import Final, TypeVar
 
 from quorumlog.errors import Unavailable
 from quorumlog.runtime.tasks import for_each
 
 T = TypeVar("T")
+
+READ_LIMIT_S: Final = 5.0
+"""For a group. Longer than an election, and shorter than the session of a member."""
 
 _AT_ONCE: Final = 256
 _CONFIRMATION_S: Final = 2.5
@@ -22,10 +26,22 @@ async def run_lookups(lookups: Sequence[Callable[[], Awaitable[None]]]) -> None:
 async def confirmed(lookup: Awaitable[T]) -> T:
     """The result of a call that waits for a majority. Raises Unavailable if that takes too long,
     and every client then asks again."""
+    async with reading_within(_CONFIRMATION_S):
+        return await lookup
+
+
+@asynccontextmanager
+async def reading_within(limit_s: float = READ_LIMIT_S) -> AsyncIterator[None]:
+    """Cancel the block after ``limit_s``, and raise Unavailable.
+
+    A node that is cut off would wait until its client gives up, and so would the requests behind
+    this one. After the error, the client looks for the leader or the coordinator again.
+    """
     try:
-        async with asyncio.timeout(_CONFIRMATION_S):
-            return await lookup
-    except TimeoutError:
+        async with asyncio.timeout(limit_s):
+            yield
+    except TimeoutError as error:
         raise Unavailable(
-            f"the leader of the partition could not confirm its offsets in {_CONFIRMATION_S:g} s"
-        ) from None
+            f"the read was not confirmed within {limit_s:g} s: check that this node reaches the "
+            "others"
+        ) from error

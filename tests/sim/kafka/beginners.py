@@ -75,7 +75,7 @@ class KafkaGoWriter(Client):
             await asyncio.sleep(0.2)
             return
         topic, addresses = await self.describe(self._topics[0], create=True)
-        # The operator may have drained so many nodes that too few are left for the replicas.
+        # After a drain, the cluster may have fewer active nodes than the topic needs replicas.
         expected = _NOT_READY + _TOO_FEW_NODES if self.world.swarm.moves else _NOT_READY
         if self.code_of(f"creation of {topic.name}", topic, expected):
             raise Retry

@@ -20,8 +20,8 @@ from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import NotLeader, QuorumlogError, UnknownTopic
 from quorumlog.kafka.errors import Refusal
 from quorumlog.kafka.groups import limits, stored
-from quorumlog.kafka.groups.reading import reading_within
 from quorumlog.kafka.groups.rebalance import Answer, Group, Joined, Member, Reply, Synced
+from quorumlog.kafka.lookups import reading_within
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.protocol.doubt import Doubt

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import ComparisonFailed, Unavailable
-from quorumlog.kafka.groups.reading import reading_within
+from quorumlog.kafka.lookups import reading_within
 from quorumlog.protocol import group_keys as keys
 
 _ATTEMPTS: Final = 5

@@ -13,7 +13,7 @@ from quorumlog.coordination.models import Entry
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.coordination.transactions import AsyncTransaction
 from quorumlog.errors import ComparisonFailed
-from quorumlog.kafka.groups.reading import reading_within
+from quorumlog.kafka.lookups import reading_within
 from quorumlog.ports import Clock
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.commit_notes import (

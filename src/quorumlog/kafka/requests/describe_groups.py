@@ -8,9 +8,9 @@ from quorumlog.kafka.call import CHECKED, Api, Call
 from quorumlog.kafka.groups import calls, stored
 from quorumlog.kafka.groups.limits import MAX_NAMED_GROUPS
 from quorumlog.kafka.groups.names import group_code
-from quorumlog.kafka.groups.reading import reading_within
 from quorumlog.kafka.groups.rebalance import Group, State
 from quorumlog.kafka.groups.subscriptions import CONSUMER
+from quorumlog.kafka.lookups import reading_within
 from quorumlog.kafka.wire.messages.describe_groups import (
     DescribedGroup,
     DescribedGroupMember,

@@ -17,8 +17,8 @@ from quorumlog.kafka.groups.limits import MAX_METADATA_BYTES, MAX_PARTITIONS
 from quorumlog.kafka.groups.names import group_code
 from quorumlog.kafka.groups.outsiders import Seen, while_none_joins
 from quorumlog.kafka.groups.positions import Commit, Positions
-from quorumlog.kafka.groups.reading import reading_within
 from quorumlog.kafka.groups.rebalance import Identity, unknown_member
+from quorumlog.kafka.lookups import reading_within
 from quorumlog.kafka.wire.codes import Code
 from quorumlog.kafka.wire.messages.offset_commit import (
     OffsetCommitRequest,
