@@ -66,6 +66,11 @@ class Catalog(NamedTuple):
         """The number of the page that ``recent`` will become."""
         return (self.next_number - len(self.recent)) // self.page_objects
 
+    @property
+    def pages(self) -> range:
+        """The pages with objects that may not be removed yet. ``recent_page`` is not stored."""
+        return range(self.first_number // self.page_objects, self.recent_page + 1)
+
     def with_object(self, folder: str, extent: Extent) -> "Catalog":
         """If ``recent`` is full, its page has to be stored before the result is committed."""
         folders, recent = self.folders, self.recent

@@ -1,7 +1,7 @@
 """Reads the objects of partitions: by offset, by time and by index, with read-ahead for replays."""
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import groupby
@@ -38,6 +38,14 @@ _MAX_LOST_PAGES: Final = 32
 _MAX_REPLAYS: Final = 10_000
 _DECODED_FACTOR: Final = 6
 """An extent takes this many times its stored size in memory."""
+
+
+class ListedObject(NamedTuple):
+    """An object that a catalog lists. ``name`` is that in the bucket."""
+
+    number: int
+    name: str
+    extent: Extent
 
 
 class _Object(NamedTuple):
@@ -144,6 +152,22 @@ class BucketReader:
         )
 
     # -- the catalog ---------------------------------------------------------------------------
+
+    async def objects_of(self, catalog: Catalog) -> AsyncIterator[ListedObject]:
+        """All objects that may not be removed yet, in the order of their offsets. It reads only the
+        pages of the catalog, and raises at the first one that it cannot read."""
+        for page in catalog.pages:
+            for each in await self.objects_in(catalog, page):
+                yield each
+
+    async def objects_in(self, catalog: Catalog, page: int) -> list[ListedObject]:
+        """The objects of one of ``catalog.pages`` that may not be removed yet."""
+        extents = catalog.recent if page == catalog.recent_page else await self._page(catalog, page)
+        return [
+            ListedObject(number, catalog.object_name(number, extent), extent)
+            for number, extent in enumerate(extents, start=page * catalog.page_objects)
+            if number >= catalog.first_number
+        ]
 
     async def page_with(
         self, catalog: Catalog, field: Field, value: int
