@@ -7,11 +7,19 @@ from dataclasses import replace
 import pytest
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
-from quorumlog.errors import ConfigError, Corrupt, InvalidArgument, NotFound, TopicExists
+from quorumlog.errors import (
+    ConfigError,
+    Corrupt,
+    InvalidArgument,
+    NotFound,
+    StaleFencingToken,
+    TopicExists,
+)
 from quorumlog.log.batch import Draft, join_batches
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.node.backup.cluster.plan import Plan
 from quorumlog.protocol._pb import backup_pb2 as pb
+from quorumlog.tables.commands import TOKENS_PER_TABLE
 from quorumlog.types import RecordData
 from support.cluster_backups import at_a_site, restore_node, stored_values
 
@@ -188,6 +196,68 @@ async def test_a_topic_keeps_its_settings_offsets_times_versions_and_checkpoints
     await client.append_keyed("copy", [RecordData(b"next", b"a")], expected={b"a": 2})
     versions = [(it.offset, it.version) async for it in client.read_key("copy", b"a")]
     assert versions[-1] == (6, 3)
+
+
+async def back_up_a_fenced_topic(site, token, *, is_trimmed):
+    """A trim repeats the token in its command, and the backup then has it in a state too."""
+    await site.client.create_topic("orders")
+    await site.client.fence("orders", 0, token)
+    await site.send("orders", *[b"x" * 600] * 6)
+    if is_trimmed:
+        await site.client.delete_before("orders", 0, 5)
+        while site.logs("orders")[0].start_index == 1:
+            await asyncio.sleep(0.5)
+    await site.back_up()
+
+
+async def pretend_another_cluster_made_the_backup(site):
+    backup = await site.archive.load((await site.archive.ids())[-1])
+    foreign = replace(backup, cluster_id="f" * 32)
+    site.bucket.objects[f"backups/{backup.id}.json.gz"] = foreign.encode()
+
+
+async def write_under_the_lock(client, topic):
+    async with (
+        client.lock("writer") as held,
+        client.producer(topic, fencing_token=held.token) as producer,
+    ):
+        await producer.send(b"mine")
+    return held.token
+
+
+@pytest.mark.parametrize("is_trimmed", [False, True])
+@at_a_site
+async def test_the_locks_of_another_cluster_can_write_to_a_restored_topic(site, is_trimmed):
+    await back_up_a_fenced_topic(site, 900 * TOKENS_PER_TABLE + 1, is_trimmed=is_trimmed)
+    await pretend_another_cluster_made_the_backup(site)
+    (note,) = (await site.restore_topic("orders", "copy")).notes
+    assert "lowered the fencing tokens" in note
+
+    first = await write_under_the_lock(site.client, "copy")
+    await write_under_the_lock(site.client, "copy")
+    assert (await site.values("copy"))[-2:] == [b"mine", b"mine"]
+    with pytest.raises(StaleFencingToken):
+        await site.client.fence("copy", 0, first)
+
+
+@at_a_site
+async def test_a_small_token_of_another_lock_service_is_kept_in_another_cluster(site):
+    await back_up_a_fenced_topic(site, 34, is_trimmed=True)
+    await pretend_another_cluster_made_the_backup(site)
+    assert (await site.restore_topic("orders", "copy")).notes == []
+    assert await site.client.fencing_token("copy", 0) == 34
+
+
+@at_a_site
+async def test_a_topic_that_is_restored_into_its_own_cluster_refuses_stale_holders(site):
+    await site.client.create_topic("orders")
+    stale = await write_under_the_lock(site.client, "orders")
+    await write_under_the_lock(site.client, "orders")
+    await site.back_up()
+    assert (await site.restore_topic("orders", "copy")).notes == []
+    with pytest.raises(StaleFencingToken):
+        await site.client.fence("copy", 0, stale)
+    await write_under_the_lock(site.client, "copy")
 
 
 @at_a_site

@@ -25,6 +25,7 @@ from quorumlog.log.batch import Batch, Draft, Kind, join_batches
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.state_snapshot import StateSnapshot, encode_snapshot
 from quorumlog.node.backup.cluster.calls import ClusterCalls
+from quorumlog.node.backup.cluster.fencing import TokenLimit
 from quorumlog.node.backup.cluster.point import LogAtPoint, Point, time_text
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.protocol.topic_id import text_of, topic_id_of
@@ -78,9 +79,11 @@ async def restore_topic(
         raise NotFound("the unfinished topic was purged at once: check that no disk is full")
     staged = kept[0].topic
     logs = [LogAtPoint(point, each.group, f"{name}/{each.partition}") for each in topic.partitions]
+    tokens = TokenLimit(point.last.cluster_id, calls.metadata)
     try:
         await for_each(
-            staged.partitions, lambda each: _upload(calls, logs[each.partition], each, topic)
+            staged.partitions,
+            lambda each: _upload(calls, logs[each.partition], each, topic, tokens),
         )
         activation = pb.ActivateTopicRequest(name=new_name, first_group=first_group)
         await calls.call("ActivateTopic", activation, pb.Done)
@@ -91,7 +94,7 @@ async def restore_topic(
             async with asyncio.timeout(_PURGE_S):
                 await client.purge_topic(staged.name, topic_id=topic_id)
         raise
-    notes = [note for log in logs for note in log.notes]
+    notes = [note for log in logs for note in log.notes] + tokens.notes
     if not metadata.has_topic(name):
         notes += point.notes_on_deleted(topic)
     return RestoredTopic([log.end.next_offset for log in logs], notes)
@@ -118,7 +121,7 @@ def _find(metadata: MetadataState, name: str, point: Point) -> Topic:
 
 
 async def _upload(
-    calls: ClusterCalls, log: LogAtPoint, partition: PartitionInfo, topic: Topic
+    calls: ClusterCalls, log: LogAtPoint, partition: PartitionInfo, topic: Topic, tokens: TokenLimit
 ) -> None:
     async def write(batches: Sequence[Batch], state: bytes = b"", *, is_last: bool = False) -> None:
         request = pb.WriteLogRequest(
@@ -136,7 +139,7 @@ async def _upload(
         for command in filter(None, map(_start_command, part)):
             catalog = command.catalog.merged(catalog) if command.catalog else catalog
         for batches in _in_requests(part):
-            await write([_without_producer(batch) for batch in batches])
+            await write([tokens.of_batch(_without_producer(batch)) for batch in batches])
     state = await log.state()
     if state and (saved := PartitionState.decode(state.state).catalog):
         catalog = saved.merged(catalog)
@@ -146,7 +149,9 @@ async def _upload(
     members = Draft.of(Members(partition.replicas).encode(), kind=Kind.CONFIG)
     await write(
         [members.stamp(index, term + 1, offset, timestamp_ms)],
-        encode_snapshot(_without_producers(state), "the state") if state else b"",
+        encode_snapshot(tokens.of_snapshot(_without_producers(state)), "the state")
+        if state
+        else b"",
         is_last=True,
     )
 
