@@ -200,6 +200,16 @@ class Bucket(Protocol):
         Raises ``FileNotFoundError`` if there is no such object."""
         ...
 
+    async def copy_from(self, source: "Bucket", source_name: str, name: str) -> bool:
+        """Create or replace ``name`` with a copy of an object of ``source``, inside the store.
+
+        Returns:
+            True when the copy is durable. It does not depend on the original, and nothing has
+            checked its content. False if the store cannot make this copy, or has no such original.
+            Then nothing has changed: use ``get`` and ``put``, which also report what is wrong.
+        """
+        ...
+
     async def list(self, folder: str) -> Sequence[StoredObject]:
         """Return all objects whose names begin with ``folder/``, sorted. ``""`` means all."""
         ...

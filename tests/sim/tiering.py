@@ -69,9 +69,15 @@ class SimBucket:
             raise FileNotFoundError(name)
         return self.objects[name][position:][:size_bytes]
 
+    async def copy_from(self, source: object, source_name: str, name: str) -> bool:
+        if not isinstance(source, SimBucket) or source_name not in source.objects:
+            return False
+        await self.put(name, source.objects[source_name])
+        return True
+
     async def list(self, folder: str) -> Sequence[StoredObject]:
         await self._request()
-        found = sorted(each for each in self.objects if each.startswith(f"{folder}/"))
+        found = sorted(each for each in self.objects if not folder or each.startswith(f"{folder}/"))
         return [StoredObject(name, len(self.objects[name])) for name in found]
 
     async def delete(self, name: str) -> None:

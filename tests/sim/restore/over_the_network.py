@@ -47,6 +47,7 @@ class SimBucket:
         self.objects: dict[str, bytes] = {}
         self.failure_chance = failure_chance
         self.longest_s = 0.001
+        self.can_copy = True
         self.before: Callable[[str, str], object] = lambda verb, name: None
         self._rng = rng
 
@@ -58,6 +59,15 @@ class SimBucket:
         if data is None:
             raise FileNotFoundError(name)
         return data[position:][:size_bytes]
+
+    async def copy_from(self, source: object, source_name: str, name: str) -> bool:
+        # The nodes' bucket in the simulator is of another class.
+        originals: dict[str, bytes] = getattr(source, "objects", {})
+        if not self.can_copy or source_name not in originals:
+            return False
+        data = originals[source_name]
+        await self._request("copy", name, lambda: self.objects.update({name: data}))
+        return True
 
     async def list(self, folder: str) -> Sequence[StoredObject]:
         objects = await self._request("list", folder, self.objects.copy)

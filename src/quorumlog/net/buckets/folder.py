@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from typing import Final, TypeVar
 
 from quorumlog.errors import Unavailable
-from quorumlog.ports import Disk, StoredObject, Worker
+from quorumlog.ports import Bucket, Disk, StoredObject, Worker
 
 T = TypeVar("T")
 
@@ -63,6 +63,17 @@ class FolderBucket:
         if data is None:
             raise FileNotFoundError(self._path(name))
         return data
+
+    async def copy_from(self, source: Bucket, source_name: str, name: str) -> bool:
+        if not isinstance(source, FolderBucket):
+            return False
+        # Not a link, which damage to the original would reach too.
+        try:
+            data = await source.get(source_name)
+        except FileNotFoundError:
+            return False
+        await self.put(name, data)
+        return True
 
     async def list(self, folder: str) -> Sequence[StoredObject]:
         return await self._run("list", folder, lambda: sorted(self._walk(folder)), _LIST_S)
