@@ -269,8 +269,15 @@ class UsageRequest(_message.Message):
     def __init__(self, topic: _Optional[int] = ...) -> None: ...
 
 class UsageReply(_message.Message):
-    __slots__ = ("groups", "sizes", "total_bytes", "free_bytes", "rates", "topics", "topic_rates", "uploaded")
+    __slots__ = ("groups", "sizes", "total_bytes", "free_bytes", "rates", "topics", "topic_rates", "uploaded", "index_sizes")
     class UploadedEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    class IndexSizesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
         VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -285,6 +292,7 @@ class UsageReply(_message.Message):
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_RATES_FIELD_NUMBER: _ClassVar[int]
     UPLOADED_FIELD_NUMBER: _ClassVar[int]
+    INDEX_SIZES_FIELD_NUMBER: _ClassVar[int]
     groups: _containers.RepeatedScalarFieldContainer[int]
     sizes: _containers.RepeatedScalarFieldContainer[int]
     total_bytes: int
@@ -293,7 +301,8 @@ class UsageReply(_message.Message):
     topics: _containers.RepeatedScalarFieldContainer[int]
     topic_rates: _containers.RepeatedScalarFieldContainer[float]
     uploaded: _containers.ScalarMap[int, int]
-    def __init__(self, groups: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., rates: _Optional[_Iterable[float]] = ..., topics: _Optional[_Iterable[int]] = ..., topic_rates: _Optional[_Iterable[float]] = ..., uploaded: _Optional[_Mapping[int, int]] = ...) -> None: ...
+    index_sizes: _containers.ScalarMap[int, int]
+    def __init__(self, groups: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., rates: _Optional[_Iterable[float]] = ..., topics: _Optional[_Iterable[int]] = ..., topic_rates: _Optional[_Iterable[float]] = ..., uploaded: _Optional[_Mapping[int, int]] = ..., index_sizes: _Optional[_Mapping[int, int]] = ...) -> None: ...
 
 class BacklogsRequest(_message.Message):
     __slots__ = ("positions",)
