@@ -58,8 +58,9 @@ def section(context: click.Context, common: Collection[str]) -> str:
 
 def page() -> str:
     found = list(commands(cli, click.Context(cli, info_name="quorumlog")))
-    status = next(context for context in found if context.command_path.endswith("cluster status"))
-    common = list(options(status))
+    # This command has no options of its own.
+    whoami = next(context for context in found if context.info_name == "whoami")
+    common = list(options(whoami))
     sections = (section(context, common) for context in found)
     return INTRODUCTION.format(common="\n".join(common)) + "".join(sections)
 
