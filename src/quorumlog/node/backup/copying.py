@@ -155,7 +155,8 @@ def identity_in(disk: Disk, source: str) -> Identity:
     if "." in identity.node_id:
         raise UnusableDirectory(
             f"{source} belongs to a node of a quorumlog.Replicated state machine, which cannot be "
-            f"restored from a backup: copy only its log, with `quorumlog backup {source}/groups/0`"
+            "restored from a backup: copy only its log, with "
+            f"`quorumlog backup {source}/groups/0 BACKUP`"
         )
     if not identity.cluster_id:
         raise UnusableDirectory(f"the node of {source} is in no cluster yet: it has no data")
