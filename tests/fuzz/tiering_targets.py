@@ -6,18 +6,21 @@ from typing import Final
 from fastcrc.crc32 import iscsi as crc32c
 
 from fuzz.target import Target, expect
-from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.broker.tiering.catalog import Catalog, Erasure
 from quorumlog.broker.tiering.objects import decode_head, encode_object, encode_page
 from quorumlog.errors import ProtocolError, StorageError
 from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.key_ring import KeyRing
-from quorumlog.types import Offset
+from quorumlog.types import Index, Offset
 
 _KEYS: Final = KeyRing("a", {"a": bytes(32)}, bytes)
 _EXTENT: Final = encode_object([Draft.of(b"", kind=Kind.NOOP).stamp(1, 1, 0, 5)], None, 1)[1]
 
 CATALOG: Final = (
     Catalog.before_first(Offset(0), 2).with_object("a/1", _EXTENT).with_object("b/1", _EXTENT)
+)
+_ERASED: Final = CATALOG.replaced("c/1", CATALOG.recent, 7, 1).catalog._replace(
+    erasure=Erasure(1, Offset(2), Index(3), Offset(1), ("a/1", "b/1"))
 )
 
 
@@ -37,7 +40,9 @@ def _with_checksum(data: bytes) -> bytes:
 
 
 TIERING_TARGETS: Final = (
-    Target("catalog", _check_catalog, (ProtocolError,), lambda: [CATALOG.encode()]),
+    Target(
+        "catalog", _check_catalog, (ProtocolError,), lambda: [CATALOG.encode(), _ERASED.encode()]
+    ),
     Target(
         "object_head",
         _check_head,

@@ -28,6 +28,10 @@ def names() -> Iterator[str]:
     for value in vars(snapshot).values():
         if isinstance(value, bytes) and value.startswith(b"QLN"):
             yield f"state QLN {value[3]}"
+    with suppress(ImportError):  # release 0.2 has no object storage
+        for value in vars(import_module("quorumlog.broker.tiering.catalog")).values():
+            if isinstance(value, bytes) and value.startswith(b"QLG"):
+                yield f"catalog QLG {value[3]}"
     for what in range(256):
         for name in (b"", b"name"):
             with suppress(ProtocolError):

@@ -1,0 +1,43 @@
+"""A later generation of a catalog replaces an earlier one."""
+
+import pytest
+
+from quorumlog.broker.tiering.catalog import Catalog, Erasure
+from quorumlog.broker.tiering.objects import Extent
+
+
+def extents(count, size_bytes=100):
+    return [Extent(n * 10, n * 10 + 10, n + 2, n, n, n, 0, size_bytes, 9, n) for n in range(count)]
+
+
+def uploaded(count):
+    catalog = Catalog.before_first(0, 3)
+    for each in extents(count):
+        catalog = catalog.with_object("old/1", each)
+    return catalog
+
+
+@pytest.mark.parametrize("first_number", range(8))
+def test_a_replacement_lists_its_objects_at_their_numbers(first_number):
+    kept = extents(8, size_bytes=7)[first_number:]
+    catalog, pages = uploaded(8).replaced("new/2", kept, 5, first_number)
+    assert Catalog.decode(catalog.encode()) == catalog
+    assert (catalog.next_number, catalog.size_bytes) == (8, 7 * len(kept))
+    assert list(pages) == [catalog.page_name(page) for page in catalog.pages[:-1]]
+    listed = [each for page in (*pages.values(), catalog.recent) for each in page]
+    assert [each.crc for each in listed[first_number % 3 :]] == list(range(first_number, 8))
+    assert catalog.object_name(7, kept[-1]).startswith("new/2/00000002/0000000007-")
+
+
+def test_no_two_attempts_have_a_page_in_common():
+    before = uploaded(8)
+    attempts = [before.replaced("old/1", extents(8), each).catalog for each in (1, 2)]
+    later = attempts[0].replaced("old/1", extents(8), 1).catalog
+    assert len({each.page_name(0) for each in (before, *attempts, later)}) == 4
+
+
+def test_an_earlier_generation_changes_only_the_start_of_a_later_one():
+    before = uploaded(8)._replace(start_offset=40, first_number=4, first_position=400)
+    after = before.replaced("new/2", extents(8)[4:6], 1).catalog._replace(erasure=Erasure(1, 50))
+    stale = before.starting_at(45)
+    assert stale.merged(after) == after.merged(stale) == after.starting_at(45)
