@@ -19,9 +19,10 @@ from quorumlog.errors import (
     WrongCluster,
 )
 from quorumlog.log.key_ring import KeyRing
-from quorumlog.node.backup.cluster import log_copy
+from quorumlog.node.backup.cluster import log_copy, taking
 from quorumlog.node.backup.cluster.manifest import Manifest, new_id
 from quorumlog.types import RecordData
+from sim.restore.over_the_network import damage_of
 from support.cluster_backups import at_a_site, restore_node, stored_records, stored_values
 
 NODE_KEYS, KEYS = KeyRing.generate("of-nodes"), KeyRing.generate("of-backups")
@@ -35,7 +36,7 @@ async def with_orders(site, *values):
 
 async def damage_of_all(site):
     manifests = [await site.archive.load(each) for each in await site.archive.ids()]
-    return [await site.archive.damage_of(each, {}) for each in manifests]
+    return [await damage_of(site.archive, each) for each in manifests]
 
 
 @at_a_site
@@ -55,6 +56,7 @@ async def test_a_backup_copies_only_what_is_new_also_from_another_leader(site):
 @at_a_site
 async def test_a_backup_continues_when_the_leader_fails_in_the_middle_of_a_log(site, monkeypatch):
     monkeypatch.setattr(log_copy, "CHUNK_BYTES", 1)
+    monkeypatch.setattr(taking, "SMALL_BYTES", 0)
     await with_orders(site, *LARGE)
     leader, puts = site.cluster.leader(1), []
 
@@ -72,7 +74,8 @@ async def test_a_backup_continues_when_the_leader_fails_in_the_middle_of_a_log(s
 
 
 @at_a_site
-async def test_a_failed_backup_is_not_listed_and_the_next_one_continues_it(site):
+async def test_a_failed_backup_is_not_listed_and_the_next_one_continues_it(site, monkeypatch):
+    monkeypatch.setattr(taking, "SMALL_BYTES", 0)
     await with_orders(site, *LARGE)
 
     def refuse_the_metadata(verb, name):
@@ -148,20 +151,10 @@ async def test_dropping_keeps_what_a_restore_within_the_time_needs_and_nothing_e
 
 
 @at_a_site
-async def test_damage_is_found_and_the_next_backup_replaces_what_is_missing(site):
+async def test_a_backup_follows_a_damaged_manifest_with_a_complete_one(site):
     await with_orders(site, b"one")
-    first = (await site.back_up()).manifest
-    objects, name = site.bucket.objects, first.logs[1].chunks[0].name
-    objects[name] = objects[name].replace(b"one", b"two")
-    ((damage,),) = await damage_of_all(site)
-    assert name in damage
-    with pytest.raises(Corrupt, match="checksum"):
-        await stored_values(site.archive, "orders")
-    del objects[name]
-    second = (await site.back_up()).manifest
-    assert [bool(each) for each in await damage_of_all(site)] == [True, False]
-
-    objects[f"backups/{second.id}.json.gz"] = objects[f"backups/{second.id}.json.gz"][:-9]
+    name = f"backups/{(await site.back_up()).manifest.id}.json.gz"
+    site.bucket.objects[name] = site.bucket.objects[name][:-9]
     with pytest.raises(Corrupt, match="a manifest"):
         await stored_values(site.archive, "orders")
     await site.back_up()
@@ -170,7 +163,7 @@ async def test_damage_is_found_and_the_next_backup_replaces_what_is_missing(site
 
 def test_a_manifest_of_a_later_release_is_refused():
     with pytest.raises(UnusableDirectory, match="later release"):
-        Manifest.decode(gzip.compress(b'{"format": 2}'), "it")
+        Manifest.decode(gzip.compress(b'{"format": 3}'), "it")
 
 
 @at_a_site
@@ -314,7 +307,7 @@ async def test_dropping_keeps_what_an_overlapping_backup_needs(site):
     await site.archive.publish(late, [first.id, full.id])
     ids, objects = await site.archive.ids(), await site.archive.sizes()
     assert await site.archive.drop_before(full.created_ms + 1, ids, objects) == [first.id]
-    assert await site.archive.damage_of(late, {}) == []
+    assert await damage_of(site.archive, late) == []
 
 
 @at_a_site

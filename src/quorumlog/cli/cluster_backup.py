@@ -250,21 +250,28 @@ async def _back_up(context: CliContext, archive: "Archive", options: "Options") 
 def cluster_backups(context: CliContext, location: str, verify: bool) -> int:
     """List the complete backups in LOCATION, and exit with 1 if one is damaged.
 
-    This needs no cluster. SIZE includes what a backup shares with others.
+    This needs no cluster. SIZE includes what a backup shares with others. The next backup replaces
+    the objects that --verify finds damaged.
     """
+    from quorumlog.node.backup.cluster.damage import DamageSearch
 
     async def main() -> list[dict[str, Any]]:
         found: list[dict[str, Any]] = []
-        checked: dict[str, str] = {}
         with _opened(location, context.timeout_s) as archive:
+            search = await DamageSearch.begin(archive)
             for backup in await archive.ids():
                 try:
                     with suppress(NotFound):  # it has just been dropped
                         manifest = await archive.load(backup)
-                        damage = await archive.damage_of(manifest, checked) if verify else []
+                        if verify:
+                            await search.verify(manifest)
+                        damage = list(search.known_damage(manifest).values())
                         found.append(_document(manifest) | {"damage": damage})
                 except Corrupt as error:
                     found.append({"backup": backup, "damage": [error.damage]})
+        if search.unmarked:
+            advice = "If the newest backup is damaged, take one with --full"
+            print_note(f"the result was not stored: {search.unmarked}. {advice}", context.json)
         return found
 
     backups = run_async(main())

@@ -14,9 +14,11 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.errors import Corrupt, QuorumlogError, TopicExists, Unavailable
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.batch import Batch, Draft, Kind
-from quorumlog.node.backup.cluster import log_copy, taking
+from quorumlog.node.backup.cluster import log_copy, packs, taking
 from quorumlog.node.backup.cluster.archive import Archive
 from quorumlog.node.backup.cluster.calls import ClusterCalls, is_transient
+from quorumlog.node.backup.cluster.damage import DamageSearch
+from quorumlog.node.backup.cluster.manifest import Manifest
 from quorumlog.node.backup.cluster.plan import Plan
 from quorumlog.node.backup.cluster.point import LogAtPoint, Point
 from quorumlog.node.backup.cluster.restoring import restore_cluster
@@ -90,6 +92,13 @@ class SimBucket:
             raise Unavailable(f"cannot {verb}: the bucket has failed")
 
 
+async def damage_of(archive: Archive, manifest: Manifest) -> list[str]:
+    """What ``--verify`` finds in one backup."""
+    search = await DamageSearch.begin(archive)
+    await search.verify(manifest)
+    return list(search.known_damage(manifest).values())
+
+
 @contextmanager
 def small_limits(rng: random.Random) -> Iterator[None]:
     """So that short runs have several chunks, merge them, and save their progress."""
@@ -97,6 +106,8 @@ def small_limits(rng: random.Random) -> Iterator[None]:
         patch.object(log_copy, "CHUNK_BYTES", rng.choice((1, 1 << 24))),
         patch.object(log_copy, "MAX_SMALL_CHUNKS", rng.choice((3, 16))),
         patch.object(taking, "PROGRESS_S", 0.1),
+        patch.object(packs, "PACK_BYTES", 4096),
+        patch.object(packs, "REPACK_MS", 0),
     ):
         yield
 
@@ -164,7 +175,7 @@ class ClusterBackups:
         async def restore_all() -> list[tuple[SimDisk, RestoredNode]]:
             ids = await self.archive.ids()
             for backup in ids:
-                if damage := await self.archive.damage_of(await self.archive.load(backup), {}):
+                if damage := await damage_of(self.archive, await self.archive.load(backup)):
                     raise Violation(f"backup {backup} is listed, but {damage[0]}")
             first = Plan.new(ids[-1], self.time_ms or 0, now_ms, rng.choice((1, 3, 3)), rng)
             return [await restore(Plan.parse(str(plan))) for plan in first.of_all_nodes]

@@ -2,8 +2,10 @@
 
 =========================  =====================================================================
 ``logs/ID/GROUP-NUMBER``   an object that the backup ID has written. It never changes
+``logs/ID/pack-NUMBER``    the same, with small parts of many logs
 ``backups/ID.json.gz``     the manifest of a complete backup, which is written last
 ``unfinished/ID.json.gz``  how far a backup has come, so that the next one can continue there
+``damaged/ID/NAME``        empty: a part was found to be damaged, so the next backup replaces it
 =========================  =====================================================================
 
 A backup uses only objects of the one before it, and newer ones. So the oldest backup that is kept
@@ -15,17 +17,17 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
-from fastcrc.crc32 import iscsi as crc32c
-
 from quorumlog.client.routing.retry import gave_up
 from quorumlog.errors import Conflict, Corrupt, NotFound, Unavailable
 from quorumlog.node.backup.cluster.manifest import (
     ANOTHER_BACKUP,
+    DAMAGED,
     Manifest,
     Position,
     Stored,
     backup_of,
     is_id,
+    marked_by,
     time_of,
 )
 from quorumlog.ports import Bucket
@@ -98,37 +100,66 @@ class Archive:
         found = await self._retry(partial(self._bucket.list, "logs"))
         return {name: size_bytes for name, size_bytes in found if backup_of(name)}
 
-    async def put(self, name: str, data: bytes, end: Position) -> Stored:
+    async def write(self, name: str, data: bytes) -> None:
         await self._retry(partial(self._bucket.put, name, data))
-        return Stored(name, len(data), crc32c(data), end)
+
+    async def put(self, name: str, data: bytes, end: Position) -> Stored:
+        await self.write(name, data)
+        return Stored.of(name, data, end)
 
     async def get(self, stored: Stored) -> bytes:
-        """Raises Corrupt if the object is missing or has changed."""
-        expected = f"{stored.size_bytes} bytes with checksum {stored.crc:#010x}"
-        try:
-            data = await self._retry(partial(self._bucket.get, stored.name))
-        except FileNotFoundError:
-            got = "no such object"
+        """Raises Corrupt if the part is missing or has changed."""
+        if stored.position is None:
+            data = await self._read(stored.name)
         else:
-            if (len(data), crc := crc32c(data)) == (stored.size_bytes, stored.crc):
+            data = await self._read(stored.name, stored.position, stored.size_bytes)
+        checked = self._checked(stored, data)
+        if isinstance(checked, Corrupt):
+            raise checked
+        return checked
+
+    async def get_parts(self, parts: Sequence[Stored]) -> dict[Stored, bytes | Corrupt]:
+        """Read parts of one object with one request. Each result is its bytes or its damage."""
+        whole = await self._read(parts[0].name)
+        results = {}
+        for stored in parts:
+            data = whole
+            if whole is not None and stored.position is not None:
+                data = whole[stored.position : stored.position + stored.size_bytes]
+            results[stored] = self._checked(stored, data)
+        return results
+
+    async def _read(
+        self, name: str, position: int = 0, size_bytes: int | None = None
+    ) -> bytes | None:
+        try:
+            return await self._retry(partial(self._bucket.get, name, position, size_bytes))
+        except FileNotFoundError:
+            return None
+
+    def _checked(self, stored: Stored, data: bytes | None) -> bytes | Corrupt:
+        got = "no such object"
+        if data is not None:
+            found = Stored.of(stored.name, data, stored.end, stored.position)
+            if found == stored:
                 return data
-            got = f"{len(data)} bytes with checksum {crc:#010x}"
-        raise Corrupt(f"{self.location}/{stored.name}", 0, expected, got, ANOTHER_BACKUP)
+            got = f"{found.size_bytes} bytes with checksum {found.crc:#010x}"
+        expected = f"{stored.size_bytes} bytes with checksum {stored.crc:#010x}"
+        path = f"{self.location}/{stored.name}"
+        return Corrupt(path, stored.position or 0, expected, got, ANOTHER_BACKUP)
 
-    async def damage_of(self, manifest: Manifest, checked: dict[str, str]) -> list[str]:
-        """Read the objects of a backup, and describe those that are damaged. ``checked`` keeps the
-        results for further backups."""
+    async def damage_marks(self) -> list[str]:
+        """``Stored.mark`` of all parts that were found to be damaged."""
+        return [each.name for each in await self._retry(partial(self._bucket.list, DAMAGED))]
 
-        async def check(stored: Stored) -> None:
-            try:
-                await self.get(stored)
-            except Corrupt as error:
-                checked[stored.name] = error.damage
-            else:
-                checked[stored.name] = ""
+    async def set_damage_mark(self, stored: Stored, *, is_damaged: bool) -> None:
+        """One attempt, because the caller may be allowed only to read."""
+        if is_damaged:
+            await self._bucket.put(stored.mark, b"")
+        else:
+            await self._bucket.delete(stored.mark)
 
-        await for_each([each for each in manifest.objects() if each.name not in checked], check)
-        return [damage for each in manifest.objects() if (damage := checked[each.name])]
+    # -- dropping ------------------------------------------------------------------------------
 
     async def drop_before(
         self, time_ms: int, backups: Sequence[str], objects: Iterable[str]
@@ -156,7 +187,12 @@ class Archive:
             needed.update(each.name for each in manifest.objects())
         # The manifests first, so that every backup that can be listed is complete.
         await self._delete(_name_of(COMPLETE, each) for each in dropped)
-        await self._delete(it for it in objects if backup_of(it) < oldest.id and it not in needed)
+
+        def is_unused(name: str) -> bool:
+            return "" < backup_of(name) < oldest.id and name not in needed
+
+        await self._delete(filter(is_unused, objects))
+        await self._delete(it for it in await self.damage_marks() if is_unused(marked_by(it)))
         return dropped
 
     async def _delete(self, names: Iterable[str]) -> None:

@@ -23,7 +23,7 @@ CHUNK_BYTES: Final = 16 * 1024 * 1024
 
 SMALL_BYTES: Final = 1024 * 1024
 MAX_SMALL_CHUNKS: Final = 16
-"""This many small chunks at the end are copied again as one, so that manifests stay small."""
+"""With this many small chunks at its end, a copy joins some, so that manifests stay small."""
 
 _MAX_ATTEMPTS: Final = 20
 
@@ -128,7 +128,14 @@ def _is_bloated(entry: LogEntry, found: ReadLogResponse) -> bool:
 
 
 def _without_small_chunks(entry: LogEntry) -> LogEntry:
+    """Leave out the last chunks if there are too many small ones. They are copied again as one."""
     small = list(takewhile(lambda each: each.size_bytes < SMALL_BYTES, reversed(entry.chunks)))
     if len(small) < MAX_SMALL_CHUNKS:
         return entry
-    return replace(entry, chunks=entry.chunks[: -len(small)])
+    # A chunk joins the later ones only if it is not much larger than they are together. So a batch
+    # is copied a few times, and not with every join until its chunk has become large.
+    count, joined_bytes = 2, small[0].size_bytes + small[1].size_bytes
+    while count < len(small) and small[count].size_bytes <= 2 * joined_bytes:
+        joined_bytes += small[count].size_bytes
+        count += 1
+    return replace(entry, chunks=entry.chunks[:-count])

@@ -7,24 +7,33 @@ import gzip
 import json
 import re
 import zlib
-from collections.abc import Iterator, Mapping
-from dataclasses import asdict, dataclass
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from itertools import takewhile
 from random import Random
 from typing import Any, Final, NamedTuple
+
+from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.log.batch import BatchHeader
 from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.types import GroupId, Index, Offset, Term
 
-FORMAT: Final = 1
+FORMAT: Final = 2
+_FORMAT_OF_0_3: Final = 1
+"""A manifest that needs nothing newer has this format, so that release 0.3 can restore it."""
 
 _ID: Final = re.compile(r"\d{8}T\d{6}Z-[0-9a-f]{6}", re.ASCII)
 _ID_TIME: Final = "%Y%m%dT%H%M%SZ"
-_OBJECT: Final = re.compile(rf"logs/({_ID.pattern})/\d+-\d+", re.ASCII)
+_OBJECT: Final = re.compile(rf"logs/({_ID.pattern})/(\d+|pack)-\d+", re.ASCII)
 
-ANOTHER_BACKUP: Final = "Use another backup. `quorumlog cluster backup --full` makes a complete one"
+DAMAGED: Final = "damaged"
+
+ANOTHER_BACKUP: Final = (
+    "Use another backup: `quorumlog cluster backups LOCATION --verify` shows which are intact"
+)
 
 
 class Position(NamedTuple):
@@ -47,12 +56,34 @@ class Position(NamedTuple):
 
 
 class Stored(NamedTuple):
-    """An object with batches or a state, and the place in the log at which it ends."""
+    """A part of a backup, with batches or a state: a whole object, or a range of a pack.
+
+    Attributes:
+        end: the place in the log at which it ends.
+        position: where it begins in the pack ``name``. None: it is the whole object.
+    """
 
     name: str
     size_bytes: int
     crc: int
     end: Position
+    position: int | None = None
+
+    @staticmethod
+    def of(name: str, data: bytes, end: Position, position: int | None = None) -> "Stored":
+        return Stored(name, len(data), crc32c(data), end, position)
+
+    @property
+    def mark(self) -> str:
+        """The name of the empty object which says that this part is damaged."""
+        name = f"{DAMAGED}/{self.name.removeprefix('logs/')}"
+        return name if self.position is None else f"{name}.{self.position}"
+
+    def fits_into(self, object_bytes: int | None) -> bool:
+        """Whether an object of this size can have it. None: there is no object."""
+        if object_bytes is None or self.position is None:
+            return object_bytes == self.size_bytes
+        return self.position + self.size_bytes <= object_bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +114,19 @@ class LogEntry:
     @property
     def objects(self) -> tuple[Stored, ...]:
         return self.chunks if self.state is None else (*self.chunks, self.state)
+
+    def without(self, is_damaged: Callable[[Stored], bool]) -> "LogEntry":
+        """What a new backup can continue from: the batches before the first damaged part."""
+        if not any(map(is_damaged, self.objects)):
+            return self
+        chunks = tuple(takewhile(lambda each: not is_damaged(each), self.chunks))
+        state = None if self.state is None or is_damaged(self.state) else self.state
+        return replace(self, chunks=chunks, state=state, kept_until_ms=0)
+
+    def moved(self, places: Mapping[Stored, Stored]) -> "LogEntry":
+        """With the new ``places`` of some parts."""
+        chunks = tuple(places.get(each, each) for each in self.chunks)
+        return replace(self, chunks=chunks, state=self.state and places.get(self.state, self.state))
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +159,10 @@ class Manifest:
         return sum(each.size_bytes for each in self.objects())
 
     def encode(self) -> bytes:
-        text = json.dumps({"format": FORMAT, **asdict(self)}, separators=(",", ":"))
+        has_packs = any(each.position is not None for each in self.objects())
+        tree = {"format": FORMAT if has_packs else _FORMAT_OF_0_3, **_fields_of(self)}
+        tree["logs"] = {group: _entry_tree(entry) for group, entry in self.logs.items()}
+        text = json.dumps(tree, separators=(",", ":"))
         return gzip.compress(text.encode(), compresslevel=6, mtime=0)
 
     @staticmethod
@@ -123,7 +170,7 @@ class Manifest:
         """Raises Corrupt, and UnusableDirectory for the format of a later release."""
         try:
             tree = json.loads(gzip.decompress(encoded))
-            if tree.pop("format") != FORMAT:
+            if tree.pop("format") not in (_FORMAT_OF_0_3, FORMAT):
                 raise UnusableDirectory(f"{name} was written by a later release: use that release")
             logs = {GroupId(int(group)): _entry(log) for group, log in tree.pop("logs").items()}
             return Manifest(**tree, logs=logs)
@@ -139,16 +186,33 @@ class Manifest:
             raise Corrupt(name, 0, "a manifest", repr(error), ANOTHER_BACKUP) from error
 
 
+def _fields_of(value: Manifest | LogEntry) -> dict[str, Any]:
+    return {name: getattr(value, name) for name in value.__dataclass_fields__}
+
+
+def _entry_tree(entry: LogEntry) -> dict[str, Any]:
+    chunks = [_stored_tree(each) for each in entry.chunks]
+    return _fields_of(entry) | {
+        "chunks": chunks,
+        "state": entry.state and _stored_tree(entry.state),
+    }
+
+
+def _stored_tree(stored: Stored) -> list[Any]:
+    fields = [stored.name, stored.size_bytes, stored.crc, stored.end]
+    return fields if stored.position is None else [*fields, stored.position]
+
+
 def _entry(tree: dict[str, Any]) -> LogEntry:
     start, chunks, state = tree.pop("start"), tree.pop("chunks"), tree.pop("state")
     return LogEntry(Position(*start), tuple(map(_stored, chunks)), state and _stored(state), **tree)
 
 
 def _stored(fields: list[Any]) -> Stored:
-    name, size_bytes, crc, end = fields
+    name, size_bytes, crc, end, *position = fields
     if not backup_of(name):
         raise ValueError(f"{name!r} is not the name of an object")
-    return Stored(name, size_bytes, crc, Position(*end))
+    return Stored(name, size_bytes, crc, Position(*end), *position)
 
 
 def new_id(now_ms: int, previous: str, rng: Random) -> str:
@@ -172,6 +236,15 @@ def time_of(backup: str) -> int:
 
 def object_name(backup: str, group: GroupId, number: int) -> str:
     return f"logs/{backup}/{group}-{number}"
+
+
+def pack_name(backup: str, number: int) -> str:
+    return f"logs/{backup}/pack-{number}"
+
+
+def marked_by(mark: str) -> str:
+    """The name of the object with the part whose ``Stored.mark`` this is."""
+    return f"logs/{mark.removeprefix(f'{DAMAGED}/').partition('.')[0]}"
 
 
 def backup_of(name: str) -> str:

@@ -15,7 +15,7 @@ from typing import Final
 
 import quorumlog
 from quorumlog.broker.metadata.deleted import is_staged
-from quorumlog.broker.metadata.levels import LEVEL_0_3
+from quorumlog.broker.metadata.levels import LEVEL_0_3, LEVEL_0_4
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.errors import (
     ConfigError,
@@ -29,7 +29,8 @@ from quorumlog.log.batch import Batch
 from quorumlog.log.key_ring import KeyRing
 from quorumlog.node.backup.cluster.archive import COMPLETE, UNFINISHED, Archive
 from quorumlog.node.backup.cluster.calls import ClusterCalls, is_transient, name_of
-from quorumlog.node.backup.cluster.log_copy import LogCopy
+from quorumlog.node.backup.cluster.damage import DamageSearch
+from quorumlog.node.backup.cluster.log_copy import SMALL_BYTES, LogCopy
 from quorumlog.node.backup.cluster.manifest import (
     LogEntry,
     Manifest,
@@ -37,8 +38,10 @@ from quorumlog.node.backup.cluster.manifest import (
     Stored,
     new_id,
     object_name,
+    pack_name,
 )
 from quorumlog.node.backup.cluster.objects import can_decrypt, encode_object, key_of, new_key_check
+from quorumlog.node.backup.cluster.packs import Packer, repack
 from quorumlog.node.backup.copying import MAX_PASSES, SHORT_PASS_S
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.runtime.tasks import for_each
@@ -94,11 +97,11 @@ async def back_up_cluster(
     backup = _Backup(calls, archive, options.keys, known[-1] if known else "", rng)
     base = await _find_base(archive, calls.cluster_id, known, unfinished)
     if base is not None and not options.is_full:
-        backup.continue_from(base, sizes)
+        await backup.continue_from(base, sizes)
     manifest = await backup.copy()
     await archive.publish(manifest, known)
 
-    notes, dropped = list(backup.notes.values()), []
+    notes, dropped = [*backup.notes.values(), *backup.findings], []
     try:
         if not calls.metadata.has_level(LEVEL_0_3):
             notes.append("the cluster reports the age of its backups only at feature level 0.3")
@@ -149,6 +152,7 @@ class _Backup:
     """
     Attributes:
         notes: what the copies of deleted topics may lack.
+        findings: the results of the search for damage in earlier backups.
         saved: has the id of this backup if it may have saved its progress.
     """
 
@@ -161,6 +165,7 @@ class _Backup:
         rng: Random,
     ) -> None:
         self.notes: dict[GroupId, str] = {}
+        self.findings: list[str] = []
         self.saved: set[str] = set()
         self._calls = calls
         self._archive = archive
@@ -171,20 +176,36 @@ class _Backup:
         self._started_ms = self._point_ms = calls.time_ms
         self._copies: dict[GroupId, LogCopy] = {}
         self._numbers = count()
+        self._packer = Packer(archive, lambda: pack_name(self._id, next(self._numbers)))
         self._copied_bytes = 0
         self._check_encryption()
 
-    def continue_from(self, base: Manifest, sizes: dict[str, int]) -> None:
-        """Use the copies in ``base`` that have all their objects, unless the key has changed."""
+    async def continue_from(self, base: Manifest, sizes: dict[str, int]) -> None:
+        """Use the copies in ``base`` as far as they are intact, unless the key has changed."""
         if key_of(base.key_check) and not self._key_name:
             raise ConfigError(
                 f"the backups in {self._archive.location} are encrypted: add --keys FILE, or "
                 "--full for a backup in clear text"
             )
-        if key_of(base.key_check) == self._key_name and can_decrypt(base.key_check, self._keys):
-            for group, entry in base.logs.items():
-                if all(sizes.get(each.name) == each.size_bytes for each in entry.objects):
-                    self._copies[group] = LogCopy(entry, partial(self._store, group))
+        if key_of(base.key_check) != self._key_name or not can_decrypt(base.key_check, self._keys):
+            return
+        search = await DamageSearch.begin(self._archive)
+        try:
+            await search.check_share(base, sizes, self._started_ms)
+        except QuorumlogError as error:
+            self.findings.append(f"the objects of earlier backups were not checked: {error}")
+        damage = search.known_damage(base)
+        if damage:
+            self.findings.append(
+                f"earlier backups have damaged parts, {len(damage)} of which this one does not "
+                f"use any more: {next(iter(damage.values()))}"
+            )
+        logs = {group: entry.without(damage.__contains__) for group, entry in base.logs.items()}
+        used = [each for entry in logs.values() for each in entry.objects]
+        places = await repack(self._archive, self._packer, used, sizes, self._started_ms)
+        self._copied_bytes += sum(each.size_bytes for each in places)
+        for group, entry in logs.items():
+            self._copies[group] = LogCopy(entry.moved(places), partial(self._store, group))
 
     async def copy(self) -> Manifest:
         saving = asyncio.create_task(self._keep_saving())
@@ -211,6 +232,7 @@ class _Backup:
             if loop.time() - begin_s < SHORT_PASS_S:
                 break
         await self._calls.describe()
+        await self._packer.flush()
         manifest = self._manifest()
         reached = {group: entry.end.next_index - 1 for group, entry in earlier.items()}
         logs = {
@@ -299,8 +321,13 @@ class _Backup:
         self, group: GroupId, start: Position, batches: Sequence[Batch], end: Position
     ) -> Stored:
         self._check_encryption()
-        name = object_name(self._id, group, next(self._numbers))
-        stored = await self._archive.put(name, encode_object(start, batches, self._keys), end)
+        data = encode_object(start, batches, self._keys)
+        # A cluster that can still go back to release 0.3 gets backups which that release reads.
+        if len(data) < SMALL_BYTES and self._calls.metadata.has_level(LEVEL_0_4):
+            stored = await self._packer.add(data, end)
+        else:
+            name = object_name(self._id, group, next(self._numbers))
+            stored = await self._archive.put(name, data, end)
         self._copied_bytes += stored.size_bytes
         return stored
 
@@ -319,8 +346,10 @@ class _Backup:
     async def _save_progress(self) -> None:
         if self._copied_bytes:
             self.saved.add(self._id)
+            manifest = self._manifest()
             with suppress(Unavailable):
-                await self._archive.save_progress(self._manifest())
+                await self._packer.flush()
+                await self._archive.save_progress(manifest)
 
     def _manifest(self) -> Manifest:
         logs: dict[GroupId, LogEntry] = {
