@@ -269,7 +269,7 @@ class UsageRequest(_message.Message):
     def __init__(self, topic: _Optional[int] = ...) -> None: ...
 
 class UsageReply(_message.Message):
-    __slots__ = ("groups", "sizes", "total_bytes", "free_bytes", "rates", "topics", "topic_rates", "uploaded", "index_sizes")
+    __slots__ = ("groups", "sizes", "total_bytes", "free_bytes", "is_disk_full", "rates", "topics", "topic_rates", "uploaded", "index_sizes")
     class UploadedEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -288,6 +288,7 @@ class UsageReply(_message.Message):
     SIZES_FIELD_NUMBER: _ClassVar[int]
     TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    IS_DISK_FULL_FIELD_NUMBER: _ClassVar[int]
     RATES_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_RATES_FIELD_NUMBER: _ClassVar[int]
@@ -297,12 +298,13 @@ class UsageReply(_message.Message):
     sizes: _containers.RepeatedScalarFieldContainer[int]
     total_bytes: int
     free_bytes: int
+    is_disk_full: bool
     rates: _containers.RepeatedScalarFieldContainer[float]
     topics: _containers.RepeatedScalarFieldContainer[int]
     topic_rates: _containers.RepeatedScalarFieldContainer[float]
     uploaded: _containers.ScalarMap[int, int]
     index_sizes: _containers.ScalarMap[int, int]
-    def __init__(self, groups: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., rates: _Optional[_Iterable[float]] = ..., topics: _Optional[_Iterable[int]] = ..., topic_rates: _Optional[_Iterable[float]] = ..., uploaded: _Optional[_Mapping[int, int]] = ..., index_sizes: _Optional[_Mapping[int, int]] = ...) -> None: ...
+    def __init__(self, groups: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., is_disk_full: bool = ..., rates: _Optional[_Iterable[float]] = ..., topics: _Optional[_Iterable[int]] = ..., topic_rates: _Optional[_Iterable[float]] = ..., uploaded: _Optional[_Mapping[int, int]] = ..., index_sizes: _Optional[_Mapping[int, int]] = ...) -> None: ...
 
 class BacklogsRequest(_message.Message):
     __slots__ = ("positions",)

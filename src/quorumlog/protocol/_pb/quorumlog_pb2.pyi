@@ -468,14 +468,16 @@ class ListOffsetsRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., start: _Optional[_Union[Start, _Mapping]] = ..., topic_id: _Optional[int] = ...) -> None: ...
 
 class ListOffsetsResponse(_message.Message):
-    __slots__ = ("offset", "log_start_offset", "high_watermark")
+    __slots__ = ("offset", "log_start_offset", "high_watermark", "appended_by_ms")
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     LOG_START_OFFSET_FIELD_NUMBER: _ClassVar[int]
     HIGH_WATERMARK_FIELD_NUMBER: _ClassVar[int]
+    APPENDED_BY_MS_FIELD_NUMBER: _ClassVar[int]
     offset: int
     log_start_offset: int
     high_watermark: int
-    def __init__(self, offset: _Optional[int] = ..., log_start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ...) -> None: ...
+    appended_by_ms: int
+    def __init__(self, offset: _Optional[int] = ..., log_start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., appended_by_ms: _Optional[int] = ...) -> None: ...
 
 class InitProducerRequest(_message.Message):
     __slots__ = ()
@@ -649,8 +651,14 @@ class DeleteTopicRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., topic_id: _Optional[int] = ..., force: bool = ...) -> None: ...
 
 class DeleteTopicResponse(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("kept_until_ms", "reason", "full_nodes")
+    KEPT_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    FULL_NODES_FIELD_NUMBER: _ClassVar[int]
+    kept_until_ms: int
+    reason: str
+    full_nodes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, kept_until_ms: _Optional[int] = ..., reason: _Optional[str] = ..., full_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class UndeleteTopicRequest(_message.Message):
     __slots__ = ("name", "topic_id", "new_name")
