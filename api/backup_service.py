@@ -6,7 +6,10 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.admin.restored_topics import activate_topic, stage_topic
+from quorumlog.broker.backups.object_reading import UNREADABLE
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.broker.tiering.objects import EXTENT_BYTES, decode_extents, encode_extents
 from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.errors import InvalidArgument, ProtocolError, StorageError, WrongCluster
 from quorumlog.log.batch import ENCRYPTED, iterate_batches
@@ -29,6 +32,13 @@ def origin_message(origin: LogOrigin) -> pb.Origin:
 def origin_of(message: pb.Origin) -> LogOrigin:
     offset, term = Offset(message.base_offset), Term(message.prev_term)
     return LogOrigin(Index(message.start_index), offset, term, message.prev_timestamp_ms, offset)
+
+
+def _catalog_of(encoded: bytes) -> Catalog:
+    try:
+        return Catalog.decode(encoded)
+    except ProtocolError as error:
+        raise InvalidArgument(f"the request is damaged: {error}") from error
 
 
 class BackupService:
@@ -100,6 +110,55 @@ class BackupService:
     async def ActivateTopic(self, request: pb.ActivateTopicRequest, caller: Caller) -> pb.Done:
         await activate_topic(self._broker, request.name, GroupId(request.first_group))
         return pb.Done()
+
+    async def ListObjects(
+        self, request: pb.ListObjectsRequest, caller: Caller
+    ) -> pb.ListObjectsResponse:
+        self._check_cluster(request.cluster_id)
+        reading, catalog = self._broker.object_reading, _catalog_of(request.catalog)
+        try:
+            extents = await reading.extents_in(GroupId(request.group), catalog, request.page)
+        except UNREADABLE as error:
+            return pb.ListObjectsResponse(failure=str(error))
+        return pb.ListObjectsResponse(extents=encode_extents(extents))
+
+    async def ReadObject(
+        self, request: pb.ReadObjectRequest, caller: Caller
+    ) -> pb.ReadObjectResponse:
+        self._check_cluster(request.cluster_id)
+        reading, catalog = self._broker.object_reading, _catalog_of(request.catalog)
+        if len(request.extent) != EXTENT_BYTES:
+            raise InvalidArgument(
+                f"an extent must have {EXTENT_BYTES} bytes, not {len(request.extent)}"
+            )
+        (extent,) = decode_extents(request.extent)
+        try:
+            name = reading.name_of(GroupId(request.group), catalog, request.number, extent)
+            if request.check:
+                head, crc = await reading.check(name, extent)
+                return pb.ReadObjectResponse(head=head, crc=crc, object_storage=reading.location)
+            blocks, is_last = await reading.blocks_from(name, extent, request.block)
+        except UNREADABLE as error:
+            return pb.ReadObjectResponse(failure=str(error))
+        return pb.ReadObjectResponse(
+            extents=encode_extents(each.extent for each in blocks),
+            blocks=[each.batches for each in blocks],
+            is_last=is_last,
+        )
+
+    async def WriteObject(
+        self, request: pb.WriteObjectRequest, caller: Caller
+    ) -> pb.WriteObjectResponse:
+        self._check_cluster(request.cluster_id)
+        before = _catalog_of(request.catalog) if request.catalog else None
+        try:
+            batches = list(iterate_batches(request.batches))
+        except ProtocolError as error:
+            raise InvalidArgument(f"the request is damaged: {error}") from error
+        if not batches or any(each.header.flags & ENCRYPTED for each in batches):
+            raise InvalidArgument("an object must have batches, which are not encrypted")
+        catalog = await self._broker.staging.write_object(GroupId(request.group), before, batches)
+        return pb.WriteObjectResponse(catalog=catalog.encode())
 
     def _check_cluster(self, cluster_id: str) -> None:
         """Another cluster has other groups with the same numbers."""

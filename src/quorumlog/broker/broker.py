@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.backups.object_reading import ObjectReading
 from quorumlog.broker.backups.reading import LogReading
 from quorumlog.broker.backups.staging import Staging
 from quorumlog.broker.controller import Controller
@@ -118,7 +119,10 @@ class Broker:
         )
         log_config = controller.log_config
         self.log_reading = LogReading(host, lambda: self.metadata, log_config, self.address_of)
-        self.staging = Staging(host, lambda: self.metadata, log_config)
+        self.object_reading = ObjectReading(host, lambda: self.metadata, controller.bucket_reader)
+        self.staging = Staging(
+            host, lambda: self.metadata, log_config, controller.bucket_reader.storage
+        )
 
     @property
     def metadata(self) -> MetadataState:

@@ -124,7 +124,13 @@ class NodeCore:
             key_stores=machine.key_stores,
             index_worker=workers.key_index,
             compaction_worker=workers.compaction,
-            tiering=TieringConfig(bucket, keys, config.object_cache_bytes, bucket_token),
+            tiering=TieringConfig(
+                bucket,
+                keys,
+                config.object_cache_bytes,
+                bucket_token,
+                location=config.object_storage,
+            ),
         )
         stack.push_async_callback(self.controller.close)
         self.broker = Broker(

@@ -301,6 +301,9 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "StageTopic": _BACKUP,
         "WriteLog": CallRule(always=_COPY_CLUSTER),
         "ActivateTopic": _BACKUP,
+        "ListObjects": CallRule(always=_COPY_CLUSTER),
+        "ReadObject": CallRule(always=_COPY_CLUSTER),
+        "WriteObject": CallRule(always=_COPY_CLUSTER),
     },
     "quorumlog.quotas.v1.Quotas": {
         "SetQuota": _MANAGE_CLUSTER,

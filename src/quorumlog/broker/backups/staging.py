@@ -1,4 +1,4 @@
-"""Writes the replicas of a topic that is being restored.
+"""Writes the replicas and the objects of a topic that is being restored.
 
 The metadata has such a topic as a deleted one that is kept. So no node opens its replicas, one
 command brings it into service, and the files of an abandoned restore are purged.
@@ -9,8 +9,14 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
 
-from quorumlog.broker.metadata.deleted import is_staged
+from quorumlog.broker.metadata.deleted import STAGED, is_staged
+from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.status.safety import names_of
+from quorumlog.broker.tiering.catalog import Catalog, partition_folder
+from quorumlog.broker.tiering.objects import encode_object, encode_page
+from quorumlog.broker.tiering.registry import Registry
+from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import DiskFull, InvalidArgument, InvariantViolation, NotFound, Unavailable
 from quorumlog.log.backup.log_building import extend_log
 from quorumlog.log.batch import Batch
@@ -31,7 +37,9 @@ class Staging:
         host: GroupHost,
         metadata: Callable[[], MetadataState],
         log_config: Callable[[TopicConfig], LogConfig],
+        storage: ObjectStorage,
     ) -> None:
+        self._storage = storage
         self._host = host
         self._metadata = metadata
         self._log_config = log_config
@@ -61,9 +69,49 @@ class Staging:
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
         await shielded(task)
 
+    async def write_object(
+        self, group: GroupId, before: Catalog | None, batches: Sequence[Batch]
+    ) -> Catalog:
+        """Store ``batches`` in the bucket, and return the catalog ``before`` with that object.
+
+        Raises:
+            NotFound: as :meth:`write`.
+            InvalidArgument: the catalog is not that of this partition, or has these batches.
+            ConfigError: a node of the partition lacks the bucket or the key.
+            Unavailable
+        """
+        topic, partition = self._staged(group)
+        metadata, storage = self._metadata(), self._storage
+        config, folder = storage.config, partition_folder(metadata.cluster_id, group)
+        first_offset = batches[0].header.base_offset
+        if before is None:
+            await self._register(topic, partition)
+        elif before.folders != ((0, folder),) or first_offset < before.recent[-1].next_offset:
+            raise InvalidArgument(f"the batches do not continue the objects of group {group}")
+        encode = partial(encode_object, batches, config.keys, config.block_bytes)
+        data, extent = await self._host.worker.run(encode)
+        catalog = before or Catalog.before_first(first_offset, config.page_objects)
+        catalog = catalog.with_object(folder, extent)
+        await storage.put(catalog.object_name(catalog.next_number - 1, extent), data)
+        if before is not None and catalog.recent_page > before.recent_page:
+            page = encode_page(before.recent, config.keys)
+            await storage.put(catalog.page_name(before.recent_page), page)
+        return catalog
+
+    async def _register(self, topic: Topic, partition: PartitionInfo) -> None:
+        """Check that all replicas can read the objects, and let a purge find them."""
+        metadata = self._metadata()
+        registry = Registry(self._storage, metadata.cluster_id)
+        for node in partition.replicas:
+            if node != self._host.node_id:
+                await registry.check_node(node, names_of(metadata, [node]), None)
+        name = f"{topic.name.removeprefix(STAGED)}/{partition.partition}"
+        await registry.add_partition(partition.group, name)
+
     async def _write(self, group: GroupId, write: Callable[[LogConfig], None]) -> None:
         async with self._lock:
-            config, metadata = self._config_of(group), self._metadata()
+            topic, _ = self._staged(group)
+            config, metadata = self._log_config(topic.config), self._metadata()
             if self._host.space.is_low:
                 raise DiskFull("the disk of this node is nearly full: free space, then try again")
             try:
@@ -77,14 +125,14 @@ class Staging:
                 if not metadata.is_kept(group) and metadata.group(group) is None:
                     await self._host.delete_group(group)  # it was purged during the write
 
-    def _config_of(self, group: GroupId) -> LogConfig:
+    def _staged(self, group: GroupId) -> tuple[Topic, PartitionInfo]:
         metadata = self._metadata()
         if group >= metadata.next_group:
             raise Unavailable(f"this node does not know group {group} yet: try again in a moment")
         for topic in (each.topic for each in metadata.deleted_topics() if is_staged(each.topic)):
             for partition in topic.partitions:
                 if partition.group == group and self._host.node_id in partition.replicas:
-                    return self._log_config(topic.config)
+                    return topic, partition
         raise NotFound(
             f"this node has no replica of group {group} that is being restored: it may have been "
             "purged"

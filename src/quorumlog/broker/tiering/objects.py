@@ -80,6 +80,13 @@ class Head(NamedTuple):
     extents: Sequence[Extent]
 
 
+class Block(NamedTuple):
+    """A block that is not encrypted."""
+
+    extent: Extent
+    batches: bytes
+
+
 def encode_extents(extents: Iterable[Extent]) -> bytes:
     return b"".join([_EXTENT.pack(*each) for each in extents])
 
@@ -93,20 +100,29 @@ def encode_object(
     batches: Iterable[Batch], keys: "KeyRing | None", block_bytes: int
 ) -> tuple[bytes, Extent]:
     """An object with ``batches``, at least one, and its extent at position 0."""
+    return encode_blocks(map(_block_of, _in_blocks(batches, block_bytes)), keys)
+
+
+def encode_blocks(blocks: Iterable[Block], keys: "KeyRing | None") -> tuple[bytes, Extent]:
+    """As :func:`encode_object`. The positions, sizes and checksums of ``blocks`` are ignored."""
     cipher, header = _new_cipher(keys)
     stored: list[bytes] = []
-    blocks: list[Extent] = []
-    for members in _in_blocks(batches, block_bytes):
-        first, last = members[0].header, members[-1].header
-        position = blocks[-1].next_position if blocks else 0
-        data = join_batches(members)
-        stored.append(data if cipher is None else cipher.seal(data, b"%d" % position))
-        place = first.base_offset, last.next_offset, last.next_index, last.timestamp_ms
-        times = _joined(map(_times_of, members))
-        blocks.append(Extent(*place, *times, position, len(stored[-1]), 0, crc32c(stored[-1])))
-    head = _encode_head(cipher, header, blocks)
+    extents: list[Extent] = []
+    for block in blocks:
+        position = extents[-1].next_position if extents else 0
+        data = block.batches if cipher is None else cipher.seal(block.batches, b"%d" % position)
+        stored.append(data)
+        extents.append(
+            block.extent._replace(position=position, size_bytes=len(data), crc=crc32c(data))
+        )
+    head = _encode_head(cipher, header, extents)
+    return b"".join((head, *stored)), extent_of_object(head, extents)
+
+
+def extent_of_object(head: bytes, blocks: Sequence[Extent]) -> Extent:
+    """The extent at position 0 of the object that has this stored ``head``."""
     min_ms, max_ms = _joined((each.min_ms, each.max_ms) for each in blocks)
-    return b"".join((head, *stored)), blocks[-1]._replace(
+    return blocks[-1]._replace(
         base_offset=blocks[0].base_offset,
         min_ms=min_ms,
         max_ms=max_ms,
@@ -154,6 +170,18 @@ def decode_block(stored: bytes, name: str, cipher: SegmentCipher | None, block: 
         raise _damaged(name, f"the offsets {offsets}") from error
 
 
+def decode_blocks(
+    stored: bytes, name: str, cipher: SegmentCipher | None, extents: Sequence[Extent]
+) -> list[Block]:
+    """Consecutive blocks. ``stored`` begins with the first one. Raises StorageError."""
+    first = extents[0].position
+    blocks = []
+    for each in extents:
+        data = stored[each.position - first : each.next_position - first]
+        blocks.append(Block(each, decode_block(data, name, cipher, each)))
+    return blocks
+
+
 def records_in(
     blocks: Iterable[bytes], offset: int, max_bytes: int
 ) -> tuple[list[memoryview], int]:
@@ -189,6 +217,13 @@ def _in_blocks(batches: Iterable[Batch], block_bytes: int) -> Iterator[list[Batc
         block.append(batch)
         size_bytes += batch.size_bytes
     yield block
+
+
+def _block_of(batches: Sequence[Batch]) -> Block:
+    first, last = batches[0].header, batches[-1].header
+    place = first.base_offset, last.next_offset, last.next_index, last.timestamp_ms
+    times = _joined(map(_times_of, batches))
+    return Block(Extent(*place, *times, 0, 0, 0, 0), join_batches(batches))
 
 
 def _times_of(batch: Batch) -> Bounds:

@@ -32,6 +32,7 @@ class TieringConfig:
         token: tells what this process has written to the bucket from what earlier ones have.
         object_bytes: an object ends when it has this size. It is built in memory.
         block_bytes: the least that a read downloads.
+        location: the URL or the path of the bucket.
     """
 
     bucket: Bucket | None = None
@@ -41,6 +42,7 @@ class TieringConfig:
     object_bytes: int = 16 * 1024 * 1024
     block_bytes: int = 256 * 1024
     page_objects: int = 64
+    location: str = ""
 
 
 class ObjectStorage:

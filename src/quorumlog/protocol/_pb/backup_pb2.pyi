@@ -1,7 +1,8 @@
 from quorumlog.protocol._pb import quorumlog_pb2 as _quorumlog_pb2
+from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Mapping as _Mapping
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
 from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
@@ -131,3 +132,77 @@ class ActivateTopicRequest(_message.Message):
     name: str
     first_group: int
     def __init__(self, name: _Optional[str] = ..., first_group: _Optional[int] = ...) -> None: ...
+
+class ListObjectsRequest(_message.Message):
+    __slots__ = ("cluster_id", "group", "catalog", "page")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    CATALOG_FIELD_NUMBER: _ClassVar[int]
+    PAGE_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    group: int
+    catalog: bytes
+    page: int
+    def __init__(self, cluster_id: _Optional[str] = ..., group: _Optional[int] = ..., catalog: _Optional[bytes] = ..., page: _Optional[int] = ...) -> None: ...
+
+class ListObjectsResponse(_message.Message):
+    __slots__ = ("failure", "extents")
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    EXTENTS_FIELD_NUMBER: _ClassVar[int]
+    failure: str
+    extents: bytes
+    def __init__(self, failure: _Optional[str] = ..., extents: _Optional[bytes] = ...) -> None: ...
+
+class ReadObjectRequest(_message.Message):
+    __slots__ = ("cluster_id", "group", "catalog", "number", "extent", "block", "check")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    CATALOG_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    EXTENT_FIELD_NUMBER: _ClassVar[int]
+    BLOCK_FIELD_NUMBER: _ClassVar[int]
+    CHECK_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    group: int
+    catalog: bytes
+    number: int
+    extent: bytes
+    block: int
+    check: bool
+    def __init__(self, cluster_id: _Optional[str] = ..., group: _Optional[int] = ..., catalog: _Optional[bytes] = ..., number: _Optional[int] = ..., extent: _Optional[bytes] = ..., block: _Optional[int] = ..., check: bool = ...) -> None: ...
+
+class ReadObjectResponse(_message.Message):
+    __slots__ = ("failure", "extents", "blocks", "is_last", "head", "crc", "object_storage")
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    EXTENTS_FIELD_NUMBER: _ClassVar[int]
+    BLOCKS_FIELD_NUMBER: _ClassVar[int]
+    IS_LAST_FIELD_NUMBER: _ClassVar[int]
+    HEAD_FIELD_NUMBER: _ClassVar[int]
+    CRC_FIELD_NUMBER: _ClassVar[int]
+    OBJECT_STORAGE_FIELD_NUMBER: _ClassVar[int]
+    failure: str
+    extents: bytes
+    blocks: _containers.RepeatedScalarFieldContainer[bytes]
+    is_last: bool
+    head: bytes
+    crc: int
+    object_storage: str
+    def __init__(self, failure: _Optional[str] = ..., extents: _Optional[bytes] = ..., blocks: _Optional[_Iterable[bytes]] = ..., is_last: bool = ..., head: _Optional[bytes] = ..., crc: _Optional[int] = ..., object_storage: _Optional[str] = ...) -> None: ...
+
+class WriteObjectRequest(_message.Message):
+    __slots__ = ("cluster_id", "group", "catalog", "batches")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    CATALOG_FIELD_NUMBER: _ClassVar[int]
+    BATCHES_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    group: int
+    catalog: bytes
+    batches: bytes
+    def __init__(self, cluster_id: _Optional[str] = ..., group: _Optional[int] = ..., catalog: _Optional[bytes] = ..., batches: _Optional[bytes] = ...) -> None: ...
+
+class WriteObjectResponse(_message.Message):
+    __slots__ = ("catalog",)
+    CATALOG_FIELD_NUMBER: _ClassVar[int]
+    catalog: bytes
+    def __init__(self, catalog: _Optional[bytes] = ...) -> None: ...

@@ -1,0 +1,91 @@
+"""Reads the objects of a partition from the bucket, for a backup.
+
+The client names the catalog, because a deleted topic has no open replica that would know it. The
+reads bypass the cache, so that a backup does not evict the blocks of consumers.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from fastcrc.crc32 import iscsi as crc32c
+
+from quorumlog.broker.backups.reading import READ_BYTES
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.uploaded import catalog_of
+from quorumlog.broker.tiering.catalog import Catalog, partition_folder
+from quorumlog.broker.tiering.objects import Block, Extent, decode_blocks, decode_head
+from quorumlog.broker.tiering.reader import BucketReader
+from quorumlog.errors import ConfigError, InvalidArgument, StorageError
+from quorumlog.replication.host import GroupHost
+from quorumlog.types import GroupId
+
+UNREADABLE: Final = (FileNotFoundError, StorageError, ConfigError)
+"""An object is missing or damaged, or the reader lacks its key or its bucket."""
+
+
+class ObjectReading:
+    """Its methods raise ``UNREADABLE``, and Unavailable if the bucket fails."""
+
+    def __init__(
+        self, host: GroupHost, metadata: Callable[[], MetadataState], reader: BucketReader
+    ) -> None:
+        self._host = host
+        self._metadata = metadata
+        self._reader = reader
+        self._storage = reader.storage
+
+    @property
+    def location(self) -> str:
+        return self._storage.config.location
+
+    async def extents_in(self, group: GroupId, catalog: Catalog, page: int) -> list[Extent]:
+        """The objects of a page that may not be removed yet."""
+        if page not in catalog.pages:
+            raise InvalidArgument(f"the catalog of group {group} has no page {page}")
+        self._check_folders(group, catalog)
+        return [each.extent for each in await self._reader.objects_in(catalog, page)]
+
+    def name_of(self, group: GroupId, catalog: Catalog, number: int, extent: Extent) -> str:
+        self._check_folders(group, catalog)
+        return catalog.object_name(number, extent)
+
+    async def check(self, name: str, extent: Extent) -> tuple[bytes, int]:
+        """Read a whole object. Return its head as it is stored, and the checksum of all bytes."""
+        stored = await self._storage.get(name)
+
+        def check() -> tuple[bytes, int]:
+            raw = stored[: extent.head_bytes]
+            head = decode_head(raw, name, self._storage.config.keys, extent.crc)
+            decode_blocks(stored[extent.head_bytes :], name, head.cipher, head.extents)
+            return raw, crc32c(stored[: extent.size_bytes])
+
+        return await self._host.worker.run(check)
+
+    async def blocks_from(self, name: str, extent: Extent, first: int) -> tuple[list[Block], bool]:
+        """Some blocks from number ``first`` on, and whether the object ends with them."""
+        raw = await self._storage.get(name, 0, extent.head_bytes)
+        head = decode_head(raw, name, self._storage.config.keys, extent.crc)
+        if first >= len(head.extents):
+            raise InvalidArgument(f"the object {name} has no block {first}")
+        wanted, *rest = head.extents[first:]
+        limit = wanted.position + READ_BYTES
+        extents = [wanted, *(each for each in rest if each.next_position <= limit)]
+        size_bytes = extents[-1].next_position - wanted.position
+        stored = await self._storage.get(name, extent.head_bytes + wanted.position, size_bytes)
+        decode = partial(decode_blocks, stored, name, head.cipher, extents)
+        return await self._host.worker.run(decode), extents[-1] == head.extents[-1]
+
+    def _check_folders(self, group: GroupId, catalog: Catalog) -> None:
+        """Other clusters may share the bucket, and the caller has no rights in them."""
+        metadata = self._metadata()
+        known = {partition_folder(metadata.cluster_id, group)}
+        if metadata.restored is not None:
+            known.add(partition_folder(metadata.restored.cluster_id, group))
+        replica = self._host.replicas.get(group)
+        own = None if replica is None else catalog_of(replica)
+        if own is not None:
+            known.update(folder for _, folder in own.folders)
+        for _, folder in catalog.folders:
+            if folder not in known:
+                raise StorageError(f"group {group} has no objects in the folder {folder[:100]!r}")
