@@ -8,8 +8,9 @@ tests. Only the real implementations use the operating system.
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar
 
+from quorumlog.errors import Unavailable
 from quorumlog.types import Buffer, GroupId, NodeId
 
 T = TypeVar("T")
@@ -183,12 +184,21 @@ class StoredObject(NamedTuple):
     size_bytes: int
 
 
+MAX_TRANSFER_S: Final = 1800.0
+"""The longest time for which a ``Bucket`` waits for one object."""
+
+
+class BucketRefused(Unavailable):
+    """The store has refused a request, and will do so until an operator acts: the credentials are
+    wrong, the bucket does not exist, or it locks the object. Nodes treat it as any other outage."""
+
+
 class Bucket(Protocol):
     """Object storage. A name consists of parts that are joined with ``/``.
 
     An object is written with one request, so keep it small enough for memory. Each call ends in a
-    limited time, and raises ``Unavailable`` if the storage fails or refuses it. A ``put`` or
-    ``delete`` that has failed may still take effect, also later.
+    limited time, and raises ``Unavailable`` if the storage fails, or ``BucketRefused``. A call that
+    has failed may still take effect, also later.
     """
 
     async def put(self, name: str, data: bytes) -> None:
@@ -197,7 +207,11 @@ class Bucket(Protocol):
 
     async def get(self, name: str, position: int = 0, size_bytes: int | None = None) -> bytes:
         """Read ``size_bytes`` from ``position``, which is inside the object, or fewer at its end.
-        Raises ``FileNotFoundError`` if there is no such object."""
+
+        Raises:
+            FileNotFoundError: the store says that there is no such object.
+            StorageError: the object is archived, and an operator has to restore it.
+        """
         ...
 
     async def copy_from(self, source: "Bucket", source_name: str, name: str) -> bool:

@@ -1,7 +1,6 @@
-"""A folder, a real S3 server and the buckets of the simulator behave alike."""
+"""A folder, a real S3 server, Azurite and the buckets of the simulator behave alike."""
 
 import asyncio
-import os
 import random
 import sys
 from types import SimpleNamespace
@@ -10,34 +9,20 @@ import pytest
 
 from quorumlog.errors import ConfigError, Unavailable
 from quorumlog.net.buckets.locations import open_bucket, resolved_location
-from quorumlog.runtime.system import SystemDisk, ThreadWorker
+from quorumlog.runtime.system import SystemDisk
 from sim import tiering
 from sim.restore import over_the_network
-from support.s3_server import running_s3
 from support.virtual_time import simulated
 
 
-@pytest.fixture(scope="module")
-def s3():
-    with running_s3() as server:
-        yield server
-
-
-@pytest.fixture
-def opened(monkeypatch):
-    worker = ThreadWorker(2)
-
-    def open_at(location, environment=()):
-        for name, value in dict(environment).items():
-            monkeypatch.setenv(name, value)
-        return open_bucket("bucket", str(location), SystemDisk(), worker)
-
-    yield open_at
-    worker.close()
-
-
 @pytest.fixture(
-    params=["folder", "of nodes", "of backups", pytest.param("s3", marks=pytest.mark.slow)]
+    params=[
+        "folder",
+        "of nodes",
+        "of backups",
+        pytest.param("s3", marks=pytest.mark.slow),
+        pytest.param("azure", marks=pytest.mark.slow),
+    ]
 )
 async def new_bucket(request, opened, tmp_path_factory):
     """Returns a function that opens an empty bucket. All are in the same store."""
@@ -72,15 +57,17 @@ async def test_objects_are_written_read_listed_and_deleted(bucket):
         await bucket.get("a/2")
 
 
-async def test_a_copy_replaces_an_object_and_outlives_its_original(new_bucket):
+async def test_a_copy_replaces_an_object_and_outlives_its_original(new_bucket, request):
     source, target = new_bucket(), new_bucket()
     await source.put("a/1", b"original")
     await target.put("b/2", b"older")
-    assert await target.copy_from(source, "a/1", "b/2")
+    is_copied = await target.copy_from(source, "a/1", "b/2")
+    assert is_copied == (request.node.callspec.params["new_bucket"] != "azure")
     await source.put("a/1", b"changed")
     await source.delete("a/1")
-    assert await target.list("") == [("b/2", 8)]
-    assert await target.get("b/2") == b"original"
+    expected = b"original" if is_copied else b"older"
+    assert await target.list("") == [("b/2", len(expected))]
+    assert await target.get("b/2") == expected
 
 
 async def test_a_missing_original_is_not_copied(new_bucket):
@@ -101,46 +88,6 @@ async def test_damage_to_a_file_does_not_reach_its_copy(opened, tmp_path):
     assert await bucket.get("b") == b"original"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("variable", ["AWS_ENDPOINT_URL", "AWS_ENDPOINT"])
-async def test_s3_copies_between_buckets_with_one_request(s3, opened, variable):
-    data = os.urandom(100_000)
-    with s3.proxy() as proxy:
-        environment = s3.environment(proxy.port)
-        environment[variable] = environment.pop("AWS_ENDPOINT_URL")
-        source = opened(f"{s3.new_url()}/with%20space", environment)
-        target = opened("s3://second/" + variable, environment)
-        await source.put("a", data)
-        await target.put("first", b"")  # which creates the bucket
-        proxy.requests.clear()
-        assert await target.copy_from(source, "a", "b")
-        assert proxy.requests == [("PUT", f"/second/{variable}/b")]
-        assert await target.get("b") == data
-
-
-@pytest.mark.slow
-async def test_s3_copies_only_within_a_bucket_if_the_endpoint_is_fixed(s3, opened):
-    environment = s3.environment()
-    environment["AWS_ENDPOINT_URL_S3"] = environment["AWS_ENDPOINT_URL"]
-    source = opened(s3.new_url(), environment)
-    await source.put("a", b"1")
-    assert await opened(s3.new_url()).copy_from(source, "a", "b")
-    assert not await opened("s3://second").copy_from(source, "a", "b")
-
-
-@pytest.mark.slow
-async def test_a_refused_copy_is_an_answer_and_a_failed_one_is_an_error(s3, opened):
-    with s3.proxy() as proxy:
-        bucket = opened(s3.new_url(), s3.environment(proxy.port))
-        await bucket.put("a", b"1")
-        for status in (400, 403, 501):
-            proxy.fault = lambda *_, status=status: status
-            assert not await bucket.copy_from(bucket, "a", "b")
-        proxy.fault = lambda *_: 503
-        with pytest.raises(Unavailable, match="cannot copy to s3://"):
-            await bucket.copy_from(bucket, "a", "b")
-
-
 async def test_a_missing_folder_is_a_failure_and_not_an_empty_bucket(opened, tmp_path):
     bucket = opened(tmp_path / "not-mounted")
     for call in (bucket.list(""), bucket.get("a"), bucket.put("a", b""), bucket.delete("a")):
@@ -155,21 +102,18 @@ async def test_a_folder_that_hangs_is_a_failure():
         await open_bucket("bucket", "/mount", SystemDisk(), hung).put("a", b"")
 
 
-@pytest.mark.slow
-async def test_failures_of_s3_are_no_missing_objects(s3, opened):
-    with pytest.raises(Unavailable, match="NoSuchBucket"):
-        await opened("s3://other/folder", s3.environment()).get("a")
-    wrong = s3.environment() | {"AWS_SECRET_ACCESS_KEY": "wrong"}
-    with pytest.raises(Unavailable, match="403"):
-        await opened(s3.new_url(), wrong).get("a")
-    with s3.proxy() as proxy:
-        bucket = opened(s3.new_url(), s3.environment(proxy.port))
-        await bucket.put("a", b"1")
-        assert await bucket.get("a") == b"1"
-        for fault in (503, "close"):
-            proxy.fault = lambda *_, fault=fault: fault
-            with pytest.raises(Unavailable, match="cannot read s3://"):
-                await bucket.get("a")
+@simulated
+async def test_a_slow_folder_gets_more_time_for_a_large_object(tmp_path):
+    async def slowly(function):
+        result = function()
+        await asyncio.sleep(200 if isinstance(result, bytes | None) else 0)
+        return result
+
+    bucket = open_bucket("bucket", str(tmp_path), SystemDisk(), SimpleNamespace(run=slowly))
+    await bucket.put("a", data := bytes(1 << 20))
+    assert await bucket.get("a") == await bucket.get("a", 0, len(data)) == data
+    with pytest.raises(Unavailable, match="no answer in 120 s"):
+        await bucket.get("a", 0, 1)
 
 
 @pytest.mark.parametrize(

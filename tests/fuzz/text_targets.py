@@ -1,4 +1,5 @@
-"""Fuzz targets for arguments on the command line: addresses, seeds and start positions."""
+"""Fuzz targets for text: addresses, seeds and start positions on the command line, and the errors
+of buckets."""
 
 from datetime import datetime
 from typing import Final
@@ -10,6 +11,7 @@ from quorumlog.cli.positions import parse_start
 from quorumlog.client.routing.nodes import server_address
 from quorumlog.discovery.seeds import SeedKind, parse_seed
 from quorumlog.errors import ConfigError, InvalidArgument
+from quorumlog.net.buckets.failures import Failure
 
 _CONTEXT: Final = click.Context(click.Command("consume"))
 _PARAMETER: Final = click.Option(["--from"])
@@ -50,7 +52,24 @@ def _check_start(data: bytes) -> None:
         )
 
 
+def _check_bucket_failure(data: bytes) -> None:
+    failure = Failure.of(Exception(_text(data)))
+    expect(0 < len(failure.cause) <= 400, "a failure has a short cause")
+    expect(b"404" in data or not failure.is_missing_object, "only a 404 is a missing object")
+    expect(failure.cause in str(failure.as_error("read", "s3://b/a")), "an error has the cause")
+
+
 TEXT_TARGETS: Final = (
+    Target(
+        "bucket-failure",
+        _check_bucket_failure,
+        (),
+        lambda: [
+            b"status code: 404 Not Found: <Code>NoSuchKey</Code><Message>No such key.</Message>",
+            b"status code: 403 Forbidden: <Code>InvalidObjectState</Code> Debug source: x",
+            b"GET http://host/b/a?sig=1 failed: The specified blob does not exist. (code: 404)",
+        ],
+    ),
     Target(
         "seed",
         _check_seed,

@@ -41,6 +41,7 @@ from quorumlog.errors import (
     QuorumlogError,
     WrongCluster,
 )
+from quorumlog.ports import BucketRefused
 
 if TYPE_CHECKING:
     from quorumlog.log.key_ring import KeyRing
@@ -209,7 +210,7 @@ async def _back_up_every(
         try:
             await _back_up(context, archive, options)
             options = replace(options, is_full=False)
-        except (ConfigError, PermissionDenied, WrongCluster):
+        except (BucketRefused, ConfigError, PermissionDenied, WrongCluster):
             raise
         except QuorumlogError as error:
             print_error(f"the backup has failed: {error}", error.reason, {}, context.json)

@@ -4,9 +4,8 @@ from the environment, as the tools of each provider do."""
 import asyncio
 import os
 import posixpath
-import re
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -15,20 +14,21 @@ import obstore
 from obstore.exceptions import BaseError
 from obstore.store import from_url
 
-from quorumlog.errors import ConfigError, Unavailable
-from quorumlog.ports import Bucket, StoredObject
+from quorumlog.errors import ConfigError
+from quorumlog.net.buckets.failures import Failure
+from quorumlog.net.buckets.limits import transfer_limit_s
+from quorumlog.ports import MAX_TRANSFER_S, Bucket, StoredObject
 
-_REQUEST: Final = timedelta(seconds=60)
+SILENCE_S: Final = 60.0
+"""A call fails when the store has sent nothing for this time."""
+PROBE_INTERVAL_S: Final = 10.0
 _RETRIES: Final = timedelta(seconds=10)
 """Callers repeat a call themselves, and report a bucket that stays away."""
-_CALL_S: Final = 120.0
 _S3_ENDPOINTS: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _ENDPOINTS: Final = (*_S3_ENDPOINTS, "AZURE_STORAGE_ENDPOINT")
 _FIXED_ADDRESS: Final = ("AWS_ENDPOINT_URL_S3", "AWS_VIRTUAL_HOSTED_STYLE_REQUEST")
 """With the first variable, obstore ignores the endpoint that it is given. With the second, the
 endpoint is that of one bucket."""
-_MAX_CAUSE: Final = 400
-_COPY_REFUSED: Final = re.compile(r"status code: (30\d|40[0-5]|501)")
 
 
 class CloudBucket:
@@ -36,17 +36,31 @@ class CloudBucket:
 
     def __init__(self, url: str) -> None:
         self._url = url
-        self._store = _open_store(url)
         parts = urlsplit(url)
         self._scheme = parts.scheme
         self._bucket_name = parts.netloc
+        is_s3 = self._scheme == "s3"
+        # Not all providers have the request that deletes several objects.
+        self._store = _open_store(url, **({"disable_bulk_delete": True} if is_s3 else {}))
+        # A bucket with Object Lock refuses an upload without a checksum.
+        self._adds_checksum = is_s3 and "AWS_CHECKSUM_ALGORITHM" not in os.environ
+        checksum = {"checksum_algorithm": "SHA256"} if self._adds_checksum else {}
+        self._writer = _open_store(url, uploads=True, **checksum)
         self._copiers: dict[str, Any] = {}
         """The result of :meth:`_open_copier` for the name of each bucket that was a source."""
 
     async def put(self, name: str, data: bytes) -> None:
-        async with self._call("write", name):
-            # An upload in parts that is interrupted costs money until a rule of the bucket ends it.
-            await obstore.put_async(self._store, name, data, use_multipart=False)
+        async with self._call("write", name, transfer_limit_s(len(data))):
+            has_checksum = self._adds_checksum
+            try:
+                await _upload(self._writer, name, data)
+            except BaseError as error:
+                if not (has_checksum and Failure.of(error).refuses_checksum):
+                    raise
+                # Some providers do not know the header.
+                plain = _open_store(self._url, uploads=True)
+                await _upload(plain, name, data)
+                self._writer, self._adds_checksum = plain, False
 
     async def get(self, name: str, position: int = 0, size_bytes: int | None = None) -> bytes:
         options: Any = {}
@@ -58,7 +72,7 @@ class CloudBucket:
             try:
                 found = await obstore.get_async(self._store, name, options=options)
             except FileNotFoundError as error:
-                if re.search("NoSuchBucket|ContainerNotFound", str(error)):
+                if not Failure.of(error).is_missing_object:
                     raise
             else:
                 return (await found.bytes_async()).to_bytes()
@@ -76,7 +90,7 @@ class CloudBucket:
             try:
                 await obstore.copy_async(copier, source._key(source_name), self._key(name))
             except (BaseError, FileNotFoundError) as error:
-                if _COPY_REFUSED.search(str(error)):
+                if Failure.of(error).is_final:
                     return False
                 raise
         return True
@@ -95,8 +109,9 @@ class CloudBucket:
         async with self._call("delete", name):
             try:
                 await obstore.delete_async(self._store, name)
-            except FileNotFoundError:
-                return
+            except FileNotFoundError as error:
+                if not Failure.of(error).is_missing_object:
+                    raise
 
     def _key(self, name: str) -> str:
         """The name of an object from the root of the bucket."""
@@ -122,16 +137,56 @@ class CloudBucket:
         )
 
     @asynccontextmanager
-    async def _call(self, verb: str, name: str) -> AsyncIterator[None]:
+    async def _call(
+        self, verb: str, name: str, limit_s: float = MAX_TRANSFER_S
+    ) -> AsyncIterator[None]:
         try:
-            async with asyncio.timeout(_CALL_S):
+            async with asyncio.timeout(limit_s):
                 yield
-        except (BaseError, OSError, ValueError) as error:
-            raise Unavailable(f"cannot {verb} {self._url}/{name}: {_cause(error)}") from error
+        # Also what is no error of obstore: it panics at a line break in the credentials.
+        except Exception as error:
+            raise Failure.of(error).as_error(verb, f"{self._url}/{name}") from error
 
 
-def _open_store(url: str, **config: Any) -> Any:
-    options: Any = {"timeout": _REQUEST, "connect_timeout": timedelta(seconds=5)}
+async def _upload(store: Any, name: str, data: bytes) -> None:
+    """Write an object, and raise TimeoutError if the store becomes silent meanwhile.
+
+    obstore does not show the progress of an upload, and the store sends nothing before its end. So
+    small requests beside it tell a slow link from a silent store. On Linux, obstore also lets the
+    kernel end a connection that has accepted no bytes for 30 s.
+    """
+    # An upload in parts that is interrupted costs money until a rule of the bucket ends it.
+    upload = asyncio.ensure_future(obstore.put_async(store, name, data, use_multipart=False))
+    try:
+        await asyncio.wait([upload], timeout=PROBE_INTERVAL_S)
+        while not upload.done():
+            if not await _answers(store, name) and not upload.done():
+                raise TimeoutError
+            await asyncio.wait([upload], timeout=PROBE_INTERVAL_S)
+        upload.result()
+    finally:
+        upload.cancel()
+
+
+async def _answers(store: Any, name: str) -> bool:
+    """Whether a request ends in time. Its result does not matter."""
+    try:
+        async with asyncio.timeout(SILENCE_S):
+            with suppress(BaseError, FileNotFoundError):
+                await obstore.head_async(store, name)
+    except TimeoutError:
+        return False
+    return True
+
+
+def _open_store(url: str, *, uploads: bool = False, **config: Any) -> Any:
+    options: Any = {
+        "timeout": timedelta(seconds=MAX_TRANSFER_S),
+        "connect_timeout": timedelta(seconds=5),
+    }
+    if not uploads:
+        # Its time begins with the request, so it would end an upload that is only slow.
+        options["read_timeout"] = timedelta(seconds=SILENCE_S)
     if any(os.environ.get(name, "").startswith("http://") for name in _ENDPOINTS):
         options["allow_http"] = True
     try:
@@ -142,7 +197,7 @@ def _open_store(url: str, **config: Any) -> Any:
             **config,
         )
     except (BaseError, ValueError) as error:
-        raise ConfigError(f"cannot use the bucket {url}: {_cause(error)}") from error
+        raise ConfigError(f"cannot use the bucket {url}: {Failure.of(error).cause}") from error
 
 
 def _s3_endpoint() -> str:
@@ -152,9 +207,3 @@ def _s3_endpoint() -> str:
             return os.environ[name].rstrip("/")
     region = os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION") or "us-east-1"
     return f"https://s3.{region}.amazonaws.com"
-
-
-def _cause(error: Exception) -> str:
-    """The message without the dump of the library's values, and without signatures in URLs."""
-    text = " ".join(str(error).partition("Debug source:")[0].split())
-    return re.sub(r"\?[^\s)]*=[^\s)]*", "", text)[:_MAX_CAUSE] or "it did not answer in time"

@@ -11,12 +11,12 @@ from contextlib import closing, suppress
 from typing import Final, TypeVar
 
 from quorumlog.errors import Unavailable
+from quorumlog.net.buckets.limits import transfer_limit_s
 from quorumlog.ports import Bucket, Disk, StoredObject, Worker
 
 T = TypeVar("T")
 
 _PARTIAL: Final = ".partial"
-_CALL_S: Final = 120.0
 _LIST_S: Final = 1800.0
 
 
@@ -47,9 +47,15 @@ class FolderBucket:
                 raise
             self._disk.sync_directory(folder)
 
-        await self._run("write", name, write)
+        await self._run("write", name, write, transfer_limit_s(len(data)))
 
     async def get(self, name: str, position: int = 0, size_bytes: int | None = None) -> bytes:
+        def measure() -> int:
+            try:
+                return self._disk.file_stamps([self._path(name)])[0]
+            except FileNotFoundError:
+                return 0
+
         def read() -> bytes | None:
             try:
                 file = self._disk.open_readonly(self._path(name))
@@ -59,7 +65,10 @@ class FolderBucket:
                 rest = max(0, file.size_bytes() - position)
                 return file.read_at(position, rest if size_bytes is None else min(rest, size_bytes))
 
-        data = await self._run("read", name, read)
+        expected_bytes = size_bytes
+        if expected_bytes is None:
+            expected_bytes = await self._run("read", name, measure, transfer_limit_s(0))
+        data = await self._run("read", name, read, transfer_limit_s(expected_bytes))
         if data is None:
             raise FileNotFoundError(self._path(name))
         return data
@@ -83,7 +92,7 @@ class FolderBucket:
             with suppress(FileNotFoundError):
                 self._disk.remove(self._path(name))
 
-        await self._run("delete", name, remove)
+        await self._run("delete", name, remove, transfer_limit_s(0))
 
     def _walk(self, name: str) -> Iterator[StoredObject]:
         path = self._path(name)
@@ -100,9 +109,7 @@ class FolderBucket:
     def _path(self, name: str) -> str:
         return posixpath.join(self._root, name) if name else self._root
 
-    async def _run(
-        self, verb: str, name: str, function: Callable[[], T], limit_s: float = _CALL_S
-    ) -> T:
+    async def _run(self, verb: str, name: str, function: Callable[[], T], limit_s: float) -> T:
         def in_folder() -> T:
             if not self._disk.exists(self._root):
                 raise Unavailable(f"the folder {self._root} does not exist: create or mount it")

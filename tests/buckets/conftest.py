@@ -1,0 +1,31 @@
+import pytest
+
+from quorumlog.net.buckets.locations import open_bucket
+from quorumlog.runtime.system import SystemDisk, ThreadWorker
+from support.azure_server import running_azure
+from support.s3_server import running_s3
+
+
+@pytest.fixture(scope="module")
+def azure():
+    with running_azure() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def s3():
+    with running_s3() as server:
+        yield server
+
+
+@pytest.fixture
+def opened(monkeypatch):
+    worker = ThreadWorker(2)
+
+    def open_at(location, environment=()):
+        for name, value in dict(environment).items():
+            monkeypatch.setenv(name, value)
+        return open_bucket("bucket", str(location), SystemDisk(), worker)
+
+    yield open_at
+    worker.close()
