@@ -8,6 +8,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.tiering.registry import Registry
 from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import Unavailable
+from quorumlog.ports import MAX_TRANSFER_S
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
@@ -16,6 +17,7 @@ from quorumlog.types import METADATA_GROUP, GroupId
 _log = get_logger(__name__)
 
 _AGAIN_S: Final = 600.0
+_LATE_UPLOAD_S: Final = MAX_TRANSFER_S + _AGAIN_S
 """Longer than an upload can take. A deposed leader may complete one after the objects of its
 partition were removed."""
 
@@ -64,6 +66,6 @@ class BucketUpkeep:
                 continue
             if count := await registry.empty_partition(group):
                 _log.info("objects_removed", group=group, objects=count)
-            if now_s - self._emptied_s.setdefault(group, now_s) >= _AGAIN_S:
+            if now_s - self._emptied_s.setdefault(group, now_s) >= _LATE_UPLOAD_S:
                 await registry.remove_partition(group)
                 del self._emptied_s[group]
