@@ -38,6 +38,7 @@ from quorumlog.node.new_cluster import GROUPS
 from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.replication.catch_up.replica_removal import is_removed, removed_at
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import groups_in
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
@@ -117,11 +118,13 @@ def copy_node(disk: Disk, source: str, target: str, clock: Clock) -> NodeBackup:
             disk.sync_directory(f"{destination.path}/{WORKERS}")
         destination.finish(first)
         logs = [each for copies in workers.values() for each in copies.logs.items()]
+        copied_groups = {group for group, _ in logs}
+        recovering = {group for copies in workers.values() for group in copies.recovering()}
         return NodeBackup(
             identity.node_id,
             identity.cluster_id,
-            len({group for group, _ in logs}) - 1,
-            tuple(sorted({group for copies in workers.values() for group in copies.skipped})),
+            len(copied_groups) - 1,
+            tuple(sorted(recovering - copied_groups)),
             sum(copied.copied_bytes for _, copied in logs),
             sum(copied.reused_bytes for _, copied in logs),
         )
@@ -172,7 +175,8 @@ class _Copies:
     """The copies of the replicas of one worker.
 
     Attributes:
-        skipped: the groups without a copy, because the node is recovering them.
+        skipped: the groups without a copy, because the node is recovering them, or because they
+            have moved away.
     """
 
     def __init__(self, disk: Disk, source: str, target: str, previous: str) -> None:
@@ -203,6 +207,18 @@ class _Copies:
             self._update(group)
         for group in sorted({*groups_in(self._disk, self._source)} - {*groups}):
             self._update(group)
+
+    def recovering(self) -> list[GroupId]:
+        """The ``skipped`` groups, without those that have moved away. Of these, a worker keeps only
+        term and vote, with the same marker as during a recovery."""
+        return [group for group in self.skipped if not self._has_moved_away(group)]
+
+    def _has_moved_away(self, group: GroupId) -> bool:
+        disk, directory = self._disk, f"{self._source}/{group}"
+        try:
+            return removed_at(disk, directory) is not None and is_removed(disk, directory)
+        except FileNotFoundError:
+            return True  # its topic was deleted meanwhile
 
     def manifest(self, earlier: Mapping[GroupId, CopiedLog], clock: Clock) -> dict[str, Any]:
         """Sync the copies, and describe them. ``earlier`` are those before the last pass."""
