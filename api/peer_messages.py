@@ -121,6 +121,7 @@ def usage_reply(usage: Usage) -> peer_pb2.UsageReply:
         topics=usage.topic_rates.keys(),
         topic_rates=chain.from_iterable(usage.topic_rates.values()),
         uploaded={int(group): size_bytes for group, size_bytes in usage.uploaded.items()},
+        index_sizes={int(group): size_bytes for group, size_bytes in usage.index_sizes.items()},
     )
 
 
@@ -133,7 +134,8 @@ def usage_of(reply: peer_pb2.UsageReply) -> Usage:
         for number, topic in enumerate(reply.topics)
     }
     uploaded = {GroupId(group): size_bytes for group, size_bytes in reply.uploaded.items()}
-    return Usage(sizes, space, reply.rates[:], of_topics, uploaded)
+    index_sizes = {GroupId(group): size_bytes for group, size_bytes in reply.index_sizes.items()}
+    return Usage(sizes, space, reply.rates[:], of_topics, uploaded, index_sizes)
 
 
 def node_report_of(node: NodeId, reply: peer_pb2.ReplicaStatesReply) -> NodeReport:

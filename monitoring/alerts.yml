@@ -109,6 +109,14 @@ groups:
           summary: "{{ $labels.instance }} refuses records, because its disk is full."
           description: "Free space, or lower the retention of topics."
 
+      - alert: QuorumlogMovesWait
+        expr: quorumlog_waiting_moves > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Moves of partitions that {{ $labels.instance }} leads wait for room on a disk."
+          description: "`quorumlog cluster status` names the disk. Free space, or cancel the moves."
+
       - alert: QuorumlogCorruption
         expr: >-
           increase(quorumlog_corruptions_total[1h]) > 0

@@ -81,6 +81,23 @@ def test_a_move_pins_a_partition_until_it_is_released(cluster: HookedCluster) ->
     assert json_of(cluster, "cluster", "balance") == {"moves": [], "obstacle": "", "pinned": 0}
 
 
+def test_cancel_moves_keeps_partitions_where_they_are(cluster: HookedCluster) -> None:
+    cluster.add_topic("t", 2)
+
+    def partitions() -> list[dict[str, object]]:
+        return json_of(cluster, "topic", "describe", "t")["partitions"]
+
+    before = [each["replicas"] for each in partitions()]
+    assert "there is no move to cancel" in invoke(cluster, "cluster", "cancel-moves").out
+    assert invoke(cluster, "cluster", "cancel-moves", "t", "2").code != 0
+    for number in ("0", "1"):
+        assert invoke(cluster, "cluster", "move", "t", number, "--to", "node1").code == 0
+    assert json_of(cluster, "cluster", "cancel-moves", "t", "1") == {"cancelled": ["t/1"]}
+    assert [each["wanted"] or each["replicas"] for each in partitions()] == [["node1"], before[1]]
+    assert "t/0" in invoke(cluster, "cluster", "cancel-moves").out
+    assert [each["wanted"] or each["replicas"] for each in partitions()] == before
+
+
 def test_describe_prints_json_with_stable_fields(cluster: HookedCluster) -> None:
     cluster.add_topic("t", 2)
     assert invoke(cluster, "produce", "t", "--partition", "1", stdin=b"x\n").code == 0

@@ -18,6 +18,7 @@ from quorumlog.protocol.workers import machine_of, machines_of
 from support.certificates import Issuer, environment_of
 from support.command_line import run, succeed
 from support.scrapes import Scrape
+from support.small_disks import mounted
 from support.waiting import wait_for
 
 PARTITIONS = 4
@@ -150,6 +151,53 @@ def test_a_node_gets_more_workers_and_fewer_without_losing_a_record(machine):
         assert has_all_values(client, "deleted")
         assert [each.workers for each in client.cluster_status().nodes] == [()]
         assert not events(machine, "worker_ended")
+
+
+def waiting_moves(client):
+    problems = client.cluster_status().problems
+    return [each.message for each in problems if each.name == "MovesWait"]
+
+
+@pytest.mark.slow
+def test_fewer_workers_wait_for_room_and_the_former_number_takes_the_change_back(machine, tmp_path):
+    server = [machine.listen]
+    with mounted(tmp_path / "a", 32), Client(machine.listen) as client:
+        start(machine, 2)
+        client.create_topic("big", segment_bytes=1 << 20)
+        succeed(server, "cluster", "move", "big", "0", "--to", "a+1", "--wait", "60")
+        before = replicas(client, "big")
+        with client.producer("big") as producer:
+            producer.send_many([bytes(100_000)] * 160)
+        assert (
+            "big/0 cannot move" in run(server, "cluster", "move", "big", "0", "--to", "a+0").stderr
+        )
+        assert machine.terminate() == 0
+
+        start(machine, 1)
+        wait_for("the problem", lambda: waiting_moves(client))
+        assert "the move of big/0 waits, because it needs 15." in waiting_moves(client)[0]
+        fill(client)
+        assert "the former --workers" in run(server, "cluster", "cancel-moves", "big").stderr
+        assert machine.terminate() == 0
+
+        start(machine, 2)
+        wait_for(
+            "the end of the move", lambda: not client.describe_topic("big").partitions[0].wanted
+        )
+        wait_for("the end of the problem", lambda: not waiting_moves(client))
+        assert replicas(client, "big") == before
+        assert has_all_values(client)
+
+
+@pytest.mark.slow
+def test_a_backup_does_not_miss_a_partition_that_has_moved_between_workers(machine, tmp_path):
+    start(machine, 2)
+    succeed([machine.listen], "topic", "create", "t")
+    for worker in ("a+0", "a+1", "a+0"):
+        succeed([machine.listen], "cluster", "move", "t", "0", "--to", worker, "--wait", "60")
+    groups = machine.data / "workers/1/groups"
+    wait_for("the removal of the replica", lambda: any(groups.glob("*/recovering")))
+    assert back_up_node(machine.data, tmp_path / "backup").skipped == ()
 
 
 @pytest.mark.slow

@@ -250,6 +250,25 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_waiting_moves{job="quorumlog",instance="a"}', values: 2x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogMovesWait
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, severity: warning}
+            exp_annotations:
+              summary: "Moves of partitions that a leads wait for room on a disk."
+              description: "`quorumlog cluster status` names the disk. Free space, or cancel the moves."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_waiting_moves{job="quorumlog",instance="a"}', values: 0x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogMovesWait
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_disk_full{job="quorumlog",instance="a"}', values: 1x60}
     alert_rule_test:
       - eval_time: 30m

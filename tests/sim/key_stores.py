@@ -1,7 +1,7 @@
 """The stores of the key indexes of a simulated node, which lose data when the power is cut."""
 
 import random
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from quorumlog.log.key_index.store import Changes, Covered, MemoryKeyStore
 from quorumlog.types import GroupId
@@ -36,6 +36,9 @@ class SimKeyStores:
 
     def open(self, group: GroupId) -> _Store:
         return self._stores.setdefault(group, _Store())
+
+    def sizes(self) -> Mapping[GroupId, int]:
+        return {}
 
     def stored(self) -> Sequence[GroupId]:
         return list(self._stores)

@@ -87,6 +87,7 @@ class MetadataChecker:
             (node, group) in self._unassigned
             or self._has_to_empty(node, group)
             or self._is_surplus(node, group)
+            or self._is_partial_copy(node, group)
         )
         self._unassigned.discard((node, group))
         self._deleted.add((node, group))
@@ -105,6 +106,14 @@ class MetadataChecker:
         old metadata can add it again, so it may delete its replica more than once."""
         partition, history = self._metadata.group(GroupId(group)), self._histories.get(group)
         if partition is None or history is None or node in partition.holders:
+            return False
+        return node not in self._committed_members(history).voting
+
+    def _is_partial_copy(self, node: NodeId, group: int) -> bool:
+        """Whether ``node`` is to get a replica of ``group``, and does not vote yet. It deletes its
+        copy if the move has to wait for room."""
+        partition, history = self._metadata.group(GroupId(group)), self._histories.get(group)
+        if partition is None or history is None or node in partition.replicas:
             return False
         return node not in self._committed_members(history).voting
 

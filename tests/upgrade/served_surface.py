@@ -90,6 +90,7 @@ cluster clients
 cluster can-stop node-1
 cluster add node-1
 cluster move spare 0 --to node-1
+cluster cancel-moves
 cluster transfer spare 0 --to node-1
 cluster drain node-1 --undo
 cluster raise-level

@@ -36,6 +36,7 @@ from quorumlog.broker.reconcilers.local_compaction import LocalCompactionReconci
 from quorumlog.broker.reconcilers.local_replicas import LocalReplicaReconciler
 from quorumlog.broker.reconcilers.loop import ReconcileLoop, Reconciler
 from quorumlog.broker.reconcilers.metadata_voters import MetadataVoterReconciler
+from quorumlog.broker.reconcilers.move_room import MoveRoom
 from quorumlog.broker.reconcilers.producer_memory import remembered_batches
 from quorumlog.broker.reconcilers.purge import PurgeReconciler
 from quorumlog.broker.reconcilers.rates import RateMeter
@@ -152,6 +153,7 @@ class Controller:
         self._freshness_loop = ReconcileLoop()
         self._registration_loop = ReconcileLoop(interval_s=_INTERVAL_S)
         self._reassignment_loop = ReconcileLoop(delay_s=_DELAY_S)
+        self._room_loop = ReconcileLoop()
         self._drain_loop = ReconcileLoop(delay_s=_DELAY_S)
         self._balance_loop = ReconcileLoop(interval_s=balance.rest_s)
         self.retention_loop = ReconcileLoop(interval_s=retention.interval_s)
@@ -224,7 +226,9 @@ class Controller:
         )
         self.partitions = local_replicas.machines
         self._rates = RateMeter(self.partitions, self.metadata, self.clock)
-        self.usage = UsageSurvey(self.node_id, self._host, self._calls, self._rates.add_to)
+        self.usage = UsageSurvey(
+            self.node_id, self._host, self._calls, self._rates.add_to, key_stores.sizes
+        )
         self._key_indexes = KeyIndexReconciler(
             node_id=self.node_id,
             host=self._host,
@@ -308,12 +312,23 @@ class Controller:
             config=balance,
             is_unreachable=self.reachability.is_unreachable,
         )
+        self.move_room = MoveRoom(
+            node_id=self.node_id,
+            host=self._host,
+            metadata=self.metadata,
+            usage=self.usage,
+            is_alive=self.gossip.is_alive,
+            requeue=self._room_loop.trigger,
+            on_checked=self._reassignment_loop.trigger,
+            clock=self.clock,
+        )
         self._reassignment = ReassignmentReconciler(
             node_id=self.node_id,
             host=self._host,
             metadata=self.metadata,
             is_alive=self.gossip.is_alive,
             is_confirmed=partial(self._freshness.is_confirmed, "members"),
+            verdict_on=self.move_room.verdict_on,
             propose=self.propose,
             requeue=self._reassignment_loop.trigger,
         )
@@ -437,6 +452,7 @@ class Controller:
                 self._index_loop.run(self._key_indexes),
                 self._registration_loop.run(first),
                 self._reassignment_loop.run(self._reassignment),
+                self._room_loop.run(self.move_room),
                 self._drain_loop.run(self._drain),
                 *(ReconcileLoop(interval_s=_INTERVAL_S).run(each) for each in periodic),
                 self.retention_loop.run(self._retention),

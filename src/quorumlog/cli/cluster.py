@@ -11,7 +11,7 @@ import click
 
 from quorumlog.cli.balance import balance
 from quorumlog.cli.clients import clients, count_clients
-from quorumlog.cli.cluster_changes import add, drain, move, raise_level, remove
+from quorumlog.cli.cluster_changes import add, cancel_moves, drain, move, raise_level, remove
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import byte_size, local_time, plural, print_json, print_table
 from quorumlog.cli.recover import recover
@@ -43,7 +43,7 @@ def cluster() -> None:
     """Show the cluster, and manage its nodes, leaderships and replicas."""
 
 
-for each in (add, remove, drain, move, balance, raise_level, recover, clients):
+for each in (add, remove, drain, move, cancel_moves, balance, raise_level, recover, clients):
     cluster.add_command(each)
 
 

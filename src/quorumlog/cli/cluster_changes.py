@@ -1,5 +1,5 @@
-"""``quorumlog cluster add|remove|drain|move|raise-level``: changes the nodes of the cluster, moves
-replicas, and raises the feature level."""
+"""``quorumlog cluster add|remove|drain|move|cancel-moves|raise-level``: changes the nodes of the
+cluster, moves replicas, and raises the feature level."""
 
 import asyncio
 import sys
@@ -11,11 +11,11 @@ import click
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import plural, print_json, print_note
 from quorumlog.client.member_views import workers_of
-from quorumlog.errors import NodeTooOld
+from quorumlog.errors import NodeTooOld, PartitionOutOfRange
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
-    from quorumlog.client.models import ClusterInfo, TopicInfo
+    from quorumlog.client.models import ClusterInfo, PartitionInfo, TopicInfo
 
 _CHECK_INTERVAL_S: Final = 0.5
 _MAX_NAMED: Final = 5
@@ -217,7 +217,7 @@ def move(
     """Move the replicas of a partition to other nodes.
 
     The new replicas catch up first. Then the partition switches to them in one step, without a
-    pause.
+    pause. The command is refused if a disk has no room for its new replica.
     """
     nodes = [name for name in map(str.strip, targets.split(",")) if name]
 
@@ -235,6 +235,57 @@ def move(
     else:
         verb = "is on" if wait_s else "moves to"
         print(f"partition {partition} of {topic} {verb} {', '.join(nodes)}")
+
+
+@click.command("cancel-moves")
+@click.argument("topic", required=False)
+@click.argument("partition", type=click.IntRange(0), required=False)
+@wait_option
+@client_options
+@pass_context
+def cancel_moves(
+    context: CliContext, topic: str | None, partition: int | None, wait_s: float
+) -> None:
+    """Give up the moves that are not complete: all, those of TOPIC, or that of one PARTITION.
+
+    The partitions stay on their present nodes, and partial copies are deleted. To stop a drain or
+    a removal, first run `quorumlog cluster drain NODE --undo`.
+    """
+
+    async def find_moving(client: "AsyncClient") -> list[tuple[str, "PartitionInfo"]]:
+        topics = (
+            await client.list_topics() if topic is None else [await client.describe_topic(topic)]
+        )
+        if partition is not None and partition >= len(topics[0].partitions):
+            raise PartitionOutOfRange(topics[0].name, partition, len(topics[0].partitions))
+        return [
+            (info.name, each)
+            for info in topics
+            for each in info.partitions
+            if each.wanted and partition in (None, each.partition)
+        ]
+
+    async def work(client: "AsyncClient") -> list[str]:
+        cancelled: list[str] = []
+        for name, each in await find_moving(client):
+            await client.assign_replicas(name, each.partition, each.replicas, pin=each.is_pinned)
+            cancelled.append(f"{name}/{each.partition}")
+
+        async def have_ended() -> bool:
+            moving = {f"{name}/{each.partition}" for name, each in await find_moving(client)}
+            return moving.isdisjoint(cancelled)
+
+        await _wait_for(wait_s, have_ended)
+        return cancelled
+
+    cancelled = with_client(context, work)
+    if context.json:
+        print_json({"cancelled": cancelled})
+    elif cancelled:
+        named = ", ".join(cancelled[:_MAX_NAMED]) + ", ..." * (len(cancelled) > _MAX_NAMED)
+        print(f"cancelled {plural(len(cancelled), 'move')}: {named}")
+    else:
+        print("there is no move to cancel")
 
 
 async def _only_on(client: "AsyncClient", node: str) -> list[str]:

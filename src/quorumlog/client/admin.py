@@ -443,11 +443,12 @@ class AdminClient:
         leader.
 
         Returns when the move is recorded. ``describe_topic`` shows ``wanted`` until it is complete.
-        With ``pin``, balancing leaves the partition there.
+        With ``pin``, balancing leaves the partition there. To cancel a move, pass the present
+        ``replicas`` of the partition.
 
         Raises:
             UnknownTopic, PartitionOutOfRange, NotFound, InvalidArgument.
-            UnsafeChange: the partition would lose its majority.
+            UnsafeChange: the partition would lose its majority, or a disk has no room for it.
         """
         answer = await self._nodes.write(
             ADMIN_SERVICE + "AssignReplicas",

@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from quorumlog.client.local_transport import ClientLink, LocalConnector
@@ -104,6 +104,9 @@ class MemoryKeyStores:
 
     def open(self, group: GroupId) -> MemoryKeyStore:
         return self._stores.setdefault(group, MemoryKeyStore())
+
+    def sizes(self) -> Mapping[GroupId, int]:
+        return {}
 
     def stored(self) -> Sequence[GroupId]:
         return sorted(self._stores)

@@ -2,7 +2,7 @@
 
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from tempfile import TemporaryDirectory
@@ -78,6 +78,9 @@ class UnchangedDirectory:
         except OSError:
             return MemoryKeyStore()  # the node builds it from the log
         return copies.open(group)
+
+    def sizes(self) -> Mapping[GroupId, int]:
+        return {}
 
     def stored(self) -> Sequence[GroupId]:
         return ()

@@ -23,11 +23,13 @@ from quorumlog.broker.metadata.placement import (
     apart_from,
     evacuation,
     load_of,
+    reassigned,
     replicas_needed,
     within_reach,
 )
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.status.room import find_shortages, moving_partitions
 from quorumlog.broker.status.safety import (
     check_metadata_voters,
     check_reassignments,
@@ -38,7 +40,13 @@ from quorumlog.broker.status.stopping import StopCheck, check_stop
 from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError, UnsafeChange
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.protocol.workers import SEPARATOR, is_further_worker, is_part_of, machines_of
+from quorumlog.protocol.workers import (
+    SEPARATOR,
+    is_further_worker,
+    is_part_of,
+    machine_of,
+    machines_of,
+)
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
@@ -81,9 +89,27 @@ class ClusterAdmin:
         wanted = tuple(map(partial(self._worker_for, partition), replicas, wanted))
         self._check_eligible([node for node in wanted if node not in partition.target])
         topic = metadata.topic(name)
+        _check_may_keep(metadata, partition, wanted)
         led = await self._broker.led_groups([partition.group])
         check_reassignments(metadata, [(topic, partition, wanted)], self._broker.alive_nodes(), led)
+        await self._check_room(f"{name}/{number}", partition, wanted)
         await self._assign(partition.group, wanted, pin=pin)
+
+    async def _check_room(
+        self, name: str, partition: PartitionInfo, wanted: Sequence[NodeId]
+    ) -> None:
+        """Raise UnsafeChange if the move would have to wait for room."""
+        if set(wanted) <= {*partition.replicas, *partition.target}:
+            return
+        metadata, reports = self._broker.metadata, await self._broker.usage()
+        others = [each for each in moving_partitions(metadata) if each.group != partition.group]
+        trial = reassigned(partition, wanted, metadata.applied_index + 1)
+        shortage = find_shortages([*others, trial], reports).get(partition.group)
+        if shortage is not None:
+            raise UnsafeChange(
+                f"{name} cannot move, because {shortage.describe(metadata)}: free space there, or "
+                "choose another node"
+            )
 
     def _worker_for(self, partition: PartitionInfo, name: str, node: NodeId) -> NodeId:
         """The name of a machine leaves the choice to the cluster: the worker that has the replica,
@@ -303,6 +329,26 @@ class ClusterAdmin:
         roles = self._broker.cluster_status().roles
         now = sorted(node for node, role in roles.items() if role == "voter")
         return self._broker.metadata.voters or tuple(NodeId(node) for node in now)
+
+
+def _check_may_keep(
+    metadata: MetadataState, partition: PartitionInfo, wanted: Sequence[NodeId]
+) -> None:
+    """Raise InvalidArgument if ``wanted`` cancels a move off a node that is still to be emptied.
+    The metadata would refuse that too, but without the way out."""
+    for node in map(metadata.node, wanted):
+        if node is None or node.status is MembershipStatus.ACTIVE:
+            continue
+        if node.id in partition.target or node.id not in partition.replicas:
+            continue
+        machine = machine_of(node.id)
+        if metadata.may_lead(machine):
+            way_out = "restart its node with the former --workers"
+        else:
+            way_out = f"first run `quorumlog cluster drain {names_of(metadata, [machine])} --undo`"
+        raise InvalidArgument(
+            f"{node.name or node.id} is {node.status}, and cannot keep its replicas: {way_out}"
+        )
 
 
 def eligible_nodes(broker: Broker, alive: Iterable[NodeId], replicas: int) -> list[NodeId]:

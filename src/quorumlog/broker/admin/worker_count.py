@@ -3,13 +3,16 @@
 import asyncio
 from typing import Final, NoReturn
 
+from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.admin.cluster import ClusterAdmin
+from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo
 from quorumlog.broker.status.warnings import Condition
 from quorumlog.errors import QuorumlogError
 from quorumlog.ports import Clock
-from quorumlog.protocol.workers import number_of
+from quorumlog.protocol.workers import is_part_of, machine_of, number_of
+from quorumlog.types import NodeId
 
 _INTERVAL_S: Final = 0.5
 _WAITING_S: Final = 10.0
@@ -17,12 +20,15 @@ _WAITING_S: Final = 10.0
 
 class WorkerCount:
     """Runs in worker 0, with the commands and checks of an operator. It stores nothing: each round
-    compares the metadata with ``count``, so the number may change again at any restart."""
+    compares the metadata with ``count``, so the number may change again at any restart. A worker
+    that is needed again keeps the replicas that have not moved yet."""
 
     def __init__(self, broker: Broker, count: int, clock: Clock) -> None:
         self._broker = broker
         self._admin = ClusterAdmin(broker)
         self._count = count
+        self._returning: set[NodeId] = set()
+        """The workers that are needed again, until no replica moves off them any more."""
         self._kept = Condition("workers_not_removed", "workers_can_be_removed", clock, _WAITING_S)
 
     async def run(self) -> NoReturn:
@@ -43,7 +49,10 @@ class WorkerCount:
         if number_of(worker.id) < self._count:
             is_drained = worker.status is MembershipStatus.DRAINING
             if is_drained and self._broker.metadata.may_lead(self._broker.node_id):
+                self._returning.add(worker.id)
                 await self._admin.drain(worker, undo=True)
+            if worker.id in self._returning and not await self._cancel_moves_off(worker.id):
+                self._returning.remove(worker.id)
             return ""
         metadata = self._broker.metadata
         held = metadata.groups_of(worker.id)
@@ -62,3 +71,20 @@ class WorkerCount:
                 )
         await self._admin.remove_node(worker.id)
         return ""
+
+    async def _cancel_moves_off(self, worker: NodeId) -> bool:
+        """Cancel the moves from ``worker`` to the other workers of this machine. Returns whether
+        there were any. The moves of the partitions' other replicas continue."""
+        metadata, machine = self._broker.metadata, machine_of(worker)
+        has_cancelled = False
+        for _, held in metadata.groups_of(worker):
+            # It may have changed while an earlier command was applied.
+            partition = metadata.group(held.group)
+            if partition is None or worker not in partition.replicas:
+                continue
+            wanted = [worker if is_part_of(node, machine) else node for node in partition.target]
+            if tuple(wanted) != partition.target:
+                message = metadata_pb2.AssignReplicas(group=partition.group, wanted=wanted)
+                await apply_command(self._broker, metadata_pb2.Command(assign_replicas=message))
+                has_cancelled = True
+        return has_cancelled

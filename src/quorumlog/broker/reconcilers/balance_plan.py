@@ -15,6 +15,7 @@ from typing import Final
 from quorumlog.broker.metadata.capacity import descriptors_of
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.reports.usage import Usage
+from quorumlog.broker.status.room import margin_of
 from quorumlog.protocol.workers import machine_of
 from quorumlog.types import GroupId, NodeId
 
@@ -203,6 +204,8 @@ class BalancePlanner:
         # Nodes whose disks are equally full can still exchange small replicas.
         if left < min(ROOM, self._free_share(source) - _SAME_SHARE):
             return False
+        if not self._keeps_margin(each, to):
+            return False
         is_same_rack = self._racks.get(to) == self._racks.get(source)
         return is_same_rack or self._in_rack(each, to) < self._in_rack(each, source)
 
@@ -219,6 +222,11 @@ class BalancePlanner:
 
     def _share_left(self, each: _Placed, to: NodeId) -> float:
         return self._free_share(to, -self._taken_bytes[self._machines[to]] - each.size_bytes)
+
+    def _keeps_margin(self, each: _Placed, to: NodeId) -> bool:
+        """Otherwise the move would wait for room, and no further plan would be made."""
+        space = self._usage[to].space
+        return space is None or self._share_left(each, to) * space.total_bytes >= margin_of(space)
 
     def _load_of(self, node: NodeId) -> tuple[int, int]:
         return self._count[node], self._bytes[node]

@@ -1,6 +1,7 @@
 """Keeps the key indexes of the partitions on this node, as the settings of their topics say."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
@@ -39,6 +40,10 @@ class KeyStores(Protocol):
         """The groups that have a store."""
         ...
 
+    def sizes(self) -> Mapping[GroupId, int]:
+        """The bytes that the stores take on the node's disk."""
+        ...
+
     def remove(self, group: GroupId) -> None:
         """Delete the store of a group. It must be closed."""
         ...
@@ -63,6 +68,14 @@ class SqliteKeyStores:
     def stored(self) -> Sequence[GroupId]:
         names = (path.stem for path in self._directory.glob("*.sqlite"))
         return sorted(GroupId(int(name)) for name in names if name.isdecimal())
+
+    def sizes(self) -> Mapping[GroupId, int]:
+        sizes: dict[GroupId, int] = {}
+        for group in self.stored():
+            # It may have been removed just now.
+            with suppress(FileNotFoundError):
+                sizes[group] = self.path_of(group).stat().st_size
+        return sizes
 
     def remove(self, group: GroupId) -> None:
         for path in self._directory.glob(f"{group}.sqlite*"):

@@ -6,6 +6,9 @@ reports the change to the metadata once it is committed (docs/decisions/0003, de
 stores no state: each call compares the assignment with the configuration in the log. So the next
 leader continues where this one stopped, and a new assignment takes effect during a reassignment.
 Before its first step, a leader confirms that its metadata is not older than that of earlier ones.
+
+A new replica copies only while its disk has room. Otherwise the leader takes it out of the group,
+has its partial copy deleted, and waits (docs/decisions/0074).
 """
 
 import asyncio
@@ -18,6 +21,7 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.broker.reconcilers.move_room import Verdict
 from quorumlog.errors import QuorumlogError
 from quorumlog.replication.core.leadership import Leadership
 from quorumlog.replication.core.members import Members
@@ -102,6 +106,7 @@ class ReassignmentReconciler:
         metadata: MetadataState,
         is_alive: Callable[[NodeId], bool],
         is_confirmed: Callable[[GroupId, int], bool],
+        verdict_on: Callable[[PartitionInfo], Verdict],
         propose: Callable[[metadata_pb2.Command], Awaitable[metadata_pb2.Result]],
         requeue: Callable[[], None],
     ) -> None:
@@ -109,6 +114,7 @@ class ReassignmentReconciler:
         Args:
             is_alive: tells whether gossip sees a node alive.
             is_confirmed: tells whether ``metadata`` was confirmed in this term of a group.
+            verdict_on: tells whether the new replicas of a partition may copy it.
             requeue: triggers another :meth:`reconcile`.
         """
         self._node_id = node_id
@@ -116,6 +122,7 @@ class ReassignmentReconciler:
         self._metadata = metadata
         self._is_alive = is_alive
         self._is_confirmed = is_confirmed
+        self._verdict_on = verdict_on
         self._propose = propose
         self._requeue = requeue
         self._reporting: asyncio.Task[None] | None = None
@@ -179,6 +186,13 @@ class ReassignmentReconciler:
             return self._completed(replica, partition)
         if not self._is_confirmed(replica.group, core.term):
             return _MoveState(is_complete=False)
+        is_switch = step is not None and set(step.voters) != set(members.voters)
+        if new_voters and not is_switch:
+            verdict = self._verdict_on(partition)
+            is_copying = set(new_voters) <= set(members.learners)
+            if verdict.obstacle or not (verdict.may_begin or is_copying):
+                self._wait_for_room(replica, partition, verdict)
+                return _MoveState(is_complete=False)
         # A replica that its node cannot open does not count: it may never catch up, and would keep
         # other reassignments from beginning.
         is_catching_up = bool(new_voters) and all(
@@ -189,18 +203,22 @@ class ReassignmentReconciler:
         if step is not None and (may_begin or not begins):
             if not self._may_join(replica, step):
                 return _MoveState(is_complete=False)
-            try:
-                replica.change_members(step)
-            except QuorumlogError as error:
-                _log.debug("replica_not_moved_yet", group=replica.group, error=str(error))
-            else:
-                _log.info(
-                    "members_changed",
-                    group=replica.group,
-                    voters=step.voters,
-                    learners=step.learners,
-                )
+            _change_members(replica, step)
         return _MoveState(is_complete=False, is_catching_up=is_catching_up)
+
+    def _wait_for_room(self, replica: Replica, partition: PartitionInfo, verdict: Verdict) -> None:
+        """Stop the copies that may not continue. A partial copy would keep its room from other
+        writes for as long as the move waits, so it is deleted."""
+        members = replica.core.members
+        # Learners of an earlier reassignment are not checked any more, so they never continue.
+        continuing = () if verdict.obstacle else partition.target
+        learners = tuple(node for node in members.learners if node in continuing)
+        if learners != members.learners:
+            _change_members(replica, Members(members.voters, learners))
+        elif verdict.obstacle:
+            for node in partition.holders:
+                if node not in members.voters and node not in partition.replicas:
+                    self._host.clean_points.is_empty(replica, node)
 
     def _may_join(self, replica: Replica, step: Members) -> bool:
         """Whether the nodes that ``step`` adds may copy the log. If it is compacted, they must not
@@ -259,6 +277,18 @@ class ReassignmentReconciler:
         finally:
             self._reporting = None
             self._requeue()
+
+
+def _change_members(replica: Replica, members: Members) -> None:
+    """Propose the configuration. If that is not possible now, a later call tries again."""
+    try:
+        replica.change_members(members)
+    except QuorumlogError as error:
+        _log.debug("replica_not_moved_yet", group=replica.group, error=str(error))
+    else:
+        _log.info(
+            "members_changed", group=replica.group, voters=members.voters, learners=members.learners
+        )
 
 
 def _is_as_reported(replica: Replica, partition: PartitionInfo) -> bool:

@@ -28,6 +28,12 @@ class Usage:
     rates: Series = ()
     topic_rates: Mapping[GroupId, Series] = field(default_factory=dict)
     uploaded: Mapping[GroupId, int] = field(default_factory=dict)
+    index_sizes: Mapping[GroupId, int] = field(default_factory=dict)
+    """The bytes of the key indexes."""
+
+    def bytes_of(self, group: GroupId) -> int:
+        """The disk space that a replica takes on this node."""
+        return self.sizes.get(group, 0) + self.index_sizes.get(group, 0)
 
 
 def largest_replicas(reports: Iterable[Usage]) -> dict[GroupId, int]:

@@ -25,11 +25,14 @@ class UsageSurvey:
         host: GroupHost,
         calls: PeerCalls,
         add_rates: Callable[[Usage, GroupId | None], Usage],
+        index_sizes: Callable[[], Mapping[GroupId, int]],
     ) -> None:
+        """``index_sizes`` returns the bytes of the key indexes. It may block."""
         self._node_id = node_id
         self._host = host
         self._calls = calls
         self._add_rates = add_rates
+        self._index_sizes = index_sizes
         self._reading: asyncio.Future[Usage] | None = None
 
     async def of(
@@ -69,4 +72,5 @@ class UsageSurvey:
         }
         catalogs = ((group, catalog_of(replica)) for group, replica in replicas.items())
         uploaded = {group: catalog.size_bytes for group, catalog in catalogs if catalog}
-        return Usage(sizes, self._host.disk_space(), uploaded=uploaded)
+        space = self._host.disk_space()
+        return Usage(sizes, space, uploaded=uploaded, index_sizes=self._index_sizes())

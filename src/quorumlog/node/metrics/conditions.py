@@ -7,7 +7,7 @@ are in ``client/problems.py``.
 import shlex
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 from statistics import linear_regression
@@ -47,6 +47,8 @@ class NodeFacts:
     metrics: History
     wall_s: float
     refusal: str = ""
+    waiting_moves: Mapping[str, str] = field(default_factory=dict, kw_only=True)
+    """Why moves wait, by the name of the partition."""
 
 
 class Finding(NamedTuple):
@@ -165,6 +167,21 @@ def _disk_fills_up(node: NodeFacts) -> Iterator[Finding]:
             f"the disk of {node.name} has {free / size:.0%} free space, and will be full within "
             "six hours",
             "Lower the retention of topics, or add space.",
+        )
+
+
+def _moves_wait(node: NodeFacts) -> Iterator[Finding]:
+    if count := node.metrics.value(f.WAITING_MOVES):
+        message = f"{count:,.0f} moves of partitions that {node.name} leads wait for room"
+        if node.waiting_moves:
+            name, obstacle = min(node.waiting_moves.items())
+            first = f"the move of {name} waits, because {obstacle}"
+            message = first if count == 1 else f"{message}; {first}"
+        yield Finding(
+            message,
+            "Free space there, choose other nodes with `quorumlog cluster move`, or run "
+            "`quorumlog cluster cancel-moves`. After a start with fewer workers, restart the node "
+            "with the former number instead.",
         )
 
 
@@ -325,6 +342,7 @@ CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding
     "DiskHangs": ("critical", _disk_hangs),
     "NodeNotReady": ("warning", _not_ready),
     "DiskFillsUp": ("warning", _disk_fills_up),
+    "MovesWait": ("warning", _moves_wait),
     "SlowDisk": ("warning", _slow_disk),
     "Corruption": ("warning", _corruption),
     "CleaningFails": ("warning", _cleaning_fails),

@@ -100,6 +100,10 @@ UNDER_REPLICATED = _gauge(
     "quorumlog_under_replicated_partitions",
     "Partitions that this node leads, and of which a replica is missing or not in sync.",
 )
+WAITING_MOVES = _gauge(
+    "quorumlog_waiting_moves",
+    "Partitions that this node leads, and whose new replicas have no room on their disks.",
+)
 LEADER_CHANGES = _counter(
     "quorumlog_raft_leader_changes_total",
     "New leaders that the replicas on this node have seen. The kind is metadata or partition.",

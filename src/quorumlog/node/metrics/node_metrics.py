@@ -100,6 +100,7 @@ class NodeMetrics:
             read_node=self._read_node,
             refusal=lambda: certificates.refusal if certificates is not None else "",
             ask_peer=calls.problems,
+            waiting_moves=lambda: controller.move_room.waiting,
         )
 
     async def close(self) -> None:
@@ -158,6 +159,7 @@ class NodeMetrics:
             samples.set(f.BACKUP_AGE, max(self._clock.wall_ms() - backup.time_ms, 0) / 1000)
             if backup.max_age_s:
                 samples.set(f.BACKUP_MAX_AGE, backup.max_age_s)
+        samples.set(f.WAITING_MOVES, len(self._controller.move_room.waiting))
         counts = self._host.counts
         samples.set(f.LEADER_CHANGES, counts.metadata_leaders, "metadata")
         samples.set(f.LEADER_CHANGES, counts.partition_leaders, "partition")

@@ -1,7 +1,7 @@
 """Finds the problems of this node in its metrics, and asks the other nodes for theirs."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, NoReturn
 
 from quorumlog.broker.status.survey import RECENT_S
@@ -44,11 +44,13 @@ class ProblemWatch:
         read_node: Callable[[Samples], None],
         refusal: Callable[[], str],
         ask_peer: Callable[[NodeId], Awaitable[Sequence[pb.Problem]]],
+        waiting_moves: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
         """
         Args:
             read_node: adds the metrics that cost little and cannot hang. They are always new.
             refusal: returns why the node does not use its files for TLS.
+            waiting_moves: returns why moves wait, by the name of the partition.
         """
         self._node_id = node_id
         self._name = name
@@ -57,6 +59,7 @@ class ProblemWatch:
         self._read_node = read_node
         self._refusal = refusal
         self._ask_peer = ask_peer
+        self._waiting_moves = waiting_moves
         self._loop = asyncio.get_running_loop()
         self._history = History(OVER_TIME, self._loop.time())
         self._tasks = Tasks()
@@ -82,7 +85,14 @@ class ProblemWatch:
         try:
             await self._read(ASKED_REST_FACTOR, RECENT_S)
             wall_s = self._clock.wall_ms() / 1000
-            facts = NodeFacts(self._node_id, self._name, self._history, wall_s, self._refusal())
+            facts = NodeFacts(
+                self._node_id,
+                self._name,
+                self._history,
+                wall_s,
+                self._refusal(),
+                waiting_moves=self._waiting_moves(),
+            )
             problems = problems_of(facts)
         except Exception as error:  # the rest of the status is needed most when something fails
             _log.error("watch_failed", error=repr(error), exc_info=error)

@@ -1,0 +1,134 @@
+"""Watches the disks that get new replicas of the partitions that this node leads (decision 0074).
+
+:mod:`quorumlog.broker.reconcilers.reassignment` asks it before a new replica begins to copy, and
+for as long as it copies.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from quorumlog.broker.metadata.levels import LEVEL_0_3
+from quorumlog.broker.metadata.model import PartitionInfo
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.reports.usage import Usage
+from quorumlog.broker.status.room import find_shortages, moving_partitions, receivers_of
+from quorumlog.broker.status.usage import UsageSurvey
+from quorumlog.broker.status.warnings import Condition
+from quorumlog.ports import Clock
+from quorumlog.protocol.releases import release_of
+from quorumlog.replication.host import GroupHost
+from quorumlog.types import GroupId, NodeId
+
+_INTERVAL_S: Final = 1.0
+"""Between two checks while this node leads a partition that moves. The rest of each copy is counted
+in advance, so only other writes can use up the margin of a disk in this time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """Whether a move may copy. With neither field set, a copy may continue but not begin.
+
+    Attributes:
+        may_begin: the nodes have reported their disks, and the new replicas fit.
+        obstacle: why the move has to wait, with the numbers.
+    """
+
+    may_begin: bool = False
+    obstacle: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _Checked:
+    """The verdict on the reassignment that began at ``reassignment_index``."""
+
+    reassignment_index: int
+    verdict: Verdict
+
+
+class MoveRoom:
+    """A reconciler that asks nodes for their sizes. It does nothing while no partition moves.
+
+    Attributes:
+        waiting: why moves wait, by the name of the partition.
+    """
+
+    def __init__(
+        self,
+        *,
+        node_id: NodeId,
+        host: GroupHost,
+        metadata: MetadataState,
+        usage: UsageSurvey,
+        is_alive: Callable[[NodeId], bool],
+        requeue: Callable[[], None],
+        on_checked: Callable[[], None],
+        clock: Clock,
+    ) -> None:
+        """
+        Args:
+            is_alive: tells whether gossip sees a node alive.
+            requeue: triggers another :meth:`reconcile`.
+            on_checked: called when there are new verdicts.
+        """
+        self.waiting: Mapping[str, str] = {}
+        self._node_id = node_id
+        self._host = host
+        self._metadata = metadata
+        self._usage = usage
+        self._is_alive = is_alive
+        self._requeue = requeue
+        self._on_checked = on_checked
+        self._checked: dict[GroupId, _Checked] = {}
+        self._condition = Condition("moves_wait", "moves_continue", clock)
+
+    def verdict_on(self, partition: PartitionInfo) -> Verdict:
+        """The result of the last check. A move that is not checked yet gets a check soon."""
+        if not receivers_of(partition):
+            return Verdict(may_begin=True)
+        checked = self._checked.get(partition.group)
+        if checked is None or checked.reassignment_index != partition.reassignment_index:
+            self._requeue()
+            return Verdict()
+        return checked.verdict
+
+    async def reconcile(self) -> float | None:
+        """Check all moves of the partitions that this node leads."""
+        moving = moving_partitions(self._metadata)
+        led = [partition for partition in moving if self._leads(partition.group)]
+        # The moves of other leaders count too, because they may go to the same disks.
+        holders = {node for partition in moving for node in partition.holders} if led else set()
+        up = [node for node in sorted(holders) if node == self._node_id or self._is_alive(node)]
+        reports = await self._usage.of(up)
+        shortages = find_shortages(moving, reports)
+        checked: dict[GroupId, _Checked] = {}
+        waiting: dict[str, str] = {}
+        for partition in led:
+            group = partition.group
+            if self._metadata.group(group) is None:
+                continue  # deleted while the nodes were asked
+            if group in shortages:
+                verdict = Verdict(obstacle=shortages[group].describe(self._metadata))
+                name = f"{self._metadata.topic_of(group).name}/{partition.partition}"
+                waiting[name] = verdict.obstacle
+            else:
+                verdict = Verdict(may_begin=self._has_reports(partition, reports))
+            checked[group] = _Checked(partition.reassignment_index, verdict)
+        self._checked, self.waiting = checked, waiting
+        self._condition.update(waiting)
+        self._on_checked()
+        return _INTERVAL_S if led else None
+
+    def _leads(self, group: GroupId) -> bool:
+        replica = self._host.replicas.get(group)
+        return replica is not None and replica.serving
+
+    def _has_reports(self, partition: PartitionInfo, reports: Mapping[NodeId, Usage]) -> bool:
+        """Whether the size of the partition and the room of its new nodes are known."""
+        needed = (self._node_id, *receivers_of(partition))
+        return all(node in reports or self._cannot_report(node) for node in needed)
+
+    def _cannot_report(self, node: NodeId) -> bool:
+        """Releases before 0.3 do not report their disks. They get replicas without a check."""
+        known = self._metadata.node(node)
+        return known is not None and release_of(known.version) < LEVEL_0_3
