@@ -142,6 +142,14 @@ groups:
           summary: "Object storage keeps failing on {{ $labels.instance }}."
           description: "See object_storage_failed in its log. Records stay on the disks until uploads work."
 
+      - alert: QuorumlogErasureStuck
+        expr: max by (job, topic, cause) (quorumlog_object_storage_erasure_stuck) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Deleted records of {{ $labels.topic }} stay in object storage. Cause: {{ $labels.cause }}."
+          description: "`quorumlog cluster status` says what to do."
+
       - alert: QuorumlogClocksDisagree
         expr: max by (job, instance) (abs(quorumlog_peer_clock_offset_seconds)) > 5
         for: 10m

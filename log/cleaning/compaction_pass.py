@@ -270,13 +270,16 @@ class Pass:
         self.totals.records_dropped += outcome.dropped
 
     def _rules_for(self, info: SegmentInfo) -> FilterRules:
+        order, start_offset = self._plan.order, self._context.log.start_offset
+        if order is not None and order.kept_from is not None:
+            start_offset = min(start_offset, order.kept_from)
         return FilterRules(
             self._keys,
             self._context.producers,
             max(self.cleaned_to, info.cleaned_to),
-            self._context.log.start_offset,
+            start_offset,
             self._tombstones_before(info),
-            self._plan.order,
+            order,
         )
 
     def _filter_all(

@@ -145,6 +145,8 @@ class Order:
             in a sealed segment, because only then it is synced with every setting of ``fsync``.
         remembered: the base offsets of the batches that the state remembers of producers. Their
             headers are kept, so that every replica can rebuild the state.
+        kept_from: the records from this offset on are not deleted, even if the log starts later.
+            They are in object storage, and a key index may read them from the segments.
     """
 
     offset: Offset
@@ -152,6 +154,7 @@ class Order:
     commands_through: Index
     applied_index: Index
     remembered: Set[int] = frozenset()
+    kept_from: Offset | None = None
 
 
 @dataclass(frozen=True, slots=True)

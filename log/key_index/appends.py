@@ -32,12 +32,14 @@ class IndexBehind(Exception):
 
 class KnownRecordId(Exception):
     """The log already has a record with the id of a new one. If the new append repeats an earlier
-    one, the records of that append begin at ``offset``."""
+    one, the records of that append begin at ``offset``. The record itself is at
+    ``record_offset``."""
 
-    def __init__(self, record_id: bytes, offset: Offset) -> None:
-        super().__init__(record_id, offset)
+    def __init__(self, record_id: bytes, offset: Offset, record_offset: Offset) -> None:
+        super().__init__(record_id, offset, record_offset)
         self.record_id = record_id
         self.offset = offset
+        self.record_offset = record_offset
 
 
 class PreparedBatch(NamedTuple):
@@ -246,7 +248,7 @@ class KeyedAppends:
                     offset = self._index.offset_of(record.record_id)
                 if offset is not None:
                     first = max(offset - record.delta, self._index.start_offset)
-                    raise KnownRecordId(record.record_id, Offset(first))
+                    raise KnownRecordId(record.record_id, Offset(first), offset)
 
     def _check(self, expected: ExpectedVersions) -> None:
         failed = []

@@ -134,6 +134,8 @@ class BufferedKeyStore:
                 merged.add(key, entry)
             merged.first_versions.update(changes.first_versions)
             merged.record_ids += changes.record_ids
+            merged.tracks_deleted |= changes.tracks_deleted
+            merged.holes += changes.holes
             recent.store.write(changes, covered)
             if len(merged.entries) >= _FLUSH_ENTRIES and not self._writes_through:
                 with suppress(StorageError):
@@ -146,6 +148,14 @@ class BufferedKeyStore:
     def forget_before(self, start_offset: int) -> None:
         self.flush()
         self._store.forget_before(start_offset)
+
+    def may_have_deleted(self, offsets: range) -> bool:
+        self.flush()
+        return self._store.may_have_deleted(offsets)
+
+    def forget_deleted(self, before_index: int, *, with_holes: bool) -> None:
+        self.flush()
+        self._store.forget_deleted(before_index, with_holes=with_holes)
 
     def clear(self) -> None:
         with self._writing:

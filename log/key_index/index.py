@@ -43,6 +43,11 @@ class OlderRecords(Protocol):
         """The first offset that is not deleted, here or in the log."""
         ...
 
+    @property
+    def needs_deletions(self) -> bool:
+        """Whether deleted records are erased here, so that the index has to know their offsets."""
+        ...
+
     def may_have(self, index: int) -> bool:
         """Whether batches from ``index`` on may be here. Call it after finding the log's start."""
         ...
@@ -129,7 +134,7 @@ class KeyIndex:
         :meth:`advance`."""
         with self._advancing:
             try:
-                self._write(list(batches), versions_of)
+                self._write(list(batches), versions_of, [])
             except DamagedIndex as error:
                 self._discard(str(error))
 
@@ -163,11 +168,12 @@ class KeyIndex:
             due = [each for each in batches if each.header.index <= through_index]
             if self._is_stopped or not due:
                 return
-            self._write(due, parse)
+            self._write(due, parse, _holes_in(due))
         self._forget_deleted()
 
-    def _write(self, batches: Sequence[Batch], parse: Parse) -> None:
-        changes = Changes()
+    def _write(self, batches: Sequence[Batch], parse: Parse, holes: list[range]) -> None:
+        tracks_deleted = self._older is not None and self._older.needs_deletions
+        changes = Changes(tracks_deleted=tracks_deleted, holes=holes)
         numbered: dict[bytes, int] = {}
         for batch in batches:
             self._add(batch, parse, changes, numbered)
@@ -247,6 +253,25 @@ class KeyIndex:
         with self._advancing:
             self._store.forget_compacted(removals)
 
+    def forget_record_id(self, record_id: bytes, offset: Offset) -> None:
+        """Forget the id of a record that was erased from ``older``. Blocks. Raises as
+        :meth:`forget_compacted`."""
+        with self._advancing:
+            self._store.forget_compacted(Removals(record_ids=[(record_id, offset)]))
+
+    def may_have_deleted(self, ranges: Sequence[range], before_index: int) -> list[bool]:
+        """For each range of offsets, whether a batch before ``before_index`` may have deleted a
+        record in it. Blocks. Raises as :meth:`forget_compacted`."""
+        with self._advancing:
+            is_behind = self._covered.last_index + 1 < before_index
+            return [is_behind or self._store.may_have_deleted(each) for each in ranges]
+
+    def forget_deleted(self, before_index: int, *, with_holes: bool) -> None:
+        """Forget which records the batches before ``before_index`` have deleted, because they are
+        erased. Blocks. Raises as :meth:`forget_compacted`."""
+        with self._advancing:
+            self._store.forget_deleted(before_index, with_holes=with_holes)
+
     # -- queries -------------------------------------------------------------------------------
 
     def newest(self, key: bytes) -> Entry | None:
@@ -307,6 +332,17 @@ class KeyIndex:
 
     def close(self) -> None:
         self._store.close()
+
+
+def _holes_in(batches: Sequence[Batch]) -> list[range]:
+    """One range with all records that compaction has removed from these batches, or none. Another
+    replica may still have such a record, and upload it."""
+    compacted = [
+        each.header
+        for each in batches
+        if each.header.record_count and (each.header.kind is Kind.GAP or each.header.flags & SPARSE)
+    ]
+    return [range(compacted[0].base_offset, compacted[-1].next_offset)] if compacted else []
 
 
 def _identity(batch: Batch) -> bytes:

@@ -21,6 +21,7 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from quorumlog.errors import DiskFull, StorageError
 from quorumlog.log.key_index.store import (
+    ALL_OFFSETS,
     NOTHING_COVERED,
     Changes,
     Covered,
@@ -64,6 +65,16 @@ CREATE TABLE record_ids (id BLOB PRIMARY KEY, offset INTEGER NOT NULL) WITHOUT R
 CREATE TABLE covered (last_index INTEGER NOT NULL, identity BLOB NOT NULL);
 PRAGMA user_version = {FORMAT};
 """
+
+_TABLES_OF_DELETIONS: Final = (
+    "CREATE TABLE deleted (offset INTEGER PRIMARY KEY, last_index INTEGER NOT NULL)",
+    "CREATE TABLE holes "
+    "(start INTEGER NOT NULL, stop INTEGER NOT NULL, last_index INTEGER NOT NULL)",
+)
+"""They exist from the first write with ``Changes.tracks_deleted`` on. ``last_index`` is the last
+batch of the write that added the row."""
+
+_TRACKS_DELETED: Final = "SELECT 1 FROM sqlite_master WHERE name = 'deleted'"
 
 
 class _UnusedIds(NamedTuple):
@@ -242,6 +253,8 @@ class SqliteKeyStore:
                 "CROSS JOIN entries ON key = column1 AND version > column2)",
                 list(newest.items()),
             )
+            if changes.tracks_deleted or changes.first_versions or changes.holes:
+                _track_deleted(writer, changes, covered.last_index)
             if changes.first_versions:
                 writer.executemany(
                     "DELETE FROM entries WHERE key = ? AND version < ?",
@@ -272,6 +285,24 @@ class SqliteKeyStore:
         with self._transaction() as writer:
             writer.execute("DELETE FROM entries WHERE place < ?", (start_offset << 17,))
             writer.execute("DELETE FROM record_ids WHERE offset < ?", (start_offset,))
+
+    def may_have_deleted(self, offsets: range) -> bool:
+        return not self._rows(_TRACKS_DELETED) or bool(
+            self._rows(
+                "SELECT 1 FROM deleted WHERE offset >= ?1 AND offset < ?2 UNION ALL "
+                "SELECT 1 FROM holes WHERE stop > ?1 AND start < ?2 LIMIT 1",
+                offsets.start,
+                offsets.stop,
+            )
+        )
+
+    def forget_deleted(self, before_index: int, *, with_holes: bool) -> None:
+        if not self._rows(_TRACKS_DELETED):
+            return
+        with self._transaction() as writer:
+            writer.execute("DELETE FROM deleted WHERE last_index < ?", (before_index,))
+            if with_holes:
+                writer.execute("DELETE FROM holes WHERE last_index < ?", (before_index,))
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
@@ -308,6 +339,29 @@ class SqliteKeyStore:
         if _place_of(key, version, offset, is_tombstone) != place:
             raise DamagedIndex(f"{self._path}: the entry of a key has a wrong check value")
         return Entry(version, Offset(offset), is_tombstone)
+
+
+def _track_deleted(writer: sqlite3.Connection, changes: Changes, last_index: Index) -> None:
+    """Keep the offsets of the entries that ``changes`` is about to delete, if the store does so."""
+    if not writer.execute(_TRACKS_DELETED).fetchall():
+        if not changes.tracks_deleted:
+            return
+        for statement in _TABLES_OF_DELETIONS:
+            writer.execute(statement)
+        # Earlier batches may have deleted any record.
+        writer.execute(
+            "INSERT INTO holes SELECT ?, ?, last_index FROM covered",
+            (ALL_OFFSETS.start, ALL_OFFSETS.stop),
+        )
+    writer.executemany(
+        "INSERT OR REPLACE INTO deleted "
+        "SELECT place >> 17, ? FROM entries WHERE key = ? AND version < ?",
+        [(last_index, key, version) for key, version in changes.first_versions.items()],
+    )
+    writer.executemany(
+        "INSERT INTO holes VALUES (?, ?, ?)",
+        [(each.start, each.stop, last_index) for each in changes.holes],
+    )
 
 
 def _for_rows(

@@ -25,6 +25,8 @@ class Covered(NamedTuple):
 
 NOTHING_COVERED: Final = Covered(Index(0), b"")
 
+ALL_OFFSETS: Final = range((1 << 63) - 1)
+
 
 @dataclass(slots=True)
 class Changes:
@@ -34,6 +36,10 @@ class Changes:
     record_ids: list[tuple[bytes, Offset]] = field(default_factory=list)
     first_versions: dict[bytes, int] = field(default_factory=dict)
     """After ``entries`` were added, the entries of these keys with lower versions are deleted."""
+    tracks_deleted: bool = False
+    """From these changes on, the store keeps the offsets of the entries that are deleted."""
+    holes: list[range] = field(default_factory=list)
+    """Offsets among which compaction had removed records before the index saw them."""
 
     def add(self, key: bytes, entry: Entry) -> None:
         self.entries.append((key, entry))
@@ -104,6 +110,16 @@ class KeyStore(Protocol):
         """Free the space of the entries before ``start_offset``."""
         ...
 
+    def may_have_deleted(self, offsets: range) -> bool:
+        """Whether a tombstone or a truncation may have deleted a record at one of ``offsets``,
+        apart from the deletions that were forgotten. Always true before ``tracks_deleted``."""
+        ...
+
+    def forget_deleted(self, before_index: int, *, with_holes: bool) -> None:
+        """Forget the deletions that were written with the batches before ``before_index``. The
+        holes, and the uncertainty about the time before ``tracks_deleted``, only ``with_holes``."""
+        ...
+
     def clear(self) -> None:
         """Delete everything, also what is damaged."""
         ...
@@ -123,6 +139,10 @@ class MemoryKeyStore:
         """Of each key, both versions and offsets increase."""
         self._keys: list[bytes] = []
         self._record_ids: dict[bytes, Offset] = {}
+        self._tracks_deleted = False
+        self._deleted: dict[int, Index] = {}
+        self._holes: dict[range, Index] = {}
+        """Both have the last batch of the write that added the item."""
 
     def covered(self) -> Covered:
         return self._covered
@@ -152,6 +172,10 @@ class MemoryKeyStore:
         return self._record_ids.get(record_id)
 
     def write(self, changes: Changes, covered: Covered) -> None:
+        if changes.tracks_deleted and not self._tracks_deleted:
+            self._tracks_deleted = True
+            if self._covered != NOTHING_COVERED:
+                self._holes[ALL_OFFSETS] = self._covered.last_index
         for key, entry in changes.entries:
             entries = self._entries.get(key)
             if entries is None:
@@ -163,7 +187,12 @@ class MemoryKeyStore:
             entries.append(entry)
         for key, first_version in changes.first_versions.items():
             entries = self._entries.get(key, [])
-            del entries[: bisect_left(entries, first_version, key=_version_of)]
+            count = bisect_left(entries, first_version, key=_version_of)
+            if self._tracks_deleted:
+                self._deleted.update((each.offset, covered.last_index) for each in entries[:count])
+            del entries[:count]
+        if self._tracks_deleted:
+            self._holes.update(dict.fromkeys(changes.holes, covered.last_index))
         self._record_ids.update(changes.record_ids)
         self._covered = covered
 
@@ -188,6 +217,18 @@ class MemoryKeyStore:
             for record_id, offset in self._record_ids.items()
             if offset >= start_offset
         }
+
+    def may_have_deleted(self, offsets: range) -> bool:
+        return (
+            not self._tracks_deleted
+            or any(each in offsets for each in self._deleted)
+            or any(each.start < offsets.stop and offsets.start < each.stop for each in self._holes)
+        )
+
+    def forget_deleted(self, before_index: int, *, with_holes: bool) -> None:
+        self._deleted = {at: index for at, index in self._deleted.items() if index >= before_index}
+        if with_holes:
+            self._holes = {at: index for at, index in self._holes.items() if index >= before_index}
 
     def close(self) -> None:
         """There is nothing to release."""

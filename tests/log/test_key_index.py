@@ -94,6 +94,27 @@ def test_versions_that_begin_again_replace_those_of_deleted_records(store: KeySt
     assert store.entries(b"a", 5, 0, 9, reverse=False) == [entry(0, 7)]
 
 
+def test_a_store_knows_where_records_were_deleted_until_they_are_erased(store: KeyStore) -> None:
+    def suspects() -> list[int]:
+        return [each for each in range(8) if store.may_have_deleted(range(each, each + 1))]
+
+    write(store, b"a", entry(0, 0), entry(1, 2), entry(2, 3))
+    assert suspects() == list(range(8))
+    truncation = Changes(first_versions={b"a": 2}, tracks_deleted=True, holes=[range(5, 7)])
+    store.write(truncation, Covered(Index(2), b"id"))
+    store.forget_deleted(2, with_holes=False)
+    assert suspects() == list(range(8))
+    store.forget_deleted(2, with_holes=True)
+    assert suspects() == [0, 2, 5, 6]
+    tombstone = Changes()
+    tombstone.add(b"a", entry(3, 7, tombstone=True))
+    store.write(tombstone, Covered(Index(3), b"id"))
+    store.forget_deleted(3, with_holes=False)
+    assert suspects() == [3, 5, 6]
+    store.forget_deleted(4, with_holes=True)
+    assert suspects() == []
+
+
 def test_a_store_lists_keys_by_prefix_in_pages(store: KeyStore) -> None:
     for key in (b"", b"a", b"ab", b"ab\xff", b"b", b"ab\0"):
         write(store, key, entry(0, 0), entry(1, 1))

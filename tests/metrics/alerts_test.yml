@@ -360,6 +360,25 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_object_storage_erasure_stuck{job="quorumlog",instance="a",topic="t",cause="folder",folder="c/1"}', values: 1x60}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogErasureStuck
+        exp_alerts:
+          - exp_labels: {job: quorumlog, topic: t, cause: folder, severity: warning}
+            exp_annotations:
+              summary: "Deleted records of t stay in object storage. Cause: folder."
+              description: "`quorumlog cluster status` says what to do."
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_object_storage_erasure_stuck{job="quorumlog",instance="a",topic="t",cause="folder",folder="c/1"}', values: 1x5 0x55}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QuorumlogErasureStuck
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_peer_clock_offset_seconds{job="quorumlog",instance="a",peer="b"}', values: -9x60}
     alert_rule_test:
       - eval_time: 30m

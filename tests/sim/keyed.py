@@ -195,7 +195,9 @@ class KeyedWriters:
             if replica is None or node.controller is None:
                 continue
             if self._swarm.tiers:
-                older = SimpleNamespace(start_offset=self._history().first_offset)
+                older = SimpleNamespace(
+                    start_offset=self._history().first_offset, needs_deletions=False
+                )
                 rebuilt = KeyIndex(replica.log, MemoryKeyStore(), older)
                 rebuilt.add_older(self._history().committed)
             else:

@@ -34,9 +34,9 @@ def _failure_ignored(put: Any) -> Any:
 
 
 def _start_moved_first(upload: Any) -> Any:
-    async def wrong(self: Any, partition: Any, end: int) -> None:
+    async def wrong(self: Any, partition: Any, end: int, writer: Any) -> None:
         partition.replica.log.advance_start(end)
-        await upload(self, partition, end)
+        await upload(self, partition, end, writer)
 
     return wrong
 

@@ -136,7 +136,9 @@ class Controller:
         self._on_failure = on_failure
         retention, balance = retention or RetentionConfig(), balance or BalanceConfig()
         self._retention_config = retention
-        self.bucket_reader = BucketReader(ObjectStorage(tiering or TieringConfig()))
+        self.bucket_reader = BucketReader(
+            ObjectStorage(tiering or TieringConfig()), lambda: self.metadata.cluster_id
+        )
         self._create_loops(retention, balance)
         self._create_views(can_accept)
         self._create_proposer(require_level)
@@ -273,6 +275,7 @@ class Controller:
             config=retention,
             on_moved=self.retention_loop.trigger,
         )
+        self.erasure_status = self._uploads.erasure_status
         self.cleaned = self._retention.partitions.cleaned
         self._host.space.on_low(self.retention_loop.trigger)
         self._compaction = CompactionReconciler(
@@ -281,6 +284,8 @@ class Controller:
             ages=self._retention.ages,
             interval_s=retention.interval_s,
             on_committed=self._local_compaction_loop.trigger,
+            erases_objects=lambda: self.metadata.has_level(LEVEL_0_4),
+            unscavenged_objects=self._uploads.unscavenged_objects,
         )
         self._local_compaction = LocalCompactionReconciler(
             host=self._host,

@@ -177,10 +177,11 @@ def check_cleanup(before: TopicConfig, after: TopicConfig) -> None:
         )
     if after.cleanup == SCAVENGE and not after.key_index:
         raise InvalidArgument("cleanup scavenge needs the key index: set key_index too")
-    if after.cleanup != DELETE and after._is_tiered:
+    if after.cleanup == COMPACT and after._is_tiered:
         raise InvalidArgument(
-            f"a topic with cleanup {after.cleanup} cannot move records to object storage, where "
-            "they would not be removed: set local_retention_ms and local_retention_bytes to -1"
+            "a topic with cleanup compact cannot move records to object storage, where they would "
+            "not be compacted: use one topic with cleanup compact and no local retention, and "
+            "another one for the history"
         )
 
 

@@ -14,7 +14,7 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay
-from quorumlog.broker.metadata.levels import LEVEL_0_3, too_low
+from quorumlog.broker.metadata.levels import LEVEL_0_3, LEVEL_0_4, SCAVENGE_IN_BUCKET, too_low
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.values import Earliest, Latest
 from quorumlog.errors import (
@@ -30,7 +30,7 @@ from quorumlog.errors import (
 from quorumlog.eventstore.translation import is_of_a_store
 from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
-from quorumlog.protocol.topic_config import COMPACT, UNSET, TopicConfig
+from quorumlog.protocol.topic_config import COMPACT, SCAVENGE, UNSET, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.tables.rows import decode_rows
 
@@ -83,6 +83,8 @@ class TopicGuard:
             return  # the metadata refuses what would harm a table
         if partitions > len(topic.partitions):
             check_growth(topic)
+        if after.cleanup != before.cleanup and not after._is_tiered:
+            await self._check_reaches_objects(topic, after.cleanup)
         harm = _harm_to_events(before, after)
         if harm is None or not _can_hold_events(before):
             return
@@ -94,6 +96,24 @@ class TopicGuard:
                 f"topic {topic.name!r} is empty, and an open event store may use it, whose streams "
                 f"compaction would cut: choose the cleanup when you create a topic. {HOW_TO_FORCE}"
             )
+
+    async def _check_reaches_objects(self, topic: Topic, cleanup: str) -> None:
+        """Refuse a ``cleanup`` that would remove nothing, because of what was uploaded earlier."""
+        metadata = self._broker.metadata
+        is_too_early = cleanup == SCAVENGE and not metadata.has_level(LEVEL_0_4)
+        if not (cleanup == COMPACT or is_too_early):
+            return
+        groups = [each.group for each in topic.partitions]
+        reports = (await self._broker.usage()).values()
+        if not any(each.uploaded.get(group) for each in reports for group in groups):
+            return
+        if is_too_early:
+            raise too_low(metadata.level, SCAVENGE_IN_BUCKET, LEVEL_0_4)
+        raise UnsafeChange(
+            f"topic {topic.name!r} has records in object storage, and cleanup compact removes "
+            "nothing from a partition until retention or `topic trim` has deleted them: copy the "
+            f"records to a new topic with cleanup compact. {HOW_TO_FORCE}"
+        )
 
     async def check_becomes_table(self, name: str, topic_id: TopicId) -> TopicId:
         """Raise InvalidArgument unless the topic has all records of a table, and no others, as

@@ -24,6 +24,9 @@ LEVEL_0_4: Final = (0, 4)
 LEVELS: Final = (LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, LEVEL_0_4)
 NEWEST: Final = LEVELS[-1]
 
+SCAVENGE_IN_BUCKET: Final = "cleanup scavenge with object storage"
+"""The name of this feature of level 0.4 in errors."""
+
 FIELDS: Final[dict[str, dict[Level, str]]] = {
     "Command": {
         LEVEL_0_1: "register_node create_topic alter_topic delete_topic allocate_producer "

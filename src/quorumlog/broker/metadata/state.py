@@ -30,7 +30,15 @@ from quorumlog.broker.metadata.events import (
 )
 from quorumlog.broker.metadata.growth import with_grown_count, with_target
 from quorumlog.broker.metadata.indexes import NodeTable, PartitionTable
-from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, parse_level
+from quorumlog.broker.metadata.levels import (
+    LEVEL_0_1,
+    LEVEL_0_2,
+    LEVEL_0_3,
+    LEVEL_0_4,
+    SCAVENGE_IN_BUCKET,
+    parse_level,
+    too_low,
+)
 from quorumlog.broker.metadata.model import (
     MAX_PARTITIONS,
     ClusterSettings,
@@ -69,7 +77,7 @@ from quorumlog.errors import (
 from quorumlog.permissions.policy import Policy
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.restore_info import RestoreInfo
-from quorumlog.protocol.topic_config import TopicConfig, check_cleanup, check_table
+from quorumlog.protocol.topic_config import SCAVENGE, TopicConfig, check_cleanup, check_table
 from quorumlog.protocol.topic_id import (
     ANY_TOPIC,
     TopicId,
@@ -531,11 +539,16 @@ class MetadataState:
 
     # ------------------------------------------------------------------------------------ topics
 
+    def _check_cleanup(self, before: TopicConfig, after: TopicConfig) -> None:
+        check_cleanup(before, after)
+        if after.cleanup == SCAVENGE and after._is_tiered and not self.has_level(LEVEL_0_4):
+            raise too_low(self.level, SCAVENGE_IN_BUCKET, LEVEL_0_4)
+
     def _create_topic(self, message: metadata_pb2.CreateTopic, racks: Racks) -> list[Change]:
         if message.name in self._partitions.topics:
             raise TopicExists(message.name)
         config = TopicConfig._of_new_topic(message.config)
-        check_cleanup(TopicConfig(), config)
+        self._check_cleanup(TopicConfig(), config)
         check_table(config, message.partitions)
         topic = Topic(
             message.name, message.replicas, config, (), message.target_replicas, message.owner
@@ -563,7 +576,7 @@ class MetadataState:
             config = topic.config._as_table()._changed_by(message.config)
         elif config.table != topic.config.table:
             raise InvalidArgument("the setting table cannot be changed: create another topic")
-        check_cleanup(topic.config, config)
+        self._check_cleanup(topic.config, config)
         check_table(config, partitions)
         altered = replace(topic, config=config, replicas=replicas)
         if message.replicas and self.has_level(LEVEL_0_3):

@@ -1,10 +1,10 @@
 """The key index of one partition on this node."""
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import Final
+from typing import Final, TypeVar
 
 from quorumlog.broker.partition.uploaded import UploadedRecords
 from quorumlog.broker.tiering.reader import BucketReader
@@ -20,9 +20,11 @@ from quorumlog.log.pacer import Stopped
 from quorumlog.ports import Worker
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import PAGE_BYTES, ExpectedVersions
+from quorumlog.types import PAGE_BYTES, ExpectedVersions, Offset
 
 _log = get_logger(__name__)
+
+T = TypeVar("T")
 
 _MAX_GAP: Final = 1000
 """A new leader reads at most this number of batches in one turn of the event loop."""
@@ -258,6 +260,26 @@ class PartitionKeyIndex:
         except StorageError as error:
             _log.warning("key_index_not_compacted", group=self.replica.group, error=str(error))
             raise Stopped from error
+
+    async def forget_record_id(self, record_id: bytes, offset: Offset) -> None:
+        """Forget the id of a record that was erased from the bucket."""
+        await self._run(partial(self._index.forget_record_id, record_id, offset))
+
+    async def may_have_deleted(self, ranges: Sequence[range], before_index: int) -> list[bool]:
+        """For each range of offsets, whether a batch before ``before_index`` may have deleted a
+        record in it. Raises Unavailable while the index is being built."""
+        await self.catch_up()
+        return await self._run(partial(self._index.may_have_deleted, ranges, before_index))
+
+    async def forget_deleted(self, before_index: int, *, with_holes: bool) -> None:
+        """Forget which records the batches before ``before_index`` have deleted."""
+        await self._run(partial(self._index.forget_deleted, before_index, with_holes=with_holes))
+
+    async def _run(self, function: Callable[[], T]) -> T:
+        try:
+            return await self._worker.run(function)
+        except DamagedIndex as error:
+            raise self._damaged(error) from error
 
     def _damaged(self, error: DamagedIndex) -> NotLeader:
         self._damage = error

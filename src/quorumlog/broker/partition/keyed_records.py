@@ -20,11 +20,12 @@ from quorumlog.errors import (
     RecordIdReused,
     WrongExpectedOffset,
 )
-from quorumlog.log.batch import Draft
+from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.key_index.appends import IndexBehind, KnownRecordId
 from quorumlog.log.key_index.conditions import prepare_if_met
 from quorumlog.log.key_index.joining import NotIndependent, joined, shares_of
 from quorumlog.log.key_index.reading import earlier_versions
+from quorumlog.log.key_index.versions import versions_of
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.runtime.tasks import shielded
@@ -86,7 +87,10 @@ class KeyedRecordHandler:
                     None if checkpoint is None else led.check_move(checkpoint),
                 )
             except KnownRecordId as known:
-                return await self._earlier(led, index, draft, known)
+                if not await _is_erased(led, index, known.record_offset):
+                    return await self._earlier(led, index, draft, known)
+                await index.forget_record_id(known.record_id, known.record_offset)
+                continue
             except IndexBehind:
                 await index.catch_up()
                 continue
@@ -239,6 +243,18 @@ class KeyedRecordHandler:
                 except OutcomeUnknown as error:
                     raise NotLeader("the leader changed before the append") from error
                 return
+
+
+async def _is_erased(led: LedPartition, index: PartitionKeyIndex, offset: int) -> bool:
+    """Whether the keyed record at ``offset`` was erased from the bucket. Its id is then free again,
+    but the index does not learn of that as it does of local compaction."""
+    if offset >= min(led.replica.log.start_offset, led.machine.compaction.scavenged_to):
+        return False
+    batch = await index.batch_at(offset)
+    if batch.header.kind is Kind.GAP:
+        return True
+    records, _ = versions_of(batch)
+    return all(batch.header.base_offset + each.delta != offset for each in records)
 
 
 def _check_remembered(led: LedPartition, admission: Admission | None) -> None:

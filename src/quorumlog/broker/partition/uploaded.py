@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Final, TypeVar
 
 from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.broker.tiering.catalog import NOT_ERASED, Catalog
 from quorumlog.broker.tiering.reader import BucketReader
 from quorumlog.errors import NotLeader, OffsetOutOfRange, StorageError, Unavailable
 from quorumlog.log.batch import Batch
@@ -73,6 +73,11 @@ class UploadedRecords:
     def start_offset(self) -> Offset:
         start = start_of(self._replica)
         return start if self.is_known else min(start, self._replica.state_machine.log_start.offset)
+
+    @property
+    def needs_deletions(self) -> bool:
+        catalog = catalog_of(self._replica)
+        return catalog is not None and catalog.erasure != NOT_ERASED
 
     def may_have(self, index: int) -> bool:
         if not self.is_known:
@@ -157,6 +162,6 @@ class UploadedRecords:
             raise NotLeader(str(error)) from error
         await self._replica.read_barrier()
         newer = catalog_of(self._replica) or catalog
-        if newer.first_number == catalog.first_number:
+        if (newer.generation, newer.first_number) == (catalog.generation, catalog.first_number):
             self._reader.storage.failed(error)
             raise StorageError(str(error)) from error

@@ -21,10 +21,13 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 from quorumlog.broker.partition.compaction_state import CompactionState
+from quorumlog.broker.partition.uploaded import start_of
 from quorumlog.broker.reconcilers.open_partitions import Deletion, OpenPartition, OpenPartitions
 from quorumlog.broker.reconcilers.partition_ages import PartitionAges
 from quorumlog.broker.reconcilers.retention import BUSY_INTERVAL_S
+from quorumlog.broker.tiering.objects import Extent
 from quorumlog.log.cleaning.compaction_plan import clean_point_of, has_tombstones_before
+from quorumlog.log.cleaning.retention import SegmentExtent
 from quorumlog.log.log import SegmentInfo
 from quorumlog.protocol.topic_config import COMPACT, DELETE, SCAVENGE, UNSET
 from quorumlog.replication.host import GroupHost
@@ -57,8 +60,18 @@ class CompactionReconciler:
         ages: PartitionAges,
         interval_s: float,
         on_committed: Callable[[], None],
+        erases_objects: Callable[[], bool],
+        unscavenged_objects: Callable[[GroupId], Sequence[Extent]],
     ) -> None:
-        """``on_committed`` is called when a command was applied on this node."""
+        """
+        Args:
+            on_committed: is called when a command was applied on this node.
+            erases_objects: whether the cluster's feature level lets cleanup ``scavenge`` reach
+                the bucket (:mod:`.erasure`).
+            unscavenged_objects: returns some objects from ``scavenged_to`` on, without a request.
+        """
+        self._erases_objects = erases_objects
+        self._unscavenged_objects = unscavenged_objects
         self._host = host
         self._partitions = partitions
         self._ages = ages
@@ -75,7 +88,9 @@ class CompactionReconciler:
             replica = partition.replica
             if partition.config.cleanup == DELETE or replica.group in self._proposed:
                 continue
-            if (catalog := partition.machine.catalog) is not None and catalog.has_records:
+            catalog = partition.machine.catalog
+            reaches_bucket = partition.config.cleanup == SCAVENGE and self._erases_objects()
+            if catalog is not None and catalog.has_records and not reaches_bucket:
                 continue  # the removal of a tombstone would bring a record in the bucket back
             if replica.serving and not replica.is_low_on_space:
                 with self._partitions.isolated(replica, "compaction_failed"):
@@ -103,16 +118,17 @@ class CompactionReconciler:
         """Let the replicas compact more records, if that is due."""
         _, config, replica, machine = partition
         state, end = machine.compaction, replica.high_watermark.value
-        first = max(state.compacted_to, state.scavenged_to, replica.log.start_offset)
+        first = max(state.compacted_to, state.scavenged_to, start_of(replica))
         if first >= end or not replica.serving:
             return False
+        parts = self._sealed_parts(partition, segments)
         is_late = self._ages.is_older(replica, "max lag", _seconds(config.max_compaction_lag_ms))(
-            _Records(Offset(first + 1), _timestamp_at(replica, first))
+            _Records(Offset(first + 1), _timestamp_at(replica, parts, first))
         )
         if is_late and replica.log.active_base_offset <= first:
             replica.trimmer.roll()
             return True
-        ready = list(takewhile(lambda each: each.next_offset <= end, segments[:-1]))
+        ready = list(takewhile(lambda each: each.next_offset <= end, parts))
         if config.min_compaction_lag_ms > 0:
             age_s = _seconds(config.min_compaction_lag_ms)
             ready = list(takewhile(self._ages.is_older(replica, "min lag", age_s), ready))
@@ -126,6 +142,17 @@ class CompactionReconciler:
         else:
             self._decide(partition, CompactionState(scavenged_to=offset, commands_through=applied))
         return True
+
+    def _sealed_parts(
+        self, partition: OpenPartition, segments: Sequence[SegmentInfo]
+    ) -> Sequence[SegmentExtent]:
+        """The sealed segments, after the objects if the partition has records in the bucket."""
+        catalog = partition.machine.catalog
+        if catalog is None or not catalog.has_records:
+            return segments[:-1]
+        objects = catalog.outline(self._unscavenged_objects(partition.replica.group))
+        local = (each for each in segments[:-1] if each.next_offset > objects[-1].next_offset)
+        return [*objects, *local]
 
     # -- tombstones ----------------------------------------------------------------------------
 
@@ -212,12 +239,15 @@ def _seconds(setting_ms: int) -> float | None:
     return None if setting_ms == UNSET else setting_ms / 1000
 
 
-def _timestamp_at(replica: Replica, offset: int) -> int:
+def _timestamp_at(replica: Replica, parts: Sequence[SegmentExtent], offset: int) -> int:
+    """For a record in the bucket, the time of the end of its part."""
     log = replica.log
+    if offset < log.start_offset:
+        return next(each.last_timestamp_ms for each in parts if each.next_offset > offset)
     return next(log.headers(log.index_of_offset(offset))).timestamp_ms
 
 
-def _dirty_ratio(segments: Sequence[SegmentInfo], first: int) -> float:
+def _dirty_ratio(segments: Sequence[SegmentExtent], first: int) -> float:
     """The share of the bytes of ``segments`` from the offset ``first`` on, as if all records of a
     segment had the same size."""
     dirty_bytes = sum(

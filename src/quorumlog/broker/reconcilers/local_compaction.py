@@ -16,6 +16,8 @@ from quorumlog.log.batch import Batch
 from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
 from quorumlog.log.cleaning.compaction_plan import Compaction, Order
 from quorumlog.ports import Worker
+from quorumlog.protocol.retention import Retention
+from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
@@ -94,7 +96,8 @@ class LocalCompactionReconciler:
         if not self._has_index_for(partition, work, order):
             return True
         compactor = self._compactor(work, work.keeps_history)
-        retention = partition.config.retention
+        order = replace(order, kept_from=partition.machine.first_offset)
+        retention = _limits_of_segments(partition.config)
         report = await work.replica.trimmer.compact(compactor, order, retention, self._worker)
         if report is not None and report.is_complete:
             self._partitions.cleaned.compacted_records += report.totals.records_dropped
@@ -140,6 +143,14 @@ class LocalCompactionReconciler:
                 partial(_forget_compacted, work),
             )
         return work.compactors[keeps_history]
+
+
+def _limits_of_segments(config: TopicConfig) -> Retention:
+    """The limits by which segments leave the disk. Joined segments must not delay that."""
+    whole, local = config.retention, config._local_retention
+    ages_s = [each for each in (whole.age_s, local.age_s) if each is not None]
+    sizes = [each for each in (whole.bytes, local.bytes) if each is not None]
+    return replace(whole, age_s=min(ages_s, default=None), bytes=min(sizes, default=None))
 
 
 def _forget_compacted(work: _Work, changed: Sequence[tuple[Batch, Batch | None]]) -> None:

@@ -61,6 +61,9 @@ class RetentionConfig:
     producer_memory_s: float = 24 * 3600.0
     """A partition recognises a repeated batch for this time, even if its records were deleted or
     uploaded. A longer time makes the commands larger that delete and upload records."""
+    late_upload_s: float = 1900.0
+    """An upload of a deposed leader may reach the bucket this much later. An erasure is complete
+    only after this time, which is longer than any transfer."""
 
     def __post_init__(self) -> None:
         if self.interval_s <= 0:

@@ -6,19 +6,27 @@ start of the local logs. Deletion takes the reverse order: a command, then the o
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.catalog_writer import CatalogWriter
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
 from quorumlog.broker.partition.uploaded import catalog_of
+from quorumlog.broker.reconcilers.erasure import ErasureContext, ErasureStatus, PartitionErasure
 from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions
 from quorumlog.broker.reconcilers.partition_ages import PartitionAges
 from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.broker.status.gossip_view import RUNNING, GossipView
 from quorumlog.broker.status.safety import names_of
-from quorumlog.broker.tiering.catalog import Catalog, page_folder, partition_folder
+from quorumlog.broker.tiering.catalog import (
+    NOT_ERASED,
+    Catalog,
+    Generation,
+    page_folder,
+    partition_folder,
+)
 from quorumlog.broker.tiering.objects import Extent, encode_object, encode_page
 from quorumlog.broker.tiering.reader import BY_OFFSET, BucketReader
 from quorumlog.broker.tiering.registry import TOKEN_TAG, Registry
@@ -35,17 +43,17 @@ from quorumlog.errors import (
     StorageError,
     Unavailable,
 )
-from quorumlog.log.batch import Batch
+from quorumlog.log.batch import Batch, gap_batch
 from quorumlog.log.cleaning.retention import find_deletable
 from quorumlog.log.log import Log
+from quorumlog.protocol.topic_config import SCAVENGE
 from quorumlog.replication.host import GroupHost
-from quorumlog.replication.log_trimming import free_index_of
 from quorumlog.replication.replica import Replica
 from quorumlog.replication.state_machine import LogStart
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
-from quorumlog.runtime.tasks import Tasks, shielded, together
-from quorumlog.types import GroupId, Index, NodeId
+from quorumlog.runtime.tasks import Tasks, together
+from quorumlog.types import GroupId, Index, NodeId, Offset
 
 _log = get_logger(__name__)
 
@@ -66,6 +74,8 @@ class _Progress:
     replica: Replica
     backoff: Backoff
     log_start: LogStart
+    writer: CatalogWriter
+    erasure: PartitionErasure = field(init=False)
     is_working: bool = False
     is_registered: bool = False
     seen: tuple[object, ...] = ()
@@ -75,6 +85,8 @@ class _Progress:
     give_up_s: float = 0.0
     removed_number: int = 0
     oldest: Sequence[Extent] = ()
+    oldest_generation: Generation | None = None
+    """The positions in ``oldest`` are valid only for catalogs of this generation."""
 
 
 class UploadReconciler:
@@ -110,6 +122,9 @@ class UploadReconciler:
         """For each node, the token with which it was checked, and until when that holds."""
         self._slots = asyncio.Semaphore(_MAX_UPLOADS)
         self._tasks = Tasks()
+        self._erasure = ErasureContext(
+            host, metadata, partitions, indexes, reader, config, self._tasks
+        )
 
     async def close(self) -> None:
         await self._tasks.close()
@@ -117,7 +132,23 @@ class UploadReconciler:
     def oldest_objects(self, group: GroupId) -> Sequence[Extent]:
         """At the leader: some objects from the start of the partition on, if they are loaded."""
         progress = self._progress.get(group)
-        return progress.oldest if progress else ()
+        catalog = catalog_of(progress.replica) if progress else None
+        if progress is None or catalog is None or catalog.generation != progress.oldest_generation:
+            return ()
+        return progress.oldest
+
+    def unscavenged_objects(self, group: GroupId) -> Sequence[Extent]:
+        """At the leader: some objects from ``scavenged_to`` on, if they are loaded."""
+        progress = self._progress.get(group)
+        return progress.erasure.unscavenged_objects if progress else ()
+
+    def erasure_status(self, group: GroupId) -> ErasureStatus | None:
+        """At the leader. None: the cleanup of the partition does not concern the bucket."""
+        progress = self._progress.get(group)
+        catalog = catalog_of(progress.replica) if progress else None
+        if progress is None or catalog is None:
+            return None
+        return progress.erasure.status(catalog, self._metadata.topic_of(group).config.cleanup)
 
     async def reconcile(self) -> float | None:
         self._ages.update()
@@ -131,11 +162,16 @@ class UploadReconciler:
             progress = before.get(replica.group)
             if progress is None or (progress.replica is not replica and not progress.is_working):
                 backoff = Backoff(min(self._interval_s, _INTERVAL_S), self._interval_s)
-                progress = _Progress(replica, backoff, machine.log_start)
+                writer = CatalogWriter(replica, machine, self._host.clock, self._max_lag_s)
+                progress = _Progress(replica, backoff, machine.log_start, writer)
+                prepare_writes = partial(self._prepare_writes, progress)
+                progress.erasure = PartitionErasure(self._erasure, writer, prepare_writes)
                 replica.declines_leadership = partial(self._is_unfit, replica)
             self._progress[replica.group] = progress
             with self._partitions.isolated(replica, "upload_failed"):
                 self._visit(partition, progress)
+                if progress.replica is replica:
+                    progress.erasure.visit(partition)
         return min(self._interval_s, _INTERVAL_S) if self._progress else None
 
     def _visit(self, partition: OpenPartition, progress: _Progress) -> None:
@@ -179,7 +215,7 @@ class UploadReconciler:
         has_failed = False
         try:
             # A bucket that is full, or that refuses deletions, must not stop the other step.
-            for step in (self._upload_due, self._remove_deleted):
+            for step in (self._upload_due, self._remove_due):
                 with self._partitions.isolated(partition.replica, "upload_failed"):
                     try:
                         await step(partition, progress)
@@ -202,16 +238,22 @@ class UploadReconciler:
 
     async def _upload_due(self, partition: OpenPartition, progress: _Progress) -> None:
         """Upload what is due now. The next turn finds what has become due meanwhile."""
-        name, _, replica, _ = partition
+        replica = partition.replica
         end = await self._due_offset(partition)
         while replica.log.start_offset < end and self._is_unchanged(partition):
-            registry = Registry(self._storage, self._metadata.cluster_id)
-            await self._check_holders(registry, replica.group)
-            if not progress.is_registered:
-                await registry.add_partition(replica.group, name)
-                progress.is_registered = True
-            await self._upload(partition, end)
+            await self._prepare_writes(progress, partition)
+            async with progress.writer.lock:
+                await self._upload(partition, end, progress.writer)
             self._on_moved()
+
+    async def _prepare_writes(self, progress: _Progress, partition: OpenPartition) -> None:
+        """Raise unless this node may write objects of the partition."""
+        name, _, replica, _ = partition
+        registry = Registry(self._storage, self._metadata.cluster_id)
+        await self._check_holders(registry, replica.group)
+        if not progress.is_registered:
+            await registry.add_partition(replica.group, name)
+            progress.is_registered = True
 
     def _is_unchanged(self, partition: OpenPartition) -> bool:
         group, metadata = partition.replica.group, self._metadata
@@ -247,35 +289,40 @@ class UploadReconciler:
                 await registry.check_node(node, names_of(self._metadata, [node]), token)
                 self._checked[node] = token, now_s + _CHECKED_S
 
-    async def _upload(self, partition: OpenPartition, end: int) -> None:
+    async def _upload(self, partition: OpenPartition, end: int, writer: CatalogWriter) -> None:
         """Upload some objects with the records before ``end``, and commit them."""
         name, _, replica, machine = partition
         config, log = self._storage.config, replica.log
         before, start, compaction = machine.catalog, log.start_offset, machine.compaction
-        index = log.index_of_offset(start)
+        index, offset, term = log.index_of_offset(start), start, replica.core.term
         if before is not None and before.recent[-1].next_offset == start:
             # The commands between two objects belong to the history too.
             index = max(before.recent[-1].next_index, log.start_index)
         catalog = before or Catalog.before_first(start, config.page_objects)
+        # Erasure removes what was not committed, so such a name must not come again.
+        attempt = 0 if catalog.erasure == NOT_ERASED else writer.attempt
         folder = partition_folder(self._metadata.cluster_id, replica.group)
         # A page may list only committed objects.
         room = catalog.page_objects - len(catalog.recent) % catalog.page_objects
         async with together() as uploads:
             for _ in range(min(room, _MAX_UPLOADS)):
                 batches = _batches(log, index, end, replica.applied_index, config.object_bytes)
-                encode = partial(encode_object, batches, config.keys, config.block_bytes)
+                batches = _beginning_at(index, offset, batches)
+                encode = partial(encode_object, batches, config.keys, config.block_bytes, attempt)
                 catalog = await self._start_upload(uploads, catalog, folder, encode)
-                index = catalog.recent[-1].next_index
-                if catalog.recent[-1].next_offset >= end:
+                index, offset = catalog.recent[-1].next_index, catalog.recent[-1].next_offset
+                if offset >= end:
                     break
         if before is not None and catalog.recent_page > before.recent_page:
             page = encode_page(before.recent, config.keys)
             await self._storage.put(catalog.page_name(before.recent_page), page)
-        if _count(machine.catalog) != _count(before):
-            raise NotLeader("another leader has uploaded meanwhile")
-        if not self._is_unchanged(partition) or machine.compaction != compaction:
-            return  # the objects may have records that compaction has removed since
-        await self._commit(partition, catalog)
+        if replica.core.term != term:
+            raise NotLeader("another leader may have changed the objects meanwhile")
+        # Erasure finds scavenged records in the objects, but nothing finds compacted ones.
+        is_compacted = machine.compaction != compaction and partition.config.cleanup != SCAVENGE
+        if is_compacted or not self._is_unchanged(partition):
+            return
+        await writer.commit(catalog)
         last = catalog.recent[-1].next_offset
         _log.info("records_uploaded", partition=name, first_offset=start, next_offset=last)
 
@@ -298,15 +345,11 @@ class UploadReconciler:
         upload.add_done_callback(lambda _: self._slots.release())
         return after
 
-    async def _commit(self, partition: OpenPartition, catalog: Catalog) -> None:
-        _, _, replica, machine = partition
-        free_index = free_index_of(replica, self._host.clock.monotonic_s(), self._max_lag_s)
-        # Without a time limit: the next upload has to know whether this one is committed.
-        await shielded(
-            replica.propose(machine.catalog_draft(catalog, free_index), uses_reserve=True)
-        )
-
     # -- deletions -----------------------------------------------------------------------------
+
+    async def _remove_due(self, partition: OpenPartition, progress: _Progress) -> None:
+        async with progress.writer.lock:
+            await self._remove_deleted(partition, progress)
 
     async def _remove_deleted(self, partition: OpenPartition, progress: _Progress) -> None:
         name, config, replica, machine = partition
@@ -318,14 +361,14 @@ class UploadReconciler:
         number, oldest = await self._reader.page_with(catalog, BY_OFFSET, catalog.start_offset)
         if config.retention.is_limited and oldest[:1] != progress.oldest[:1]:
             self._on_moved()
-        progress.oldest = oldest
+        progress.oldest, progress.oldest_generation = oldest, catalog.generation
         removed = progress.removed_number = max(progress.removed_number, catalog.removed_number)
         if number > catalog.first_number:
             position = oldest[0].position if oldest else catalog.recent[-1].next_position
             catalog = catalog._replace(
                 first_number=number, first_position=position, removed_number=removed
             )
-            await self._commit(partition, catalog)
+            await progress.writer.commit(catalog)
         if removed == catalog.first_number:
             return
         # The objects of the cluster from which this one was restored are not its own.
@@ -339,8 +382,16 @@ class UploadReconciler:
         _log.info("objects_removed", partition=name, objects=catalog.first_number - removed)
 
 
-def _count(catalog: Catalog | None) -> int:
-    return 0 if catalog is None else catalog.next_number
+def _beginning_at(index: Index, offset: Offset, batches: Iterator[Batch]) -> Iterator[Batch]:
+    """``batches`` without the part of a GAP that the object before them has. Compaction may have
+    joined the batches on both sides of that object's end."""
+    for batch in batches:
+        header = batch.header
+        if header.index >= index:
+            yield batch
+            continue
+        indexes, records = header.next_index - index, header.next_offset - offset
+        yield gap_batch(index, indexes, offset, records, header.term, header.timestamp_ms)
 
 
 def _batches(log: Log, first: Index, end: int, applied: Index, max_bytes: int) -> Iterator[Batch]:

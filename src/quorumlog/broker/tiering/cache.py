@@ -66,6 +66,10 @@ class DownloadCache:
         self._take(key)
         return values[key]
 
+    def forget(self, key: Hashable) -> None:
+        if self._take(key) is not None:
+            self._read_bytes -= self._read.pop(key).size_bytes
+
     async def close(self) -> None:
         tasks = dict.fromkeys(self._loading.values())
         for task in tasks:

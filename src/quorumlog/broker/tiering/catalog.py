@@ -24,6 +24,7 @@ It has these fields before the others:
 ======  ====  ============  ====================================================================
 """
 
+import re
 import struct
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
@@ -134,7 +135,8 @@ class Catalog(NamedTuple):
         folders, recent = self.folders, self.recent
         if not folders or folders[-1][1] != folder:
             folders = (*folders, (self.next_number, folder))
-        extent = extent._replace(position=recent[-1].next_position if recent else 0)
+        position = recent[-1].next_position if recent else self.first_position
+        extent = extent._replace(position=position)
         recent = (extent,) if len(recent) == self.page_objects else (*recent, extent)
         return self._replace(next_number=self.next_number + 1, folders=folders, recent=recent)
 
@@ -171,7 +173,7 @@ class Catalog(NamedTuple):
         catalog = Catalog(
             start_offset=self.start_offset,
             first_number=first_number,
-            first_position=0,
+            first_position=self.first_position,
             removed_number=min(self.removed_number, first_number),
             next_number=first_number - removed_count,
             page_objects=size,
@@ -273,6 +275,17 @@ class Replacement(NamedTuple):
 
 def partition_folder(cluster_id: str, group: int) -> str:
     return f"{cluster_id}/{group}"
+
+
+def is_of_a_catalog(name: str) -> bool:
+    """Whether ``name``, in the folder of a partition, is that of a page or of an object with
+    records. That includes the temporary files of a bucket that is a folder."""
+    return re.fullmatch(rf".*/\d{{8,}}/({_PAGE}|\d{{10,}}-)[^/]*", name) is not None
+
+
+def page_prefix(name: str) -> str:
+    """How the names of all later generations of this page begin."""
+    return f"{name.rpartition('/')[0]}/{_PAGE}-"
 
 
 def page_folder(folder: str, page: int) -> str:

@@ -97,15 +97,18 @@ def decode_extents(encoded: Buffer) -> tuple[Extent, ...]:
 
 
 def encode_object(
-    batches: Iterable[Batch], keys: "KeyRing | None", block_bytes: int
+    batches: Iterable[Batch], keys: "KeyRing | None", block_bytes: int, attempt: int = 0
 ) -> tuple[bytes, Extent]:
-    """An object with ``batches``, at least one, and its extent at position 0."""
-    return encode_blocks(map(_block_of, _in_blocks(batches, block_bytes)), keys)
+    """An object with ``batches``, at least one, and its extent at position 0. ``attempt`` has 64
+    bits, and only changes the checksum, and with it the name of the object."""
+    return encode_blocks(map(_block_of, _in_blocks(batches, block_bytes)), keys, attempt)
 
 
-def encode_blocks(blocks: Iterable[Block], keys: "KeyRing | None") -> tuple[bytes, Extent]:
+def encode_blocks(
+    blocks: Iterable[Block], keys: "KeyRing | None", attempt: int = 0
+) -> tuple[bytes, Extent]:
     """As :func:`encode_object`. The positions, sizes and checksums of ``blocks`` are ignored."""
-    cipher, header = _new_cipher(keys)
+    cipher, header = _new_cipher(keys, attempt)
     stored: list[bytes] = []
     extents: list[Extent] = []
     for block in blocks:
@@ -157,6 +160,16 @@ def decode_head(raw: bytes, name: str, keys: "KeyRing | None", crc: int | None =
     if not extents:
         raise _damaged(name, "its head")
     return Head(cipher, extents)
+
+
+def head_size(raw: bytes, name: str, crc: int) -> int:
+    """The size of the head with this ``crc``, with which ``raw`` begins. Raises StorageError."""
+    at = raw.find(_CRC.pack(crc), _EXTENTS_AT)
+    while at >= 0 and crc32c(raw[:at]) != crc:
+        at = raw.find(_CRC.pack(crc), at + 1)
+    if at < 0:
+        raise _damaged(name, "its head")
+    return at + _CRC.size
 
 
 def decode_block(stored: bytes, name: str, cipher: SegmentCipher | None, block: Extent) -> bytes:
@@ -238,8 +251,10 @@ def _joined(bounds: Iterable[Bounds]) -> Bounds:
     return min(lowest), max(highest)
 
 
-def _new_cipher(keys: "KeyRing | None") -> tuple[SegmentCipher | None, SegmentHeader]:
-    return SegmentCipher.create(keys, SegmentHeader(Index(0), Offset(0), Term(0), 0, 0))
+def _new_cipher(
+    keys: "KeyRing | None", attempt: int = 0
+) -> tuple[SegmentCipher | None, SegmentHeader]:
+    return SegmentCipher.create(keys, SegmentHeader(Index(attempt), Offset(0), Term(0), 0, 0))
 
 
 def _encode_head(

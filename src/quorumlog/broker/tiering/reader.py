@@ -1,5 +1,6 @@
 """Reads the objects of partitions: by offset, by time and by index, with read-ahead for replays."""
 
+import re
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -9,13 +10,15 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from quorumlog.broker.tiering.cache import DownloadCache
-from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.broker.tiering.catalog import Catalog, page_prefix
 from quorumlog.broker.tiering.objects import (
     EXTENT_BYTES,
     Extent,
     Head,
     decode_block,
+    decode_blocks,
     decode_head,
+    head_size,
     records_in,
 )
 from quorumlog.broker.tiering.storage import ObjectStorage
@@ -35,6 +38,7 @@ _GROUP_BLOCKS: Final = 16
 """The blocks of one request that reads ahead."""
 _MAX_AHEAD_BLOCKS: Final = 64
 _MAX_LOST_PAGES: Final = 32
+_CRC_DIGITS: Final = 8
 _MAX_REPLAYS: Final = 10_000
 _DECODED_FACTOR: Final = 6
 """An extent takes this many times its stored size in memory."""
@@ -72,8 +76,9 @@ class BucketReader:
         StorageError, ConfigError: an object is damaged, or the node lacks its key or the bucket.
     """
 
-    def __init__(self, storage: ObjectStorage) -> None:
+    def __init__(self, storage: ObjectStorage, cluster_id: Callable[[], str]) -> None:
         self.storage = storage
+        self._cluster_id = cluster_id
         self.cache = DownloadCache(storage.config.cache_bytes)
         self._tasks = Tasks()
         self._replays: dict[tuple[str, int], int] = {}
@@ -151,6 +156,14 @@ class BucketReader:
             if batch.header.next_index > index
         )
 
+    async def batches_of(self, listed: ListedObject) -> list[Batch]:
+        """All batches of an object. They do not pass through the cache."""
+        found = await self._open(listed.name, listed.extent)
+        size_bytes = found.blocks[-1].next_position
+        stored = await self.storage.get(found.name, found.extent.head_bytes, size_bytes)
+        blocks = decode_blocks(stored, found.name, found.head.cipher, found.blocks)
+        return [batch for block in blocks for batch in iterate_batches(block.batches)]
+
     # -- the catalog ---------------------------------------------------------------------------
 
     async def objects_of(self, catalog: Catalog) -> AsyncIterator[ListedObject]:
@@ -208,15 +221,46 @@ class BucketReader:
         return page * size + at, extents[at:]
 
     async def _page(self, catalog: Catalog, page: int) -> Sequence[Extent]:
-        head = await self._head(catalog.page_name(page), catalog.page_objects * EXTENT_BYTES, None)
+        name, size_bytes = catalog.page_name(page), catalog.page_objects * EXTENT_BYTES
+        try:
+            head = await self._head(name, size_bytes, None)
+        except FileNotFoundError:
+            successor = await self._successor(name, page_prefix(name))
+            if successor is None:
+                raise
+            head = await self._head(successor, size_bytes, None)
         return head.extents
 
     async def _find(self, catalog: Catalog, field: Field, value: int) -> _Object | None:
         number, extents = await self.page_with(catalog, field, value)
         if not extents:
             return None
-        name = catalog.object_name(number, extents[0])
-        return _Object(name, extents[0], await self._head(name, extents[0].head_bytes, extents[0]))
+        return await self._open(catalog.object_name(number, extents[0]), extents[0])
+
+    async def _open(self, name: str, extent: Extent) -> _Object:
+        try:
+            return _Object(name, extent, await self._head(name, extent.head_bytes, extent))
+        except FileNotFoundError:
+            prefix = name[:-_CRC_DIGITS]
+            successor = await self._successor(name, prefix)
+            if successor is None:
+                raise
+        crc = int(successor.removeprefix(prefix), 16)
+        # Erasure adds few blocks, if any, so the new head is in this part.
+        raw = await self.storage.get(successor, 0, 2 * extent.head_bytes)
+        extent = extent._replace(head_bytes=head_size(raw, successor, crc), crc=crc)
+        return _Object(successor, extent, await self._head(successor, extent.head_bytes, extent))
+
+    async def _successor(self, name: str, prefix: str) -> str | None:
+        """What erasure has put in the place of a missing object or page of an earlier cluster.
+
+        That cluster may have erased records after the backup from which this one was restored.
+        In the own folder, the newest catalog is right."""
+        if name.startswith(f"{self._cluster_id()}/"):
+            return None
+        names = await self.storage.names_in(name.rpartition("/")[0])
+        pattern = re.compile(re.escape(prefix) + "[0-9a-f]+(-[0-9a-f]+)?")
+        return max(filter(pattern.fullmatch, names), default=None)
 
     async def _at(self, catalog: Catalog, offset: int) -> tuple[_Object, int]:
         """The object and the number of the block with ``offset``."""
@@ -265,10 +309,15 @@ class BucketReader:
     async def _download(self, found: _Object, numbers: Sequence[int]) -> list[bytes]:
         blocks = [found.blocks[each] for each in numbers]
         first = blocks[0].position
+        size_bytes = blocks[-1].next_position - first
         with self._counting():
-            raw = await self.storage.get(
-                found.name, found.extent.head_bytes + first, blocks[-1].next_position - first
-            )
+            try:
+                raw = await self.storage.get(
+                    found.name, found.extent.head_bytes + first, size_bytes
+                )
+            except FileNotFoundError:
+                self.cache.forget(found.name)  # so that the next read looks for a successor
+                raise
             return [
                 decode_block(
                     raw[each.position - first : each.next_position - first],

@@ -34,6 +34,31 @@ SERVER_ERRORS: Final = (
     *("LOG_FENCED", "STORAGE_ERROR", "CORRUPT", "TABLE_FULL"),
 )
 
+_ERASURE_OBSTACLES: Final = {
+    "compact": (
+        "cleanup compact does nothing while a partition has records there",
+        "Copy the records to a new topic with cleanup compact, or change the cleanup to delete.",
+    ),
+    "level": (
+        "cleanup scavenge needs feature level 0.4 to erase them",
+        "Upgrade every node, and run `quorumlog cluster raise-level`.",
+    ),
+    "replicas": (
+        "erasure waits for a replica that has not removed them from its disk",
+        "Start or replace the nodes that are down, and free space on full disks.",
+    ),
+    "objects": (
+        "erasure cannot read, write or remove objects",
+        "See object_storage_failed and erasure_failed in the log of the partition's leader.",
+    ),
+    "folder": (
+        "the folder {folder} of an earlier cluster still has them",
+        "Remove that folder from the bucket when no other cluster and no backup of a node needs "
+        "it. This partition has copied all its objects.",
+    ),
+}
+"""By the cause in the metric: what is wrong, and what to do."""
+
 _MINUTE_S: Final = 60
 _HOUR_S: Final = 3600
 
@@ -218,6 +243,19 @@ def _object_storage_fails(node: NodeFacts) -> Iterator[Finding]:
         )
 
 
+def _erasure_stuck(node: NodeFacts) -> Iterator[Finding]:
+    for (topic, cause, folder), count in node.metrics.series(f.ERASURE_STUCK).items():
+        if not count:
+            continue
+        reason, action = _ERASURE_OBSTACLES[cause]
+        yield Finding(
+            f"deleted records of {topic} stay in object storage: {reason.format(folder=folder)}",
+            action,
+            of_node=False,
+            topic="" if topic == OTHER else topic,
+        )
+
+
 def _cleaning_fails(node: NodeFacts) -> Iterator[Finding]:
     if +node.metrics.increase(f.CLEANING_FAILURES, 10 * _MINUTE_S):
         yield Finding(
@@ -347,6 +385,7 @@ CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding
     "Corruption": ("warning", _corruption),
     "CleaningFails": ("warning", _cleaning_fails),
     "ObjectStorageFails": ("warning", _object_storage_fails),
+    "ErasureStuck": ("warning", _erasure_stuck),
     "FrequentElections": ("warning", _frequent_elections),
     "RequestsFail": ("warning", _requests_fail),
     "ClocksDisagree": ("warning", _clocks_disagree),

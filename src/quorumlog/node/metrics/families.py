@@ -166,6 +166,20 @@ OBJECT_BYTES = _gauge(
     "Size of the objects of the partitions that this node leads.",
     "topic",
 )
+ERASED_OFFSET = _gauge(
+    "quorumlog_object_storage_erased_offset",
+    "With cleanup scavenge, what was deleted before this offset is erased from the bucket. The "
+    "lowest of the partitions that this node leads.",
+    "topic",
+)
+ERASURE_STUCK = _gauge(
+    "quorumlog_object_storage_erasure_stuck",
+    "Partitions that this node leads whose cleanup cannot remove records from the bucket. The "
+    "cause is compact, level, replicas, objects or folder. Only the last has a folder.",
+    "topic",
+    "cause",
+    "folder",
+)
 UPLOADED_BYTES = _counter(
     "quorumlog_object_storage_uploaded_bytes_total", "Bytes that this node wrote to the bucket."
 )

@@ -11,6 +11,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.traffic import Traffic
 from quorumlog.broker.partition.uploaded import catalog_of, start_of
+from quorumlog.broker.reconcilers.erasure import ErasureStatus
 from quorumlog.broker.reports.replica_states import ReplicaState, seen_by_leader
 from quorumlog.broker.tables import NodeTables
 from quorumlog.node.metrics import families as f
@@ -73,6 +74,8 @@ class PartitionMetrics:
             if replica.serving:
                 lacks = len(partition.replicas) < replicas_due(topic, partition, nodes)
                 sums.add_leader(replica, label, self._host.node_id, lacks)
+                if (erasure := self._controller.erasure_status(group)) is not None:
+                    sums.add_erasure(erasure, label)
             if (server := self._tables.server_of(group)) is not None:
                 self._expired_leases[label] += server.expired_leases
                 server.expired_leases = 0
@@ -113,6 +116,8 @@ class _Sums:
         self._quiesced = self._under_replicated = self._uncommitted = self._unapplied = 0
         self._records: Counter[str] = Counter()
         self._uploaded: Counter[str] = Counter()
+        self._erased_offsets: dict[str, int] = {}
+        self._stuck_erasures: Counter[tuple[str, str, str]] = Counter()
         self._behind: Counter[NodeId] = Counter()
         self._lag_records: Counter[NodeId] = Counter()
         self._lag_s: dict[NodeId, float] = {}
@@ -138,6 +143,13 @@ class _Sums:
             if math.isfinite(lag_s := replica.lag_s(view.node)):
                 self._lag_s[view.node] = max(self._lag_s.get(view.node, 0.0), lag_s)
 
+    def add_erasure(self, erasure: ErasureStatus, label: str) -> None:
+        lowest = self._erased_offsets.get(label, erasure.complete_to)
+        self._erased_offsets[label] = min(lowest, erasure.complete_to)
+        if erasure.obstacle is not None:
+            for folder in erasure.folders or [""]:
+                self._stuck_erasures[label, erasure.obstacle.value, folder] += 1
+
     def write(self, samples: Samples) -> None:
         for state, count in self.states.items():
             samples.set(f.REPLICAS, count, state)
@@ -149,6 +161,10 @@ class _Sums:
             samples.set(f.TOPIC_RECORDS, count, label)
         for label, size_bytes in self._uploaded.items():
             samples.set(f.OBJECT_BYTES, size_bytes, label)
+        for label, offset in self._erased_offsets.items():
+            samples.set(f.ERASED_OFFSET, offset, label)
+        for labels, count in self._stuck_erasures.items():
+            samples.set(f.ERASURE_STUCK, count, *labels)
 
     def write_follower(self, samples: Samples, node: NodeId, peer: str) -> None:
         samples.add(f.FOLLOWERS_BEHIND, self._behind[node], peer)

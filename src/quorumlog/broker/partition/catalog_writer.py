@@ -1,0 +1,49 @@
+"""Lets the tasks of a leader change the catalog of a partition, one at a time."""
+
+import asyncio
+from typing import Final
+
+from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.ports import Clock
+from quorumlog.replication.log_trimming import free_index_of
+from quorumlog.replication.replica import Replica
+from quorumlog.runtime.tasks import shielded
+
+_HALF: Final = 1 << 32
+
+
+class CatalogWriter:
+    """Belongs to one replica.
+
+    Attributes:
+        lock: a task holds it from reading the catalog until it has committed the next one.
+    """
+
+    def __init__(
+        self, replica: Replica, machine: PartitionMachine, clock: Clock, max_lag_s: float
+    ) -> None:
+        self.lock = asyncio.Lock()
+        self._replica = replica
+        self._machine = machine
+        self._clock = clock
+        self._max_lag_s = max_lag_s
+        self._attempts = 0
+
+    @property
+    def attempt(self) -> int:
+        """A number of 64 bits that no other leader of the partition uses."""
+        return self._replica.core.term % _HALF * _HALF + self._attempts % _HALF
+
+    def begin_attempt(self) -> int:
+        """Change :attr:`attempt`, and with it the names of all that is written from now on."""
+        self._attempts += 1
+        return self.attempt
+
+    async def commit(self, catalog: Catalog) -> None:
+        """Raises NotLeader and OutcomeUnknown."""
+        replica = self._replica
+        free_index = free_index_of(replica, self._clock.monotonic_s(), self._max_lag_s)
+        draft = self._machine.catalog_draft(catalog, free_index)
+        # Without a time limit: the next task has to know whether this command is committed.
+        await shielded(replica.propose(draft, uses_reserve=True))
