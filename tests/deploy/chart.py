@@ -67,6 +67,8 @@ class Kubernetes:
         self._publish(release)
         fields = {"metadata.name": name, "status.podIP": self._network.namespaces.address(number)}
         variables: dict[str, str] = {}
+        for source in release.container.get("envFrom", []):
+            variables |= self._secrets[source["secretRef"]["name"]]
         for each in release.container["env"]:
             if "value" in each:
                 variables[each["name"]] = expand(each["value"], variables)
@@ -104,7 +106,9 @@ class Kubernetes:
         (volume,) = [each for each in release.pod["spec"]["volumes"] if each["name"] == name]
         if secret := volume.get("secret"):
             files = self._secrets[secret["secretName"]]
-            return self._network.volume(path, owner, 0o755, files, secret["defaultMode"])
+            if "items" in secret:
+                files = {item["path"]: files[item["key"]] for item in secret["items"]}
+            return self._network.volume(path, owner, 0o755, files, secret.get("defaultMode", 0o644))
         if "configMap" in volume:
             maps = {each["metadata"]["name"]: each["data"] for each in release.of_kind("ConfigMap")}
             return self._network.volume(path, owner, files=maps[volume["configMap"]["name"]])

@@ -13,7 +13,8 @@ DEPLOY = ROOT / "deploy"
 
 def program(name: str) -> str:
     """Return its path, or skip the test. ``.ci/install`` installs some programs in .cache."""
-    found = shutil.which(name, path=f"{ROOT}/.cache/deploy/bin:{os.environ['PATH']}")
+    own = f"{ROOT}/.cache/deploy/bin:{ROOT}/.cache/kubernetes/bin"
+    found = shutil.which(name, path=f"{own}:{os.environ['PATH']}")
     return found or pytest.skip(f"needs {name}")
 
 

@@ -27,6 +27,7 @@ SECURE = {
     "encryptionKeysSecret": "keys",
     "kafka": True,
 }
+RACKS = {"rackLabel": "topology.kubernetes.io/zone", "serviceAccount": {"create": True}}
 KAFKA_CLIENT = f"""
 import confluent_kafka
 producer = confluent_kafka.Producer({{
@@ -42,7 +43,7 @@ assert producer.flush(20) == 0
 """
 
 
-@pytest.mark.parametrize("values", [{}, SECURE], ids=["default", "secure"])
+@pytest.mark.parametrize("values", [{}, SECURE, RACKS], ids=["default", "secure", "racks"])
 def test_helm_accepts_the_chart(values) -> None:
     lint = [program("helm"), "lint", "--strict", CHART, "--values", "-"]
     output(run(*lint, stdin=json.dumps(values)))
@@ -66,6 +67,19 @@ def test_the_objects_refer_to_each_other_also_with_the_longest_name() -> None:
     for service in release.of_kind("Service"):
         assert service["spec"]["selector"] == spec["selector"]["matchLabels"]
         assert all(ports[port["targetPort"]] == port["port"] for port in service["spec"]["ports"])
+
+
+def test_the_values_of_an_earlier_chart_give_the_same_objects() -> None:
+    """``helm upgrade --reuse-values`` does not add the defaults of the new chart."""
+    added = "env envFrom serviceAccount extraVolumes extraVolumeMounts rackLabel guardUpdates"
+    earlier = dict.fromkeys(added.split()) | {"tls": {"caBundle": None}}
+    assert Release(earlier).objects == Release({}).objects
+
+
+def test_an_old_kubernetes_gets_no_admission_policy() -> None:
+    for version, expected in ("1.29.9", False), ("1.30.1-gke.1", True):
+        objects = output(run(program("helm"), "template", CHART, "--kube-version", version))
+        assert ("ValidatingAdmissionPolicy" in objects) == expected
 
 
 def test_probes_use_clear_text_until_tls_is_required() -> None:
@@ -98,6 +112,13 @@ def test_new_settings_restart_the_pods_and_new_replicas_do_not() -> None:
         ({"settings": {"listen": "0.0.0.0:1"}}, "settings.listen is set by the chart"),
         ({"settings": {"auth_mode": "tokens"}}, "set gossipKeysSecret"),
         ({"tls": {"issuerRef": {"name": "ca"}}}, "needs tls.secretName"),
+        ({"tls": {"caBundle": {"secretName": "a"}}}, "set tls.secretName"),
+        ({"tls": {"caBundle": {"secretName": "a", "configMapName": "b"}}}, "remove one"),
+        ({"env": {"AWS_REGION": "a"}}, "env"),
+        ({"env": [{"name": "QUORUMLOG_DATA_DIR", "value": "/"}]}, "is set by the chart"),
+        ({"serviceAccount": {"annotations": {"a": "b"}}}, "set serviceAccount.create"),
+        ({"rackLabel": "zone"}, "rackLabel needs an account"),
+        (RACKS | {"settings": {"rack": "a"}}, "settings.rack is set by the chart"),
     ],
 )
 def test_values_that_cannot_work_are_refused(values, message: str) -> None:
@@ -212,3 +233,31 @@ def test_one_pod_with_tokens_passes_its_probes_and_its_hook(
     pod.quorumlog("permissions", "allow", "admin", "--operator")
     pod.quorumlog("permissions", "enable", QUORUMLOG_TOKEN=admin)
     assert output(pod.run(pod.hook)).startswith(f"{pod.name} can be stopped")
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+def test_a_pod_gets_its_variables_volumes_rack_and_authorities(
+    network: Network, tmp_path: Path
+) -> None:
+    values = {
+        "replicas": 1,
+        "bootstrapExpect": 1,
+        "tls": SECURE["tls"] | {"caBundle": {"secretName": "authorities", "key": "all.pem"}},
+        "env": [{"name": "QUORUMLOG_RETENTION_INTERVAL_MS", "value": "100"}],
+        "envFrom": [{"secretRef": {"name": "bucket"}}],
+        "extraVolumes": [{"name": "history", "emptyDir": {}}],
+        "extraVolumeMounts": [{"name": "history", "mountPath": "/mnt/history"}],
+    }
+    release = Release(RACKS | values)
+    secrets = secrets_of(release, tmp_path / "certs")
+    secrets["authorities"] = {"all.pem": secrets["certificate"].pop("ca.crt")}
+    secrets["bucket"] = {"QUORUMLOG_OBJECT_STORAGE": "/mnt/history"}
+    # What the init container leaves, which test_kubernetes.py runs.
+    network.volume("rack-quorumlog-0", files={"name": "eu-central-1b"})
+    pod = Kubernetes(network, secrets).start(release, 0, 0)
+    pod.wait("readiness")
+    assert pod.json("cluster", "status")["nodes"][0]["rack"] == "eu-central-1b"
+    pod.quorumlog("topic", "create", "t", "--partitions", "1", "--local-retention-ms", "200")
+    pod.quorumlog("produce", "t", stdin="pear\n")
+    wait_for("the upload", lambda: list(pod.writable["/mnt/history"].rglob("*-0-1-*")), 60)

@@ -14,6 +14,28 @@ bootstrapExpect: 3
 # Further settings of the nodes, such as `election_timeout_ms: 1000`. A change restarts the pods.
 settings: {}
 
+# Further variables of the nodes, as in a container: [{name: AWS_REGION, value: eu-central-1}].
+env: []
+# Secrets and ConfigMaps whose keys become variables: [{secretRef: {name: bucket}}]. Nodes read them
+# only when they start.
+envFrom: []
+
+# Without create and name, the pods use the default account of the namespace.
+serviceAccount:
+  create: false
+  # Empty with create: the name of the StatefulSet.
+  name: ""
+  # Such as the role with which the pods use a bucket.
+  annotations: {}
+
+# Further volumes of each pod, and their mounts, such as a shared folder for object storage.
+extraVolumes: []
+extraVolumeMounts: []
+
+# The label of a machine that names its rack, such as topology.kubernetes.io/zone. It needs a
+# service account, which gets a ClusterRole to read machines. Empty: no racks.
+rackLabel: ""
+
 # Serve Kafka's protocol on port 9092.
 kafka: false
 
@@ -22,6 +44,11 @@ tls:
   secretName: ""
   # With an issuer, such as {name: quorumlog-ca, kind: Issuer}, cert-manager writes and renews that Secret.
   issuerRef: {}
+  # The trusted authorities from a ConfigMap or another Secret, instead of ca.crt of that Secret.
+  caBundle:
+    configMapName: ""
+    secretName: ""
+    key: ca.crt
   # The setting tls_mode: accept, prefer or require.
   mode: require
 
@@ -40,6 +67,9 @@ storage:
 startTimeoutSeconds: 1800
 # How long a terminating pod waits until the cluster can do without it.
 stopWaitSeconds: 120
+# Let an update wait while another pod is not ready. This installs an admission policy, which
+# needs Kubernetes 1.30 and permissions for the whole cluster.
+guardUpdates: true
 
 # required: each pod needs a machine of its own. preferred: pods can share one, as in a test cluster.
 antiAffinity: required

@@ -4,6 +4,24 @@
 {{- $name | trunc 52 | trimSuffix "-" -}}
 {{- end }}
 
+{{/* Unique among all namespaces. */}}
+{{- define "quorumlog.globalName" -}}
+{{ include "quorumlog.name" . }}.{{ .Release.Namespace }}
+{{- end }}
+
+{{/* The service account of the pods. Empty: the default account of the namespace.
+After `helm upgrade --reuse-values`, the values that an earlier chart did not have are missing. */}}
+{{- define "quorumlog.account" -}}
+{{- $account := .Values.serviceAccount | default dict -}}
+{{- if $account.name }}{{ $account.name }}{{ else if $account.create }}{{ include "quorumlog.name" . }}{{ end -}}
+{{- end }}
+
+{{/* Not empty if the release has the admission policy for updates. */}}
+{{- define "quorumlog.guardsUpdates" -}}
+{{- $isWanted := ne (toString .Values.guardUpdates) "false" -}}
+{{- if and $isWanted (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}true{{ end -}}
+{{- end }}
+
 {{/* The name of the headless service in DNS. Each pod has a name below it. */}}
 {{- define "quorumlog.domain" -}}
 {{ include "quorumlog.name" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
@@ -16,6 +34,10 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 
 {{- define "quorumlog.metadata" -}}
 namespace: {{ .Release.Namespace | quote }}
+{{ include "quorumlog.labels" . }}
+{{- end }}
+
+{{- define "quorumlog.labels" -}}
 labels:
   {{- include "quorumlog.selector" . | nindent 2 }}
   app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
@@ -36,13 +58,23 @@ labels:
   "keys" (ternary "/etc/quorumlog/encryption/keys.toml" "" (ne .Values.encryptionKeysSecret ""))
 -}}
 {{- $variables := list "name" "advertise" "gossip_advertise" "bootstrap_expect" "data_dir" "tls_ca" "tls_cert" "tls_key" -}}
+{{- if .Values.rackLabel }}
+{{- $variables = append $variables "rack" }}
+{{- end }}
+{{- range .Values.env }}
+{{- $key := trimPrefix "QUORUMLOG_" .name | lower }}
+{{- $isOwn := or (hasKey $own $key) (has $key $variables) (has $key (list "config" "server")) }}
+{{- if and (hasPrefix "QUORUMLOG_" .name) $isOwn }}
+{{- fail (printf "the variable %s is set by the chart: remove it from env, and see values.yaml" .name) }}
+{{- end }}
+{{- end }}
 {{- range $key, $value := .Values.settings }}
 {{- if or (hasKey $own $key) (has $key $variables) }}
 {{- fail (printf "settings.%s is set by the chart: remove it, and see values.yaml" $key) }}
 {{- end }}
 {{- end }}
 {{- /* A new pod can get the IP address of a pod of another cluster, and then receives its gossip. */}}
-{{- $defaults := dict "gossip_label" (printf "%s.%s" (include "quorumlog.name" .) .Release.Namespace) }}
+{{- $defaults := dict "gossip_label" (include "quorumlog.globalName" .) }}
 {{- range $key, $value := mergeOverwrite $defaults .Values.settings $own }}
 {{- if ne (toString $value) "" }}
 {{ $key }} = {{ toJson $value }}

@@ -11,16 +11,30 @@
 {{- if and $hasTokens (not .Values.gossipKeysSecret) }}
 {{- fail "settings.auth_mode tokens needs gossip keys: set gossipKeysSecret" }}
 {{- end }}
+{{- $bundle := .Values.tls.caBundle | default dict }}
+{{- $hasBundle := or $bundle.configMapName $bundle.secretName }}
+{{- if and $bundle.configMapName $bundle.secretName }}
+{{- fail "tls.caBundle has both configMapName and secretName: remove one" }}
+{{- end }}
+{{- if and $hasBundle (not .Values.tls.secretName) }}
+{{- fail "tls.caBundle needs a certificate for the pods: set tls.secretName" }}
+{{- end }}
+{{- $image := printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) }}
+{{- $restricted := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
 {{- $secrets := dict "tls" .Values.tls.secretName "gossip" .Values.gossipKeysSecret "encryption" .Values.encryptionKeysSecret -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   {{- include "quorumlog.metadata" . | nindent 2 }}
+  {{- if include "quorumlog.guardsUpdates" . }}
+  annotations: {quorumlog/guard-updates: "true"}
+  {{- end }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ $replicas }}
   # An ordered start would wait for the first pod, which is not ready without a majority.
+  # update-guard.yaml makes an update wait for a pod that is not ready.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
@@ -36,6 +50,10 @@ spec:
     spec:
       # The variables of a service named quorumlog would look like settings.
       enableServiceLinks: false
+      {{- with include "quorumlog.account" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      # The clouds mount a token of their own for the role of an account.
       automountServiceAccountToken: false
       # The hook, its last call of up to 30 s, and the transfer of leaderships.
       terminationGracePeriodSeconds: {{ add .Values.stopWaitSeconds 60 }}
@@ -46,9 +64,31 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      {{- if .Values.rackLabel }}
+      initContainers:
+        - name: rack
+          image: {{ quote $image }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command:
+            - python
+            - -c
+            - |
+              {{- .Files.Get "files/read_rack.py" | trim | nindent 14 }}
+            - {{ quote .Values.rackLabel }}
+            - /etc/quorumlog/account
+            - /etc/quorumlog/rack/name
+          env:
+            - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext: {{ toJson $restricted }}
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: account, mountPath: /etc/quorumlog/account, readOnly: true}
+            - {name: rack, mountPath: /etc/quorumlog/rack}
+      {{- end }}
       containers:
         - name: quorumlog
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          image: {{ quote $image }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           # Only the first pods may form a cluster. Otherwise six pods could form two.
           command:
@@ -56,6 +96,9 @@ spec:
             - -c
             - |
               if [ "${QUORUMLOG_NAME##*-}" -lt {{ $expect }} ]; then expect={{ $expect }}; else expect=0; fi
+              {{- if .Values.rackLabel }}
+              export QUORUMLOG_RACK="`cat /etc/quorumlog/rack/name`"
+              {{- end }}
               exec quorumlog serve --bootstrap-expect "$expect"
           env:
             - {name: QUORUMLOG_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
@@ -68,10 +111,16 @@ spec:
             # For the hook and `kubectl exec`, which also read the variables of TLS.
             - {name: QUORUMLOG_SERVER, value: "$(QUORUMLOG_ADVERTISE)"}
             {{- if .Values.tls.secretName }}
-            - {name: QUORUMLOG_TLS_CA, value: /etc/quorumlog/tls/ca.crt}
+            - {name: QUORUMLOG_TLS_CA, value: /etc/quorumlog/{{ if $hasBundle }}ca-bundle{{ else }}tls{{ end }}/ca.crt}
             - {name: QUORUMLOG_TLS_CERT, value: /etc/quorumlog/tls/tls.crt}
             - {name: QUORUMLOG_TLS_KEY, value: /etc/quorumlog/tls/tls.key}
             {{- end }}
+            {{- range .Values.env }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- with .Values.envFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           ports:
             - {name: rpc, containerPort: 7400}
             - {name: streams, containerPort: 7401}
@@ -117,10 +166,7 @@ spec:
                     {{- end }}
                     exec quorumlog cluster can-stop "$QUORUMLOG_NAME" --wait {{ int .Values.stopWaitSeconds }} --allow-unavailable
           terminationMessagePolicy: FallbackToLogsOnError
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          securityContext: {{ toJson $restricted }}
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
@@ -132,6 +178,15 @@ spec:
             - {name: {{ $volume }}, mountPath: /etc/quorumlog/{{ $volume }}, readOnly: true}
             {{- end }}
             {{- end }}
+            {{- if $hasBundle }}
+            - {name: ca-bundle, mountPath: /etc/quorumlog/ca-bundle, readOnly: true}
+            {{- end }}
+            {{- if .Values.rackLabel }}
+            - {name: rack, mountPath: /etc/quorumlog/rack, readOnly: true}
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
         - {name: config, configMap: {name: {{ $name }}}}
@@ -140,6 +195,25 @@ spec:
         # 288 is 0440: a node refuses keys that every user can read.
         - {name: {{ $volume }}, secret: {secretName: {{ quote $secret }}, defaultMode: 288}}
         {{- end }}
+        {{- end }}
+        {{- $items := list (dict "key" ($bundle.key | default "ca.crt") "path" "ca.crt") | toJson }}
+        {{- with $bundle.configMapName }}
+        - {name: ca-bundle, configMap: {name: {{ quote . }}, items: {{ $items }}}}
+        {{- end }}
+        {{- with $bundle.secretName }}
+        - {name: ca-bundle, secret: {secretName: {{ quote . }}, items: {{ $items }}}}
+        {{- end }}
+        {{- if .Values.rackLabel }}
+        - {name: rack, emptyDir: {}}
+        # Only the init container gets the token.
+        - name: account
+          projected:
+            sources:
+              - serviceAccountToken: {path: token, expirationSeconds: 600}
+              - configMap: {name: kube-root-ca.crt}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}
       {{- $selector := dict "matchLabels" (include "quorumlog.selector" . | fromYaml) }}
       {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
