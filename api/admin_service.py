@@ -98,8 +98,13 @@ class AdminService:
     async def DeleteTopic(
         self, request: quorumlog_pb2.DeleteTopicRequest, caller: Caller
     ) -> quorumlog_pb2.DeleteTopicResponse:
-        await self._topics.delete(request.name, TopicId(request.topic_id), force=request.force)
-        return quorumlog_pb2.DeleteTopicResponse()
+        topic_id = TopicId(request.topic_id)
+        deletion = await self._topics.delete(request.name, topic_id, force=request.force)
+        return quorumlog_pb2.DeleteTopicResponse(
+            kept_until_ms=deletion.kept_until_ms,
+            reason=deletion.reason,
+            full_nodes=deletion.full_nodes,
+        )
 
     async def UndeleteTopic(
         self, request: quorumlog_pb2.UndeleteTopicRequest, caller: Caller

@@ -222,6 +222,7 @@ class LogService:
             offset=found.offset,
             log_start_offset=found.log_start_offset,
             high_watermark=found.high_watermark,
+            appended_by_ms=found.appended_by_ms,
         )
 
     async def InitProducer(

@@ -117,6 +117,7 @@ def usage_reply(usage: Usage) -> peer_pb2.UsageReply:
         sizes=usage.sizes.values(),
         total_bytes=space.total_bytes,
         free_bytes=space.free_bytes,
+        is_disk_full=usage.is_disk_full,
         rates=usage.rates,
         topics=usage.topic_rates.keys(),
         topic_rates=chain.from_iterable(usage.topic_rates.values()),
@@ -135,7 +136,15 @@ def usage_of(reply: peer_pb2.UsageReply) -> Usage:
     }
     uploaded = {GroupId(group): size_bytes for group, size_bytes in reply.uploaded.items()}
     index_sizes = {GroupId(group): size_bytes for group, size_bytes in reply.index_sizes.items()}
-    return Usage(sizes, space, reply.rates[:], of_topics, uploaded, index_sizes)
+    return Usage(
+        sizes,
+        space,
+        reply.rates[:],
+        of_topics,
+        uploaded,
+        index_sizes,
+        is_disk_full=reply.is_disk_full,
+    )
 
 
 def node_report_of(node: NodeId, reply: peer_pb2.ReplicaStatesReply) -> NodeReport:

@@ -479,8 +479,11 @@ async def test_a_topic_is_created_changed_and_deleted(api, name):
     (summary,) = [each for each in await api("GET /topic-summaries") if each["name"] == name]
     assert (summary["kind"], summary["partitions"]) == ("topic", 2)
     assert await api(f"HEAD {url}") == b""
-    assert await api(f"DELETE {url}") == {"deleted": name}
+    deletion = await api(f"DELETE {url}")
     assert (await api.error(f"GET {url}"))[0] == 404
+    (kept,) = [each for each in await api("GET /deleted-topics") if each["name"] == name]
+    assert (deletion["deleted"], deletion["is_kept"]) == (name, True)
+    assert deletion["kept_until_ms"] == kept["kept_until_ms"]
 
 
 async def test_the_partitions_of_a_topic_are_encoded_in_slices(api, client, name, monkeypatch):

@@ -22,7 +22,7 @@ from quorumlog.broker.partition.leader import ClientStateHandler, LedPartition
 from quorumlog.broker.partition.producers import Duplicate, InFlight, unwrapped
 from quorumlog.broker.partition.scans import Scans
 from quorumlog.broker.partition.selections import SelectingReader, Selections
-from quorumlog.broker.partition.uploaded import UploadedRecords, start_of
+from quorumlog.broker.partition.uploaded import UploadedRecords, start_of, timestamp_of
 from quorumlog.broker.quotas.storage import Storage
 from quorumlog.broker.reconcilers.balance import Plan
 from quorumlog.broker.reconcilers.retention import log_deletion
@@ -581,7 +581,9 @@ class Broker:
             offset = min(
                 await self._uploaded(led.replica).offset_for_time(start.timestamp_ms, end), end
             )
-        return OffsetInfo(offset, first, end)
+        is_uploaded = offset < min(led.replica.log.start_offset, end)
+        appended_by_ms = timestamp_of(led.replica, offset) if is_uploaded else None
+        return OffsetInfo(offset, first, end, appended_by_ms)
 
     async def end_of_term(self, topic: str, partition: int, term: int) -> tuple[int, int] | None:
         """The last term up to ``term`` that has records, and the offset at which the records of
@@ -754,9 +756,11 @@ class Broker:
             return await survey.recent_states(nodes, self._metadata.next_group)
         return await survey.replica_states(groups, nodes)
 
-    async def usage(self, topic: GroupId | None = None) -> dict[NodeId, Usage]:
-        """The sizes and the rates of all nodes that report them, as :meth:`UsageSurvey.of`."""
-        nodes = sorted({self.node_id, *self._running_nodes()})
+    async def usage(
+        self, topic: GroupId | None = None, nodes: Sequence[NodeId] = ()
+    ) -> dict[NodeId, Usage]:
+        """The sizes and the rates of ``nodes``, or else of all, as :meth:`UsageSurvey.of`."""
+        nodes = nodes or sorted({self.node_id, *self._running_nodes()})
         return await self._controller.usage.of(nodes, topic)
 
     def cluster_time_ms(self) -> int:

@@ -102,6 +102,8 @@ class OffsetInfo:
     offset: int
     log_start_offset: int
     high_watermark: int
+    appended_by_ms: int | None = None
+    """If the record at ``offset`` is in the bucket: the time of its append, or a later one."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -404,15 +404,19 @@ def delete(context: CliContext, name: str, yes: bool, force: bool) -> None:
     """Delete a topic and all of its records.
 
     `topic undelete` can bring it back within `cluster settings --keep-deleted-s`, unless it is a
-    table.
+    table. The command prints whether that is possible, and until when.
     """
+    from quorumlog.client.topic_deletion import TopicDeletion
+
     if not yes and sys.stdin.isatty():
         click.confirm(f"Delete topic {name} and all its records?", abort=True, err=True)
-    with_client(context, lambda client: client.delete_topic(name, force=force))
+    response = with_client(context, lambda client: client._delete_topic(name, force=force))
+    deletion = TopicDeletion(name, response)
     if context.json:
-        print_json({"deleted": name})
+        print_json(deletion.document(local_time))
     else:
         print(f"topic {name} is deleted")
+        print(deletion.note(local_time))
 
 
 _deleted_id_option = click.option(

@@ -216,10 +216,14 @@ class AdminClient:
             UnsafeChange: the topic is protected. Without ``force``, also if it is a table on which
                 something depends, such as an undelivered transaction or the holder of a lock.
         """
+        await self._delete_topic(name, force=force)
 
-        async def work(topic_id: TopicId, doubt: Doubt) -> None:
+    async def _delete_topic(self, name: str, *, force: bool) -> pb.DeleteTopicResponse:
+        """The result is empty if the node's response was lost."""
+
+        async def work(topic_id: TopicId, doubt: Doubt) -> pb.DeleteTopicResponse:
             try:
-                await self._nodes.call(
+                return await self._nodes.call(
                     ADMIN_SERVICE + "DeleteTopic",
                     pb.DeleteTopicRequest(name=name, topic_id=topic_id, force=force),
                     pb.DeleteTopicResponse,
@@ -230,9 +234,11 @@ class AdminClient:
                 # An earlier attempt deleted it.
                 if not doubt.exists:
                     raise
+                return pb.DeleteTopicResponse()
 
-        await self._change_topic(name, work)
+        response = await self._change_topic(name, work)
         self._routes.forget(name)
+        return response
 
     async def undelete_topic(
         self, name: str, *, topic_id: str | None = None, new_name: str | None = None

@@ -25,6 +25,7 @@ class PagedCalls:
         self._client = client
         self._routing = client._reader_services
         self._fetches = client._fetch_calls
+        self.delete_topic = client._delete_topic
         self.wait_at = self._fetches.wait_at
         self.keys = client._keyed_calls.key_page
         self.records_of_key = client._keyed_calls.read

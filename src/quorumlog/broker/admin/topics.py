@@ -1,7 +1,10 @@
 """Creates, alters, trims and deletes topics."""
 
-from collections.abc import Mapping
-from typing import Any
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
 
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.admin.cluster import eligible_nodes
@@ -18,7 +21,7 @@ from quorumlog.broker.metadata.deleted import (
 )
 from quorumlog.broker.metadata.growth import DEFAULT_REPLICAS
 from quorumlog.broker.metadata.levels import LEVEL_0_3
-from quorumlog.broker.metadata.model import MembershipStatus, Topic
+from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo, Topic
 from quorumlog.broker.metadata.placement import resized, within_reach
 from quorumlog.broker.reconcilers.purge import purge_command
 from quorumlog.broker.status.safety import check_reassignments
@@ -31,6 +34,23 @@ from quorumlog.types import NodeId
 
 Settings = Mapping[str, Any]
 """Some fields of ``TopicConfig``, by name."""
+
+_SURVEY_S: Final = 0.5
+"""A deletion waits this long for the state of the disks. A node that hangs must not prevent it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Deletion:
+    """Whether a deleted topic can be brought back.
+
+    Attributes:
+        kept_until_ms: 0: it is not kept, for the ``reason``.
+        full_nodes: the names of those of its nodes that may purge it at once to free their disks.
+    """
+
+    kept_until_ms: int = 0
+    reason: str = ""
+    full_nodes: Sequence[str] = ()
 
 
 class TopicAdmin:
@@ -89,22 +109,56 @@ class TopicAdmin:
         await apply_command(self._broker, metadata_pb2.Command(alter_topic=command))
         return self._broker.metadata.topic(name)
 
-    async def delete(self, name: str, topic_id: TopicId, *, force: bool = False) -> None:
+    async def delete(self, name: str, topic_id: TopicId, *, force: bool = False) -> Deletion:
         metadata = self._broker.metadata
         # Also with force, because older metadata could have another time for keeping the topic.
         if not force or metadata.has_level(LEVEL_0_3):
             topic_id = await self._guard.identify(name, topic_id)
         is_table = metadata.has_topic(name) and metadata.topic(name).config.table
+        deletion = await self._plan_deletion(name, is_table=is_table)
         if is_table and not force:
             check_deletable(metadata.topic(name))
             await self._guard.delete_table(metadata.topic(name), topic_id)
-            return
+            return deletion
         first_group = metadata.first_group(name, topic_id)
-        command = metadata_pb2.DeleteTopic(name=name, first_group=first_group)
-        # The tokens of a table that came back would be below those of its successor.
-        if (keep_s := metadata.settings.keep_deleted_s) and not is_table:
-            command.kept_until_ms = self._broker.cluster_time_ms() + 1000 * keep_s
+        command = metadata_pb2.DeleteTopic(
+            name=name, first_group=first_group, kept_until_ms=deletion.kept_until_ms
+        )
         await apply_command(self._broker, metadata_pb2.Command(delete_topic=command))
+        return deletion
+
+    async def _plan_deletion(self, name: str, *, is_table: bool) -> Deletion:
+        metadata = self._broker.metadata
+        if is_table:
+            # The tokens of a table that came back would be below those of its successor.
+            return Deletion(reason="tables are not kept")
+        if not metadata.has_level(LEVEL_0_3):
+            return Deletion(reason="a cluster below feature level 0.3 keeps no deleted topics")
+        keep_s = metadata.settings.keep_deleted_s
+        if not keep_s:
+            return Deletion(
+                reason="keep_deleted_s is 0. To keep the topics that are deleted later, run "
+                "`quorumlog cluster settings --keep-deleted-s 86400`"
+            )
+        full_nodes = await self._full_nodes(metadata.topic(name))
+        return Deletion(self._broker.cluster_time_ms() + 1000 * keep_s, full_nodes=full_nodes)
+
+    async def _full_nodes(self, topic: Topic) -> list[str]:
+        """The names of the nodes of ``topic`` that report a full disk in time."""
+        holders = {node for each in topic.partitions for node in each.holders}
+        full = []
+
+        async def ask(node: NodeInfo) -> None:
+            reports = await self._broker.usage(nodes=[node.id])
+            if any(each.is_disk_full for each in reports.values()):
+                full.append(node.name)
+
+        alive = holders.intersection(self._broker.alive_nodes())
+        nodes = [node for node in self._broker.metadata.nodes() if node.id in alive]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_SURVEY_S):
+                await asyncio.gather(*map(ask, nodes))
+        return sorted(full)
 
     async def undelete(self, name: str, topic_id: TopicId, new_name: str) -> Topic:
         """Without a ``topic_id``, bring back the topic with this name that was deleted last."""

@@ -30,6 +30,8 @@ class Usage:
     uploaded: Mapping[GroupId, int] = field(default_factory=dict)
     index_sizes: Mapping[GroupId, int] = field(default_factory=dict)
     """The bytes of the key indexes."""
+    is_disk_full: bool = field(default=False, kw_only=True)
+    """Whether the node refuses records for lack of space."""
 
     def bytes_of(self, group: GroupId) -> int:
         """The disk space that a replica takes on this node."""

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -62,7 +63,8 @@ class UsageSurvey:
         await asyncio.wait([reading], timeout=_TIMEOUT_S)
         if not reading.done() or reading.cancelled() or isinstance(reading.exception(), OSError):
             raise Unavailable("the disk of this node does not report its sizes")
-        return self._add_rates(reading.result(), topic)
+        usage = replace(reading.result(), is_disk_full=self._host.space.is_low)
+        return self._add_rates(usage, topic)
 
     def _read(self, replicas: Mapping[GroupId, Replica]) -> Usage:
         sizes = {

@@ -1,6 +1,7 @@
 """Creates, describes, changes and deletes topics, and brings deleted ones back."""
 
 from dataclasses import fields
+from datetime import UTC, datetime
 from typing import Any, Final
 
 from quorumlog.broker.metadata.model import MAX_PARTITIONS_PER_TOPIC
@@ -8,17 +9,20 @@ from quorumlog.client.documents import Document
 from quorumlog.client.exact_offsets import with_exact_offsets
 from quorumlog.client.models import RatesInfo, TopicInfo, rates_info, topic_info
 from quorumlog.client.topic_consumers import TopicConsumers, consumers_of
+from quorumlog.client.topic_deletion import TopicDeletion
 from quorumlog.errors import InvalidArgument
 from quorumlog.http.limits import MAX_READ_PARTITIONS
 from quorumlog.http.parameters import FLAG, NAME, TEXT, TOPIC, Kind, flag, integer, optional
 from quorumlog.http.responses import Page, json_response
 from quorumlog.http.route import Call, route
 from quorumlog.http.schemas import (
+    BOOLEAN,
     DELETED,
     INTEGER,
     STRING,
     array_of,
     enum,
+    extended,
     nullable,
     object_of,
     schema_of,
@@ -44,6 +48,9 @@ _SUMMARY: Final = object_of(
     object_bytes=nullable(INTEGER),
     rates=nullable(schema_of(RatesInfo)),
     kept_until_ms=nullable(INTEGER),
+)
+_DELETION: Final = extended(
+    DELETED, "DeletedTopic", is_kept=nullable(BOOLEAN), kept_until_ms=nullable(INTEGER), note=STRING
 )
 _DELETED_PATH: Final = "/v1/deleted-topics/{topic}"
 
@@ -186,12 +193,21 @@ def _config(call: Call) -> dict[str, Any]:
     return {name: call[each] for name, each in _SETTINGS.items() if call[each] is not None}
 
 
-@route("DELETE", _PATH, TOPIC, _FORCE, needs=["Admin/DeleteTopic"], returns=DELETED)
+@route("DELETE", _PATH, TOPIC, _FORCE, needs=["Admin/DeleteTopic"], returns=_DELETION)
 async def delete_topic(call: Call) -> object:
     """Delete a topic or a table, and all of its records. Those of a topic stay on the disks for
-    the cluster's `keep_deleted_s`, or until it is purged."""
-    await call.client.delete_topic(call[TOPIC], force=call[_FORCE])
-    return {"deleted": call[TOPIC]}
+    the cluster's `keep_deleted_s`, or until it is purged.
+
+    `is_kept` says whether `POST /v1/deleted-topics/{topic}/undelete` can bring it back, until
+    `kept_until_ms`. It is null if that is not known, or if a full disk may purge the topic at once.
+    `note` says the same for people, with the reason.
+    """
+    response = await call.pages.delete_topic(call[TOPIC], force=call[_FORCE])
+    return TopicDeletion(call[TOPIC], response).document(_utc_text)
+
+
+def _utc_text(time_ms: int) -> str:
+    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="seconds")
 
 
 @route("GET", "/v1/deleted-topics", needs=["Admin/ListTopics"], returns=array_of(_SUMMARY))

@@ -1,0 +1,92 @@
+"""``topic delete`` says whether, until when and how the topic can be brought back."""
+
+import json
+import re
+
+import pytest
+
+from cli.runner import invoke
+from quorumlog.broker.metadata.levels import LEVEL_0_2
+from quorumlog.cli.output import local_time
+from quorumlog.errors import Unavailable
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
+from support.brokers import Brokers
+from support.hooked_cluster import HookedCluster
+from support.virtual_time import simulated
+
+
+@pytest.fixture
+def keeping():
+    """A cluster that keeps deleted topics, with the topic ``t``."""
+    cluster = HookedCluster()
+    assert invoke(cluster, "cluster", "settings", "--keep-deleted-s", "60").code == 0
+    cluster.add_topic("t")
+    return cluster
+
+
+def delete(cluster, *arguments):
+    outcome = invoke(cluster, "topic", "delete", *arguments, "--json")
+    assert outcome.code == 0, outcome.err
+    return json.loads(outcome.out)
+
+
+def follow(cluster, advice):
+    """Run the command that ``advice`` names."""
+    return invoke(cluster, *re.search(r"`quorumlog (.*?)`", advice)[1].split())
+
+
+def test_a_kept_topic_comes_back_with_the_command_that_is_printed(keeping):
+    first, note = invoke(keeping, "topic", "delete", "t").out.splitlines()
+    (kept,) = keeping.metadata.deleted_topics()
+    assert first == "topic t is deleted"
+    assert f"until {local_time(kept.kept_until_ms)}" in note
+    assert follow(keeping, note).code == 0
+    assert "t" in keeping.topics
+
+    document = delete(keeping, "t")
+    (kept,) = keeping.metadata.deleted_topics()
+    assert (document["is_kept"], document["kept_until_ms"]) == (True, kept.kept_until_ms)
+
+
+@pytest.mark.parametrize("flags", [(), ("--force",)])
+def test_a_table_is_not_kept(keeping, flags):
+    keeping.add_topic("settings", on=keeping.addresses[:1], table=True, cleanup="compact")
+    assert delete(keeping, "settings", "--server", keeping.addresses[0], *flags) == {
+        "deleted": "settings",
+        "is_kept": False,
+        "kept_until_ms": None,
+        "note": "it cannot be brought back, except from a backup: tables are not kept",
+    }
+
+
+def test_a_cluster_that_keeps_nothing_says_how_to_change_that():
+    cluster = HookedCluster()
+    cluster.add_topic("first")
+    cluster.add_topic("second")
+    document = delete(cluster, "first")
+    assert (document["is_kept"], "keep_deleted_s is 0" in document["note"]) == (False, True)
+    assert follow(cluster, document["note"]).code == 0
+    assert delete(cluster, "second")["is_kept"] is True
+
+
+@simulated
+async def test_a_feature_level_that_is_too_low_is_named():
+    async with Brokers(level=LEVEL_0_2) as brokers:
+        await brokers.create("t")
+        response = await brokers.admin().DeleteTopic(pb.DeleteTopicRequest(name="t"), None)
+        assert response.HasField("kept_until_ms")
+        assert (response.kept_until_ms, "below feature level 0.3" in response.reason) == (0, True)
+
+
+def test_a_full_disk_of_the_topic_is_named_and_nothing_is_promised(keeping):
+    keeping.node("node2:7400").host.space.reserve.is_low = True
+    document = delete(keeping, "t")
+    assert document["is_kept"] is None
+    assert "may be purged at once, because the disk of node2 is full" in document["note"]
+
+
+def test_nothing_is_promised_after_a_lost_response(keeping):
+    keeping.fail("DeleteTopic", Unavailable("the connection was closed"), is_done=True)
+    document = delete(keeping, "t")
+    assert (document["is_kept"], document["kept_until_ms"]) == (None, None)
+    assert "t" in follow(keeping, document["note"]).out.split()
