@@ -23,7 +23,8 @@ _UNITS: Final = {"": 1} | {
 }
 
 _HELP: Final = {
-    quotas.STORED_BYTES: "Refuse writes to its topics and tables when they store this size.",
+    quotas.STORED_BYTES: "Refuse writes to its topics and tables when they store this size, "
+    "object storage included.",
     quotas.PARTITIONS: "Refuse more partitions than this. A table has one.",
     quotas.GROUPS: "Refuse more consumer groups and queues than this.",
     quotas.WRITE_BYTES_S: "Slow writes down to this size per second, on each node.",

@@ -2,9 +2,10 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import Any, Final
 
+from quorumlog.broker.metadata.levels import LEVEL_0_4
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.metadata.quotas import GROUP_TABLES
@@ -45,10 +46,11 @@ class Storage:
         }
         for subject, limit in limited.items():
             if self.used[subject] >= limit:
+                where = " on disks and in object storage" if self._counts_objects else ""
                 raise QuotaExceeded(
-                    f"{subject} stores {self.used[subject]} bytes, and its quota is {limit}, so "
-                    f"{topic.name!r} takes no more: delete records, purge deleted topics, or ask "
-                    "an operator to raise the quota",
+                    f"{subject} stores {self.used[subject]} bytes{where}, and its quota is "
+                    f"{limit}, so {topic.name!r} takes no more: delete records, purge deleted "
+                    "topics, or ask an operator to raise the quota",
                     subject,
                     STORED_BYTES,
                 )
@@ -82,7 +84,7 @@ class Storage:
         """A partition that no node reports keeps its last size: its nodes are down, or its topic
         is deleted, but still on their disks."""
         before = self._accepted.copy()
-        sizes = self._sizes | largest_replicas((await survey()).values())
+        sizes = self._sizes | self._sizes_in((await survey()).values())
         # The reports may lack what was accepted meanwhile.
         self.used, self._sizes = self._accepted - before, {}
         metadata = self._metadata
@@ -91,6 +93,20 @@ class Storage:
             self._sizes |= own
             for subject in metadata.quotas.subjects_of(topic):
                 self.used[subject] += sum(own.values())
+
+    def _sizes_in(self, reports: Collection[Usage]) -> dict[GroupId, int]:
+        """The size of each partition: its largest replica, and its objects in the bucket."""
+        sizes = largest_replicas(reports)
+        if self._counts_objects:
+            for group in sizes:
+                sizes[group] += max(each.uploaded.get(group, 0) for each in reports)
+        return sizes
+
+    @property
+    def _counts_objects(self) -> bool:
+        """Release 0.3 counts only the disks. So that a tenant is not refused in the middle of an
+        upgrade, objects count when the operator has raised the feature level."""
+        return self._metadata.has_level(LEVEL_0_4)
 
     def _is_needed(self) -> bool:
         return any(STORED_BYTES in each for each in self._metadata.quotas.by_subject.values())
