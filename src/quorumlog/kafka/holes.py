@@ -49,7 +49,9 @@ async def end_of_records(node: KafkaNode, topic: str, partition: int, offsets: r
     if node.broker.compacted_to(topic, partition) < offsets.stop:
         return offsets.stop
     # A bisection. The end is at least `low`, and no record has an offset from `high` on.
-    low, high = offsets.start, offsets.stop
+    # A request for the end must not depend on the bucket, so a hole there counts as records.
+    low = max(offsets.start, node.broker.local_start(topic, partition))
+    high = offsets.stop
     probe = high - 1  # almost always, this record is there
     while low < high:
         try:

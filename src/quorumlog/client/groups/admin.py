@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple
 
 from quorumlog.client.arguments import checks_arguments
@@ -27,9 +28,12 @@ from quorumlog.client.routing.routes import TopicLayout
 from quorumlog.coordination.table import AsyncTable
 from quorumlog.errors import (
     ComparisonFailed,
+    ConfigError,
     InvalidArgument,
     OffsetOutOfRange,
     PartitionOutOfRange,
+    StorageError,
+    Unavailable,
     UnknownGroup,
     UnsafeChange,
 )
@@ -49,8 +53,17 @@ Kind = Literal["consumer", "queue"]
 
 TABLES: Final[dict[Kind, str]] = {"consumer": GROUP_TABLE, "queue": QUEUE_TABLE}
 _FETCH_BYTES: Final = 1024 * 1024
+_BUCKET_S: Final = 1.0
+"""The exact age of a record in object storage is worth a wait of this time."""
 _DROP_ATTEMPTS: Final = 10
 """Each member that joins makes an attempt fail, whichever topics it reads."""
+
+
+@dataclass(slots=True)
+class _BucketPatience:
+    """A description waits for a silent bucket once, and not once for each of its partitions."""
+
+    is_over: bool = False
 
 
 class _DeadRange(NamedTuple):
@@ -97,6 +110,7 @@ class Group:
         stored = await StoredGroup.read(table)
         partitions: list[GroupPartition] = []
         dead_letters = {}
+        bucket = _BucketPatience()
         for topic in sorted({source.topic for source in stored.positions}):
             layout = await self._services.find(topic)
             sources = [] if layout is None else sources_of(topic, layout)
@@ -107,7 +121,7 @@ class Group:
             for first in range(0, len(sources), PARALLEL_CALLS):
                 some = sources[first : first + PARALLEL_CALLS]
                 partitions += await asyncio.gather(
-                    *(self._describe(stored, layout, source, end) for source in some)
+                    *(self._describe(stored, layout, source, end, bucket) for source in some)
                 )
             if kind == "queue" and end is None:
                 dead = await self._dead_range(table, topic)
@@ -115,7 +129,12 @@ class Group:
         return GroupInfo(self.name, kind, tuple(stored.members), tuple(partitions), dead_letters)
 
     async def _describe(
-        self, stored: StoredGroup, layout: TopicLayout, source: Source, end: int | None
+        self,
+        stored: StoredGroup,
+        layout: TopicLayout,
+        source: Source,
+        end: int | None,
+        bucket: _BucketPatience,
     ) -> GroupPartition:
         place, services = TopicPartition(source.topic, source.partition), self._services
         start = await services.offset(place, layout.id, "earliest")
@@ -125,8 +144,10 @@ class Group:
         lag, lag_s = found.lag(start, end), 0.0
         if lag:
             with suppress(OffsetOutOfRange):
-                for batch in (await self._fetch(source, layout, max(found.oldest, start), 1))[:1]:
-                    lag_s = max(services.tables.clock.wall_ms() - batch.timestamp_ms, 0) / 1000
+                oldest = max(found.oldest, start)
+                appended_ms = await self._append_time_ms(source, layout, oldest, bucket)
+                if appended_ms is not None:
+                    lag_s = max(services.tables.clock.wall_ms() - appended_ms, 0) / 1000
         member, waiting = stored.owners.get(source), found.pending - found.delivered
         is_blocked = found.is_blocked and lag > found.pending
         return GroupPartition(
@@ -140,6 +161,27 @@ class Group:
             waiting,
             is_blocked=is_blocked,
         )
+
+    async def _append_time_ms(
+        self, source: Source, layout: TopicLayout, offset: int, bucket: _BucketPatience
+    ) -> int | None:
+        """The time of the first record from ``offset`` on, or None if there is none. If the record
+        is in a bucket that fails, a later time, which the leader knows by itself."""
+        list_offsets = self._services.fetches.list_offsets
+        place = await list_offsets(source.topic, source.partition, offset, layout.id)
+        if not place.HasField("appended_by_ms"):
+            batches = await self._fetch(source, layout, offset, 1)
+            return batches[0].timestamp_ms if batches else None
+        if not bucket.is_over:
+            try:
+                async with asyncio.timeout(_BUCKET_S):
+                    batches = await self._fetch(source, layout, offset, 1)
+                return batches[0].timestamp_ms if batches else None
+            except TimeoutError:
+                bucket.is_over = True
+            except (StorageError, ConfigError, Unavailable):
+                pass  # the status of the cluster reports these
+        return place.appended_by_ms
 
     async def _fetch(
         self, source: Source, layout: TopicLayout, offset: int, max_bytes: int

@@ -35,7 +35,8 @@ class GroupPartition:
         position: the next offset to read. In a queue, earlier records may be unfinished.
         end: the offset that the next record will get.
         lag: the number of records that are not finished, including offsets that were compacted.
-        lag_s: the age of the oldest of them; 0 without any.
+        lag_s: the age of the oldest of them; 0 without any. A lower bound if that record is in
+            object storage, and the bucket does not respond in time.
         member: in a consumer group, the id of the member that reads the partition, or None.
         delivered: in a queue, the records that workers have.
         waiting: in a queue, the records before ``position`` that wait for a time, for an earlier
