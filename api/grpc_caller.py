@@ -69,13 +69,17 @@ class GrpcCaller(Caller):
         return str(self.context.peer())
 
     def connection(self, principal: str, node_tokens: NodeTokens) -> str:
-        for key, _ in self._metadata():
-            # A client must not escape its limit with these keys. Only a node can name an origin.
-            if key in (FORWARDED, ON_BEHALF) and (
-                not principal or self.credentials(node_tokens).origin
-            ):
-                return ""
+        if self.is_forwarded(principal, node_tokens):
+            return ""
         return _host_and_port(self.context.peer())
+
+    def is_forwarded(self, principal: str, node_tokens: NodeTokens) -> bool:
+        for key, _ in self._metadata():
+            if key in (FORWARDED, ON_BEHALF):
+                # A client must not escape its limits with these keys. Only a node can name an
+                # origin.
+                return not principal or bool(self.credentials(node_tokens).origin)
+        return False
 
     def _metadata(self) -> Any:
         details = self._details

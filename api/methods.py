@@ -88,7 +88,7 @@ class Method:
             peer = self._connect(call, caller)
             request = call.check(self._decode(encoded))
             if self._rates.are_set:
-                read = await self._take_turn(call, request, len(encoded))
+                read = await self._take_turn(call, caller, request, len(encoded))
             if rule.waits:
                 response = await call.run(self.handler(request, caller))
             elif rule.is_audited:
@@ -150,11 +150,16 @@ class Method:
         self._tenants.connect(peer, self.path, is_limited=self._costs is not None)
         return peer
 
-    async def _take_turn(self, call: CheckedCall, request: Any, size_bytes: int) -> str | None:
+    async def _take_turn(
+        self, call: CheckedCall, caller: Caller, request: Any, size_bytes: int
+    ) -> str | None:
         """Wait for the rates. Returns the topic or table if the responses count as read from it."""
         if self._costs is None or self._costs.cost is None:
             return None
         cost = self._costs.cost(request, size_bytes)
+        if cost.reads and caller.is_forwarded(call.principal, self._gate.node_tokens):
+            # The other node gets whole batches, and counts the part that it sends to its client.
+            cost = cost._replace(reads=False)
         turn = self._rates.book(call.principal, cost, is_call=True)
         if turn.wait_s:
             await turn.wait_or_refuse(self._costs.hold_s)
@@ -177,7 +182,7 @@ class Method:
                 request = decode(encoded) if checks_itself else call.check(decode(encoded))
                 # A stream that waits for records may get a quota before its next request.
                 if rates.are_set or self._rule.waits:
-                    read = await self._take_turn(call, request, len(encoded))
+                    read = await self._take_turn(call, caller, request, len(encoded))
                 yield request
 
         if self.is_duplex:
@@ -185,7 +190,7 @@ class Method:
         elif (only := await receive()) is not None:
             argument = call.check(decode(only))
             # Also without quotas, because one may be set while the stream is open.
-            read = await self._take_turn(call, argument, len(only))
+            read = await self._take_turn(call, caller, argument, len(only))
         else:
             raise InvalidArgument(f"a call of {self.path} must have a request")
         async with aclosing(self.handler(argument, caller)) as responses:

@@ -18,6 +18,7 @@ from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.net.addresses import parse_address
 from quorumlog.permissions.tokens import bearer
 from sim.clock import SimClock
+from support.group_members import send
 from support.http_calls import Api
 from support.kafka_wire import connected
 from support.permissions import token_for, token_settings, turn_on
@@ -102,6 +103,18 @@ async def test_writes_of_http_count_for_their_principal_at_each_leader(nodes, op
         labels = {"subject": "principal:web", "limit": "write_bytes_s"}
         assert metrics("quota_limit", **labels) == 1_000_000
         assert metrics("quota_used", **labels) > 0
+
+
+@in_module
+async def test_a_client_cannot_escape_its_read_rate_by_posing_as_a_node(nodes, operator):
+    token = await token_for(operator, "reader", *ALL)
+    await set_everywhere(operator, "principal:reader", read_bytes_s=1_000_000)
+    await operator.create_topic("read")
+    await send(operator, "read", [bytes(50_000)])
+    connector = GrpcConnector(None, lambda: (*bearer(token), (FORWARDED, "1")))
+    async with AsyncClient(nodes[0].address, connector=connector) as client:
+        await client.fetch("read", 0)
+    assert (await quota_of(operator, "principal:reader")).used["read_bytes_s"] > 0
 
 
 @in_module

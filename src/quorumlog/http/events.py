@@ -5,6 +5,7 @@ from http import HTTPStatus
 from typing import Final
 
 from quorumlog.http.limits import Quota
+from quorumlog.http.read_rate import ReadRate
 from quorumlog.http.responses import encode
 from quorumlog.net.http_server.messages import Exchange, Response
 
@@ -18,11 +19,12 @@ _FLUSH_BYTES: Final = 64 * 1024
 class Events:
     """The stream of one request, which may never be opened."""
 
-    def __init__(self, exchange: Exchange, quota: Quota, stack: ExitStack) -> None:
+    def __init__(self, exchange: Exchange, quota: Quota, stack: ExitStack, rate: ReadRate) -> None:
         self.is_open = False
         self._exchange = exchange
         self._quota = quota
         self._stack = stack
+        self._rate = rate
         self._pending = bytearray()
 
     async def open(self, id: str) -> None:
@@ -41,6 +43,7 @@ class Events:
 
     async def flush(self) -> None:
         if self._pending:
+            await self._rate.pace_events(len(self._pending))
             await self._exchange.send(self._take())
 
     async def heartbeat(self, id: str) -> None:

@@ -15,6 +15,7 @@ from quorumlog.http import limits
 from quorumlog.http.errors import error_response
 from quorumlog.http.events import Events
 from quorumlog.http.parameters import Given, Parameter, given_in_query, parse_all, parse_body
+from quorumlog.http.read_rate import ReadRate
 from quorumlog.http.responses import encode, json_response
 from quorumlog.http.route import Call, Route
 from quorumlog.http.routes import ROUTES
@@ -65,15 +66,18 @@ class Gateway:
 
     async def respond(self, request: Request) -> Response:
         with ExitStack() as stack:
-            events = Events(request.exchange, self.quotas.streams, stack)
+            rate = ReadRate(self._tenants.rates)
+            events = Events(request.exchange, self.quotas.streams, stack, rate)
             try:
-                return await self._serve(request, events, stack)
+                return await self._serve(request, events, rate, stack)
             except (QuorumlogError, Refusal) as error:
                 is_read = isinstance(error, OutcomeUnknown) and request.method in ("GET", "HEAD")
                 response = error_response(Unavailable(str(error)) if is_read else error)
                 return events.ending_with(response) if events.is_open else response
 
-    async def _serve(self, request: Request, events: Events, stack: ExitStack) -> Response:
+    async def _serve(
+        self, request: Request, events: Events, rate: ReadRate, stack: ExitStack
+    ) -> Response:
         route, in_path = _find(request)
         name, tenants = f"{route.method} {route.path}", self._tenants
         caller = self._admit(request, name, route.is_for_anyone)
@@ -95,13 +99,19 @@ class Gateway:
                 shared = self.quotas, self._slices, self._max_record_bytes
                 given = request, arguments, preconditions, body
                 call = Call(*given, session, events, stack, deadline, *shared)
+                if route.reads is not None:
+                    await rate.begin(principal, route.reads(call))
                 result = await route.handler(call)
         except TimeoutError:
             if not deadline.expired():
                 raise  # the caller is too slow
             raise OutcomeUnknown("the cluster has not completed the request in time") from None
         response = result if isinstance(result, Response) else json_response(encode(result))
-        return preconditions.applied_to(response) if route.method == "GET" else response
+        if route.method == "GET":
+            response = preconditions.applied_to(response)
+        if request.method != "HEAD":
+            rate.count_response(len(response.body))
+        return response
 
 
 def _find(request: Request) -> tuple[Route, Given]:

@@ -104,6 +104,7 @@ class Route:
         body: otherwise its schema, by content type. Empty: the route takes none.
         body_bytes: its limit, if that is lower than the server's.
         has_etag: its resource has one. If it is a change, its handler checks the preconditions.
+        reads: returns the topic or table for whose quotas the response counts as read bytes.
     """
 
     method: str
@@ -118,6 +119,7 @@ class Route:
     body: Mapping[str, Schema]
     body_bytes: int | None
     has_etag: bool
+    reads: Callable[[Call], str] | None
 
     @property
     def is_for_anyone(self) -> bool:
@@ -155,9 +157,20 @@ def route(
     body: Mapping[str, Schema] | None = None,
     body_bytes: int | None = None,
     has_etag: bool = False,
+    reads: Callable[[Call], str] | None = None,
 ) -> Callable[[Handler], Route]:
     """Decorate a handler."""
     content = members, body or {}, MAX_MEMBERS_BYTES if members else body_bytes
     return lambda handler: Route(
-        method, path, handler, parameters, needs, returns, streams, headers, *content, has_etag
+        method,
+        path,
+        handler,
+        parameters,
+        needs,
+        returns,
+        streams,
+        headers,
+        *content,
+        has_etag,
+        reads,
     )

@@ -8,7 +8,7 @@ from typing import Any, Generic
 from google.protobuf.message import Message
 
 from quorumlog.api.methods import Method
-from quorumlog.broker.access.callers import Caller, Credentials
+from quorumlog.broker.access.callers import Caller, Credentials, NodeTokens
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.transport import Connection, Connector, MessageT, Stream
 from quorumlog.errors import OutcomeUnknown, QuorumlogError, Unavailable
@@ -34,9 +34,16 @@ class OwnClients:
         connector = _Shortcut(
             self._connector_for(credentials),
             self._address,
-            lambda: OwnConnection(self._methods, Caller(credentials)),
+            lambda: OwnConnection(self._methods, _OnBehalf(credentials)),
         )
         return AsyncClient(self._address, connector=connector, request_timeout_s=timeout_s)
+
+
+class _OnBehalf(Caller):
+    """This node, when it calls itself for a client of HTTP or Kafka."""
+
+    def is_forwarded(self, principal: str, node_tokens: NodeTokens) -> bool:
+        return True
 
 
 class _Shortcut:

@@ -103,6 +103,11 @@ class Caller:
         ``principal`` is empty unless the caller has authenticated as a client."""
         return ""
 
+    def is_forwarded(self, principal: str, node_tokens: NodeTokens) -> bool:
+        """Whether a node makes the call, for itself or for a client that it responds to.
+        ``principal`` is as in :meth:`connection`."""
+        return False
+
 
 LOCAL_CALLER: Final = Caller(Credentials(is_node=True, origin="local"))
 """A process with access to the data directory. Like a node, it may do everything."""

@@ -210,6 +210,11 @@ class Rates:
                     amounts[bucket] = amounts.get(bucket, 0) + size_bytes
         return Turn(amounts, self._follow_changes, is_call)
 
+    def next_read(self, principal: str, name: str) -> Turn:
+        """The turn of a call that waits for the earlier responses, and books nothing itself."""
+        buckets = (it for it in self._buckets_of(principal, name) if it.name == READ_BYTES_S)
+        return Turn(dict.fromkeys(buckets, 0), self._follow_changes, is_call=True)
+
     def read_size(self, principal: str, name: str, max_bytes: int) -> int:
         """Lower the size of a response, so that the pause after it is short."""
         rates = [it.rate for it in self._buckets_of(principal, name) if it.name == READ_BYTES_S]

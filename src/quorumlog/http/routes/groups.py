@@ -36,6 +36,7 @@ from quorumlog.http.schemas import (
     schema_of,
 )
 from quorumlog.http.topic_lists import table_names
+from quorumlog.protocol.names import dead_letter_topic
 
 _PATH: Final = "/v1/groups/{group}"
 _GROUP: Final = required("group", NAME, "The name of the consumer group or the queue.")
@@ -118,6 +119,7 @@ async def reset_group(call: Call) -> object:
     f"{_PATH}/dead-letters",
     *(_GROUP, TOPIC, _FROM, LIMIT, *FORM),
     needs=["Tables/Get", "Log/Fetch"],
+    reads=lambda call: dead_letter_topic(call[TOPIC], call[_GROUP]),
     returns=object_of(
         "DeadLetterPage", dead_letters=array_of(_DEAD_LETTER), next=nullable(INTEGER)
     ),

@@ -1,5 +1,6 @@
 """The keys of topics with a key index, which are the streams of an event store."""
 
+from operator import itemgetter
 from typing import Final
 
 from quorumlog.client.documents import record_document
@@ -81,6 +82,7 @@ _VERSIONS: Final = object_of(
     "/v1/topics/{topic}/keys",
     *(TOPIC, _PREFIX, _CURSOR, LIMIT, ENCODING),
     needs=["Log/ListKeys"],
+    reads=itemgetter(TOPIC),
     returns=_KEYS,
 )
 async def list_keys(call: Call) -> object:
@@ -127,6 +129,7 @@ async def _shortened(call: Call, partition: int, after: bytes, topic_id: str) ->
     _PATH,
     *(TOPIC, _KEY, _FROM_VERSION, _REVERSE, LIMIT, *FORM),
     needs=["Log/ReadKey"],
+    reads=itemgetter(TOPIC),
     returns=_VERSIONS,
 )
 async def read_key(call: Call) -> object:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import aclosing
+from operator import itemgetter
 from typing import Final, NoReturn
 
 from quorumlog.client.documents import Document, record_document
@@ -109,7 +110,16 @@ _RANGE: Final = TOPIC, _PARTITIONS, _FROM, _UNTIL, _CURSOR, LIMIT, *_FILTER
 _NEEDS: Final = ["Log/Fetch"]
 
 
-@route("GET", "/v1/topics/{topic}/records", *_RANGE, _WAIT, *FORM, needs=_NEEDS, returns=_PAGE)
+@route(
+    "GET",
+    "/v1/topics/{topic}/records",
+    *_RANGE,
+    _WAIT,
+    *FORM,
+    needs=_NEEDS,
+    reads=itemgetter(TOPIC),
+    returns=_PAGE,
+)
 async def read(call: Call) -> object:
     """Return a page of records. Those of one partition are in order.
 
@@ -144,6 +154,7 @@ async def read(call: Call) -> object:
     "/v1/topics/{topic}/search",
     *(*_RANGE, _TEXT, _IN, _IGNORE_CASE, *FORM),
     needs=_NEEDS,
+    reads=itemgetter(TOPIC),
     returns=_SEARCH_PAGE,
 )
 async def search(call: Call) -> object:
@@ -234,6 +245,7 @@ def _progress(reading: Reading) -> Document:
     *(TOPIC, _PARTITIONS, _FROM_LATEST, _CURSOR, *_FILTER, *FORM),
     headers=[_LAST_EVENT_ID],
     needs=_NEEDS,
+    reads=itemgetter(TOPIC),
     returns=RECORD,
     streams=True,
 )
@@ -263,6 +275,7 @@ async def follow(call: Call) -> NoReturn:
     "/v1/topics/{topic}/partitions/{partition}/records/{offset}",
     *(TOPIC, _PARTITION, _OFFSET, RAW, *FORM),
     needs=_NEEDS,
+    reads=itemgetter(TOPIC),
     returns=RECORD,
 )
 async def get_record(call: Call) -> object:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
+from operator import itemgetter
 from typing import Final, NoReturn
 
 from quorumlog.client.documents import change_document, entry_document
@@ -142,6 +143,7 @@ async def list_tables(call: Call) -> object:
     "/v1/tables/{table}/keys",
     *(_TABLE, _PREFIX, _AFTER, LIMIT, _LOCAL, *FORM),
     needs=["Tables/List"],
+    reads=itemgetter(_TABLE),
     returns=object_of("EntryPage", entries=array_of(_ENTRY), revision=INTEGER, has_more=BOOLEAN),
 )
 async def list_entries(call: Call) -> object:
@@ -167,6 +169,7 @@ async def list_entries(call: Call) -> object:
     _PATH,
     *(_TABLE, _KEY, RAW, _LOCAL, *FORM),
     needs=["Tables/Get"],
+    reads=itemgetter(_TABLE),
     returns=_ENTRY,
     has_etag=True,
 )
@@ -251,6 +254,7 @@ async def delete_entry(call: Call) -> object:
     "/v1/tables/{table}/history/{key}",
     *(_TABLE, _KEY, _BEFORE, LIMIT, *FORM),
     needs=["Tables/History"],
+    reads=itemgetter(_TABLE),
     returns=object_of("ChangePage", changes=array_of(_CHANGE), has_more=BOOLEAN),
 )
 async def list_changes(call: Call) -> object:
@@ -273,6 +277,7 @@ async def list_changes(call: Call) -> object:
     *(_TABLE, _PREFIX, _ONLY_KEY, _FROM, _CURSOR, *FORM),
     headers=[_LAST_EVENT_ID],
     needs=["Tables/Watch"],
+    reads=itemgetter(_TABLE),
     returns=_CHANGE,
     streams=True,
 )
@@ -313,6 +318,7 @@ async def _send(call: Call, changes: Sequence[Change[bytes]], first: WatchCursor
     "/v1/tables/{table}/locks",
     *(_TABLE, _PREFIX, _AFTER, LIMIT),
     needs=["Tables/ListLocks"],
+    reads=itemgetter(_TABLE),
     returns=object_of("LockPage", locks=array_of(_LOCK), has_more=BOOLEAN),
 )
 async def list_locks(call: Call) -> object:
