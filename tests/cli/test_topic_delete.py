@@ -8,9 +8,11 @@ import pytest
 from cli.runner import invoke
 from quorumlog.broker.metadata.levels import LEVEL_0_2
 from quorumlog.cli.output import local_time
+from quorumlog.client.topic_deletion import TopicDeletion
 from quorumlog.errors import Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from support.brokers import Brokers
+from support.coordinators import on_nodes
 from support.hooked_cluster import HookedCluster
 from support.virtual_time import simulated
 
@@ -48,15 +50,20 @@ def test_a_kept_topic_comes_back_with_the_command_that_is_printed(keeping):
     assert (document["is_kept"], document["kept_until_ms"]) == (True, kept.kept_until_ms)
 
 
-@pytest.mark.parametrize("flags", [(), ("--force",)])
-def test_a_table_is_not_kept(keeping, flags):
-    keeping.add_topic("settings", on=keeping.addresses[:1], table=True, cleanup="compact")
-    assert delete(keeping, "settings", "--server", keeping.addresses[0], *flags) == {
-        "deleted": "settings",
-        "is_kept": False,
-        "kept_until_ms": None,
-        "note": "it cannot be brought back, except from a backup: tables are not kept",
-    }
+@on_nodes(3)
+async def test_a_table_is_not_kept(cluster, client):
+    await client.alter_cluster(keep_deleted_s=60)
+    for force in (False, True):
+        name = f"forced-{force}"
+        await client.table(name).put("colour", b"red")
+        deletion = TopicDeletion(name, await client._delete_topic(name, force=force))
+        assert deletion.document(local_time) == {
+            "deleted": name,
+            "is_kept": False,
+            "kept_until_ms": None,
+            "note": "it cannot be brought back, except from a backup: tables are not kept",
+        }
+    assert await client.list_topics(deleted=True) == []
 
 
 def test_a_cluster_that_keeps_nothing_says_how_to_change_that():

@@ -64,7 +64,7 @@ async def test_nothing_that_describes_or_monitors_needs_the_bucket(tmp_path):
             assert scrape("group_lag_records", group=name, topic="orders") == before.lag
         assert await client.checkpoints("orders") == {"copy": {0: 1, 1: 1}}
         assert (await client.offsets("orders"))[0].end == RECORDS
-        consumers = (await api("GET /topics/orders?usage"))["consumers"]
+        consumers = (await api("GET /topics/orders/consumers"))["consumers"]
         assert [each["name"] for each in consumers if each["lag"]] == ["billing", "copy", "mails"]
         assert (await api("GET /topics/orders/offsets?at=1"))["partitions"][0]["start"] == 0
         for path in ("cluster", "topic-summaries?usage", "groups"):
