@@ -160,6 +160,12 @@ sim: setup ## Simulate whole clusters: SEEDS=1000 START=0 JOBS=2 MINUTES=inf
 	PYTHONMALLOC=malloc GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=268435456 \
 	PYTHONPATH=src:tests $(BIN)/python -m sim --seeds $(SEEDS) --start $(START) --jobs $(JOBS) --minutes $(MINUTES)
 
+.PHONY: year
+year: SEEDS = 1
+year: setup ## A year of operation with every feature on, in ten minutes: WORLD=simulated or processes, SEEDS=1 START=0, ROUNDS or COMMANDS
+	PYTHONPATH=src:tests:. $(BIN)/python -m year --seeds $(SEEDS) --start $(START) \
+		$(if $(WORLD),--world $(WORLD)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(COMMANDS),--commands $(COMMANDS)) $(if $(LOG),--log)
+
 .PHONY: scale
 scale: setup ## Simulate a large cluster, and measure what its metadata costs: NODES=30 PARTITIONS=20000
 	PYTHONPATH=src:tests $(BIN)/python -m sim.scale --nodes $(NODES) --partitions $(PARTITIONS)

@@ -17,8 +17,10 @@ from quorumlog.kafka.cluster import Cluster
 from quorumlog.kafka.session import Session
 from quorumlog.ports import Member, MemberState
 from sim.history import Violation
+from sim.loop import SimLoop
 from sim.membership import RosterMembership
 from sim.node import SimNode
+from sim.process import Process
 from sim.rpc import ClientGone
 
 METHOD: Final = "/Kafka"
@@ -60,33 +62,15 @@ class _RandomSlices:
             await asyncio.sleep(0)
 
 
-class KafkaPort:
-    """Serves in the present process of a node, as one more method at its address."""
+class Sessions:
+    """A method whose streams are connections of Kafka's clients to ``node``."""
 
     is_stream = True
 
-    def __init__(
-        self, node: SimNode, rng: random.Random, misses: Misses = lambda node, member: False
-    ) -> None:
-        world, process, services = node.world, node.process, node.services
-        self._loop, self._process = world.loop, process
-
-        def own_client(_: Credentials, timeout_s: float) -> AsyncClient:
-            return world.fabric.new_client([node.address], process, rng, timeout_s, node.clock)
-
-        gossip = GossipView(_WithPorts(node, misses), lambda: world.cluster_id)
-        slices: Any = _RandomSlices(rng)
-        self._node = KafkaNode(
-            node.broker,
-            services.gate,
-            services.limits,
-            Cluster(node.broker, gossip),
-            own_client,
-            services.requests,
-            tenants=services.tenants,
-            slices=slices,
-        )
-        services.methods[METHOD] = self
+    def __init__(self, loop: SimLoop, process: Process, node: KafkaNode) -> None:
+        self._loop = loop
+        self._process = process
+        self._node = node
 
     async def stream(self, receive: Receive, send: Send, caller: Caller) -> None:
         """As with TCP, the requests that have arrived continue after the connection has ended."""
@@ -104,6 +88,33 @@ class KafkaPort:
             self._process, _read(receive, requests, session), "kafka requests"
         )
         await asyncio.wait([serving, reading], return_when=asyncio.FIRST_COMPLETED)
+
+
+class KafkaPort(Sessions):
+    """Serves in the present process of a node, as one more method at its address."""
+
+    def __init__(
+        self, node: SimNode, rng: random.Random, misses: Misses = lambda node, member: False
+    ) -> None:
+        world, process, services = node.world, node.process, node.services
+
+        def own_client(_: Credentials, timeout_s: float) -> AsyncClient:
+            return world.fabric.new_client([node.address], process, rng, timeout_s, node.clock)
+
+        gossip = GossipView(_WithPorts(node, misses), lambda: world.cluster_id)
+        slices: Any = _RandomSlices(rng)
+        kafka = KafkaNode(
+            node.broker,
+            services.gate,
+            services.limits,
+            Cluster(node.broker, gossip),
+            own_client,
+            services.requests,
+            tenants=services.tenants,
+            slices=slices,
+        )
+        super().__init__(world.loop, process, kafka)
+        services.methods[METHOD] = self
 
 
 async def _read(receive: Receive, requests: asyncio.StreamReader, session: Session) -> None:

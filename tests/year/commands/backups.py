@@ -1,0 +1,173 @@
+"""The operator takes backups, verifies them, and restores them."""
+
+import re
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from sim.history import Violation
+from year.commands.topics import make_room_for_a_topic
+from year.ledger import Ledger
+from year.office import Backup, Office, Snapshot
+from year.site import Site, succeeded
+from year.workload import PREFIX
+from year.world import Ended
+
+_KEEP_DAYS: Final = 30
+_DATA_FOLDER: Final = "logs"
+
+_GOES_BACK: Final = re.compile(r"(?P<topic>\S+)/(?P<partition>\d+): goes back to (?P<time>\S+),")
+_NOT_IN_BACKUP: Final = re.compile(r"(?P<topic>\S+): this deleted topic is not in the backup")
+
+
+async def back_up(office: Office) -> None:
+    """Take a backup while the programs write, drop the old ones, and verify all that are left."""
+    began_ms, keep = office.world.now_ms(), f"--keep={_KEEP_DAYS * office.world.day_s}s"
+    ended = await office.under_load(try_backup(office, keep))
+    enter_backup(office, succeeded(("cluster", "backup"), ended).document, began_ms)
+    if unexpected := await _verify(office) - office.damaged_backups:
+        raise Violation(f"--verify finds damage in {sorted(unexpected)}")
+
+
+async def try_backup(office: Office, *flags: str, timeout_s: float | None = None) -> Ended:
+    backup = "cluster", "backup", office.backup_location, f"--keys={office.backup_keys}"
+    return await office.site.run(*backup, "--max-age=off", *flags, timeout_s=timeout_s)
+
+
+def enter_backup(office: Office, taken: Any, began_ms: int) -> None:
+    """A backup owes all that was acknowledged before it began."""
+    now_ms, owed = office.world.now_ms(), office.ledger.copy()
+    owed.allow_cut(began_ms)
+    office.backups[taken["backup"]] = Backup(began_ms, now_ms, owed)
+    for dropped in taken["dropped"]:
+        del office.backups[dropped]
+        office.counts["backups dropped"] += 1
+    oldest = next(iter(office.backups.values()))
+    if taken["dropped"] and oldest.began_ms > now_ms - office.days_ms(_KEEP_DAYS):
+        raise Violation(f"--keep has dropped {taken['dropped']}, which a point in time needs")
+
+
+async def _verify(office: Office) -> set[str]:
+    """Return the ids of the backups that are not verified."""
+    verify = "cluster", "backups", office.backup_location, "--verify", "--json"
+    ended = await office.world.run(verify)
+    listed = ended.document["backups"] if ended.stdout else []
+    if [each["backup"] for each in listed] != list(office.backups):
+        raise Violation(f"the backups are not {list(office.backups)}: {ended}")
+    damaged = {each["backup"] for each in listed if each["damage"]}
+    if bool(damaged) != bool(ended.code):
+        raise Violation(f"the exit code of --verify does not agree with its list: {ended}")
+    return damaged
+
+
+async def damage_backup(office: Office) -> None:
+    """One bit of the newest backup changes. --verify finds it, and the next backup is whole."""
+    bucket = office.world.bucket(office.backup_location)
+    before = {each.name for each in await bucket.list(_DATA_FOLDER)}
+    await back_up(office)
+    added = [each.name for each in await bucket.list(_DATA_FOLDER) if each.name not in before]
+    name = office.rng.choice(added)
+    content = bytearray(await bucket.get(name))
+    content[office.rng.randrange(len(content))] ^= 1
+    await bucket.put(name, bytes(content))
+    office.damaged_backups = await _verify(office)
+    if list(office.backups)[-1] not in office.damaged_backups:
+        raise Violation(f"--verify does not find the damage of {name}")
+    office.counts["faults that a tool has reported"] += 1
+    await back_up(office)
+    # An earlier time may need the damaged backup.
+    office.moments.clear()
+
+
+async def restore_cluster(office: Office) -> None:
+    """The cluster, its bucket and its keys are lost. One of the verified backups replaces them."""
+    if not office.backups or office.rng.random() < 0.5:
+        await back_up(office)
+    verified = [each for each in office.backups if each not in office.damaged_backups]
+    backup = office.rng.choice(verified[-2:])
+    await _replace_cluster(office, office.backups[backup].ledger, f"--backup={backup}")
+
+
+async def restore_point_in_time(office: Office) -> None:
+    moment = await _choose_moment(office)
+    await _replace_cluster(office, moment.ledger, _at(moment))
+
+
+async def _choose_moment(office: Office) -> Snapshot:
+    """Choose a time between two backups."""
+    if not office.backups:
+        await back_up(office)
+    await office.write()
+    await office.audit()
+    await back_up(office)
+    oldest = next(iter(office.backups.values()))
+    return office.rng.choice([it for it in office.moments if it.time_ms > oldest.ended_ms][-6:])
+
+
+def _at(moment: Snapshot) -> str:
+    return f"--at={datetime.fromtimestamp(moment.time_ms / 1000, UTC).isoformat()}"
+
+
+async def _replace_cluster(office: Office, owed: Ledger, choice: str) -> None:
+    await _destroy(office, office.site)
+    site = office.site = await office.new_site()
+    keys = f"--keys={office.backup_keys}", f"--keys={site.keys}"
+
+    async def restore(number: int, *flags: str) -> Any:
+        host = site.hosts[number]
+        arguments = office.backup_location, host.data_dir, f"--object-storage={site.bucket}"
+        command = "cluster", "restore", *arguments, *keys, *flags, "--json"
+        return (await office.run_locally(*command, host=host)).document
+
+    restored = await restore(0, "--nodes=3", choice)
+    for number, plan in enumerate(restored["plans"], 1):
+        await restore(number, f"--plan={plan}")
+    office.ledger = owed.copy()
+    _give_up_what_is_named(office, office.ledger, restored["notes"])
+    # The new cluster must not depend on the backups.
+    await _empty(office, office.backup_location)
+    office.begin_backups()
+    for host in site.hosts:
+        site.start(host)
+    await site.wait_until_up()
+
+
+async def _destroy(office: Office, site: Site) -> None:
+    for host in list(site.hosts):
+        await site.lose(host)
+    await _empty(office, site.bucket)
+
+
+async def _empty(office: Office, location: str) -> None:
+    bucket = office.world.bucket(location)
+    for each in await bucket.list(""):
+        await bucket.delete(each.name)
+
+
+async def restore_topic(office: Office) -> None:
+    """Restore any topic under a new name, from the newest backup or to a point in time."""
+    if office.rng.random() < 0.5:
+        moment = await _choose_moment(office)
+        owed, flags = moment.ledger.copy(), [_at(moment)]
+    else:
+        await back_up(office)
+        owed, flags = list(office.backups.values())[-1].ledger.copy(), []
+    await make_room_for_a_topic(office)
+    topic, name = office.rng.choice(owed.existing), office.new_name(f"{PREFIX}copy")
+    flags += [f"--as={name}", f"--keys={office.backup_keys}"]
+    restored = await office.under_load(
+        office.site.succeed("topic", "restore", topic.name, office.backup_location, *flags)
+    )
+    _give_up_what_is_named(office, owed, restored["notes"])
+    topic.name = name
+    office.ledger.topics[name] = topic
+
+
+def _give_up_what_is_named(office: Office, ledger: Ledger, notes: Sequence[str]) -> None:
+    """Only a point in time may lack something, because the records were gone before a backup."""
+    for note in notes:
+        if (found := _GOES_BACK.match(note)) and found["topic"] in ledger.topics:
+            time_ms = round(datetime.fromisoformat(found["time"]).timestamp() * 1000)
+            ledger.topics[found["topic"]].allow_cut(int(found["partition"]), time_ms=time_ms)
+        elif found := _NOT_IN_BACKUP.match(note):
+            ledger.topics.pop(found["topic"], None)

@@ -1,0 +1,35 @@
+"""Short forms of the year. `make year` runs the long ones."""
+
+import pytest
+
+from sim.determinism import outputs_of
+from year.runs import run_with_processes, simulate
+from year.scenario import COMMANDS, Script
+
+
+def test_no_record_is_lost_in_a_simulated_year_of_two_commands():
+    result = simulate(Script(0, listed=("back_up", "recover_survivor")))
+    assert result.days >= 365
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_no_record_is_lost_in_a_simulated_year_of_all_commands():
+    result = simulate(Script(0))
+    assert all(result.counts[name] for name in COMMANDS)
+
+
+@pytest.mark.slow
+def test_a_seed_repeats_its_year_in_every_process():
+    script = Script(1, listed=("back_up", "kill_node"))
+    code = f"from year.runs import Script, simulate; print(simulate({script!r}))"
+    assert outputs_of(code) == {f"{simulate(script)}\n"}
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+@pytest.mark.timeout(900)
+def test_no_record_is_lost_by_real_processes(tmp_path):
+    commands = ("undelete_topic", "back_up", "kill_node", "recover_survivor")
+    result = run_with_processes(Script(0, listed=commands), tmp_path)
+    assert result.counts["audits"] > len(commands)
