@@ -53,6 +53,9 @@ class ReadOnlyDisk:
     def remove_directory(self, path: str) -> None:
         _refuse(path)
 
+    def remove_empty_directory(self, path: str) -> None:
+        _refuse(path)
+
     def sync_directory(self, path: str) -> None:
         _refuse(path)
 

@@ -153,6 +153,10 @@ class Disk(Protocol):
         """Remove ``path`` with its contents."""
         ...
 
+    def remove_empty_directory(self, path: str) -> None:
+        """Remove ``path``, or raise ``OSError`` if it has contents. This is atomic."""
+        ...
+
     def sync_directory(self, path: str) -> None: ...
 
     def lock(self, path: str) -> Lock:

@@ -88,6 +88,32 @@ async def test_damage_to_a_file_does_not_reach_its_copy(opened, tmp_path):
     assert await bucket.get("b") == b"original"
 
 
+async def test_a_deletion_removes_the_folders_that_it_empties(opened, tmp_path):
+    bucket = opened(tmp_path)
+    for name in ("a/b/c/1", "a/2"):
+        await bucket.put(name, b"")
+    await bucket.delete("a/b/c/1")
+    assert sorted(each.name for each in tmp_path.rglob("*")) == ["2", "a"]
+    await bucket.delete("a/2")
+    assert list(tmp_path.iterdir()) == []
+
+
+async def test_a_write_succeeds_although_a_deletion_removes_its_folder(
+    opened, tmp_path, monkeypatch
+):
+    open_file = SystemDisk.open
+
+    def remove_the_folder_first(disk, path, **options):
+        monkeypatch.setattr(SystemDisk, "open", open_file)
+        (tmp_path / "a").rmdir()
+        return open_file(disk, path, **options)
+
+    monkeypatch.setattr(SystemDisk, "open", remove_the_folder_first)
+    bucket = opened(tmp_path)
+    await bucket.put("a/1", b"1")
+    assert await bucket.get("a/1") == b"1"
+
+
 async def test_a_missing_folder_is_a_failure_and_not_an_empty_bucket(opened, tmp_path):
     bucket = opened(tmp_path / "not-mounted")
     for call in (bucket.list(""), bucket.get("a"), bucket.put("a", b""), bucket.delete("a")):

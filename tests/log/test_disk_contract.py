@@ -163,6 +163,15 @@ def test_directories_are_made_with_their_parents_and_removed_whole(
         disk.list_directory(f"{base}/x")
 
 
+def test_only_an_empty_directory_is_removed_as_one(place: tuple[Disk, str]) -> None:
+    disk, base = place
+    disk.make_directory(f"{base}/x/y")
+    with pytest.raises(OSError, match="not empty"):
+        disk.remove_empty_directory(f"{base}/x")
+    disk.remove_empty_directory(f"{base}/x/y")
+    assert disk.list_directory(f"{base}/x") == []
+
+
 def test_a_file_in_the_way_of_a_directory_is_an_error(place: tuple[Disk, str]) -> None:
     disk, base = place
     disk.open(f"{base}/f", create=True).close()

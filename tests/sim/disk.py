@@ -311,6 +311,11 @@ class SimDisk:
         parent, name = self._parent_of(path)
         parent.change({name: None})
 
+    def remove_empty_directory(self, path: str) -> None:
+        if self.list_directory(path):
+            raise OSError(errno.ENOTEMPTY, os.strerror(errno.ENOTEMPTY), path)
+        self.remove_directory(path)
+
     def sync_directory(self, path: str) -> None:
         directory = self._directory(path)
         self.count("sync_directory", path)

@@ -218,6 +218,14 @@ class MemoryDisk:
                 del self._entries[each]
             self._remove(name)
 
+    def remove_empty_directory(self, path: str) -> None:
+        name = _normal(path)
+        with self._lock:
+            self._directory(name)
+            if any(each.startswith(f"{name}/") for each in self._entries):
+                raise _error(errno.ENOTEMPTY, name)
+            self._remove(name)
+
     def sync_directory(self, path: str) -> None:
         self._directory(_normal(path))
 

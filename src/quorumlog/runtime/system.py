@@ -218,6 +218,9 @@ class SystemDisk:
 
         shutil.rmtree(path)
 
+    def remove_empty_directory(self, path: str) -> None:
+        os.rmdir(path)
+
     def sync_directory(self, path: str) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:

@@ -12,11 +12,12 @@ from typing import Final, TypeVar
 
 from quorumlog.errors import Unavailable
 from quorumlog.net.buckets.limits import transfer_limit_s
-from quorumlog.ports import Bucket, Disk, StoredObject, Worker
+from quorumlog.ports import Bucket, Disk, File, StoredObject, Worker
 
 T = TypeVar("T")
 
 _PARTIAL: Final = ".partial"
+_CREATE_ATTEMPTS: Final = 3
 _LIST_S: Final = 1800.0
 
 
@@ -35,9 +36,8 @@ class FolderBucket:
             folder = posixpath.dirname(path)
             # Several machines may write the same object.
             partial = f"{path}.{os.urandom(6).hex()}{_PARTIAL}"
-            self._disk.make_directory(folder)
             try:
-                with closing(self._disk.open(partial, create=True)) as file:
+                with closing(self._create(partial)) as file:
                     file.write_at(0, [data])
                     file.sync()
                 self._disk.rename(partial, path)
@@ -91,8 +91,26 @@ class FolderBucket:
         def remove() -> None:
             with suppress(FileNotFoundError):
                 self._disk.remove(self._path(name))
+            # Each list would walk the empty folders. The first one with contents ends this.
+            with suppress(OSError):
+                folder = posixpath.dirname(name)
+                while folder:
+                    self._disk.remove_empty_directory(self._path(folder))
+                    folder = posixpath.dirname(folder)
 
         await self._run("delete", name, remove, transfer_limit_s(0))
+
+    def _create(self, path: str) -> File:
+        """Create a file with its folders. A deletion may remove them while they are empty."""
+
+        def attempt() -> File:
+            self._disk.make_directory(posixpath.dirname(path))
+            return self._disk.open(path, create=True)
+
+        for _ in range(_CREATE_ATTEMPTS - 1):
+            with suppress(FileNotFoundError):
+                return attempt()
+        return attempt()
 
     def _walk(self, name: str) -> Iterator[StoredObject]:
         path = self._path(name)
