@@ -20,6 +20,7 @@ from quorumlog.api.convert import (
     topic_message,
 )
 from quorumlog.api.machine_status import by_machine, without_repetitions
+from quorumlog.api.object_check import check_objects
 from quorumlog.api.usage_messages import TopicUsage, fill_node_usage
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.access.gate import Gate
@@ -263,6 +264,11 @@ class AdminService:
         topics = self._broker.metadata.topics()
         message.pinned = sum(each.is_pinned for topic in topics for each in topic.partitions)
         return message
+
+    async def CheckObjects(
+        self, request: quorumlog_pb2.CheckObjectsRequest, caller: Caller
+    ) -> quorumlog_pb2.CheckObjectsResponse:
+        return await check_objects(self._broker, request)
 
     async def GetMetadata(
         self, request: quorumlog_pb2.MetadataRequest, caller: Caller

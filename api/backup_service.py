@@ -8,9 +8,9 @@ from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.admin.restored_topics import activate_topic, stage_topic
 from quorumlog.broker.backups.object_reading import UNREADABLE
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.objects import EXTENT_BYTES, decode_extents, encode_extents
-from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.errors import InvalidArgument, ProtocolError, StorageError, WrongCluster
 from quorumlog.log.batch import ENCRYPTED, iterate_batches
 from quorumlog.log.state_snapshot import LogOrigin, decode_snapshot, encode_snapshot

@@ -6,6 +6,7 @@ from itertools import chain
 from typing import Final
 
 from quorumlog.broker.peer_calls import Introduction, Unreachable
+from quorumlog.broker.reports.bucket import BucketFault, BucketReport
 from quorumlog.broker.reports.led_groups import LedGroup
 from quorumlog.broker.reports.replacements import Replacement, Stage
 from quorumlog.broker.reports.replica_states import (
@@ -50,6 +51,7 @@ def introduction_of(message: peer_pb2.Introduction) -> Introduction:
 MAX_REASON_CHARACTERS: Final = 500
 
 _STATES: Final = {state.value: state for state in ReplicaState}
+_BUCKET_FAULTS: Final = {fault.value: fault for fault in BucketFault}
 
 
 def led_groups_reply(led: Mapping[GroupId, LedGroup]) -> peer_pb2.LedGroupsReply:
@@ -123,6 +125,7 @@ def usage_reply(usage: Usage) -> peer_pb2.UsageReply:
         topic_rates=chain.from_iterable(usage.topic_rates.values()),
         uploaded={int(group): size_bytes for group, size_bytes in usage.uploaded.items()},
         index_sizes={int(group): size_bytes for group, size_bytes in usage.index_sizes.items()},
+        bucket=None if usage.bucket is None else _bucket_message(usage.bucket),
     )
 
 
@@ -136,6 +139,7 @@ def usage_of(reply: peer_pb2.UsageReply) -> Usage:
     }
     uploaded = {GroupId(group): size_bytes for group, size_bytes in reply.uploaded.items()}
     index_sizes = {GroupId(group): size_bytes for group, size_bytes in reply.index_sizes.items()}
+    bucket = _bucket_report_of(reply.bucket) if reply.HasField("bucket") else None
     return Usage(
         sizes,
         space,
@@ -144,6 +148,41 @@ def usage_of(reply: peer_pb2.UsageReply) -> Usage:
         uploaded,
         index_sizes,
         is_disk_full=reply.is_disk_full,
+        bucket=bucket,
+    )
+
+
+def _bucket_message(report: BucketReport) -> peer_pb2.BucketReport:
+    return peer_pb2.BucketReport(
+        token=report.token,
+        fault=report.fault or "",
+        reason=report.reason,
+        is_announced=report.is_announced,
+        is_confirmed=report.is_confirmed,
+        keys=report.keys,
+        kept={int(group): version for group, version in report.kept.items()},
+        known_groups=report.known_groups,
+        newest_objects=report.newest_objects,
+        found_processes=report.found_processes,
+    )
+
+
+def _bucket_report_of(message: peer_pb2.BucketReport) -> BucketReport:
+    fault = None
+    if message.fault:
+        # A fault that a later release has added is a fault too.
+        fault = _BUCKET_FAULTS.get(message.fault, BucketFault.OTHER_BUCKET)
+    return BucketReport(
+        token=message.token,
+        fault=fault,
+        reason=message.reason[:MAX_REASON_CHARACTERS],
+        is_announced=message.is_announced,
+        is_confirmed=message.is_confirmed,
+        keys=dict(message.keys),
+        kept={GroupId(group): version for group, version in message.kept.items()},
+        known_groups=[GroupId(group) for group in message.known_groups],
+        newest_objects=dict(message.newest_objects),
+        found_processes=dict(message.found_processes),
     )
 
 

@@ -150,6 +150,21 @@ groups:
           summary: "Deleted records of {{ $labels.topic }} stay in object storage. Cause: {{ $labels.cause }}."
           description: "`quorumlog cluster status` says what to do."
 
+      - alert: QuorumlogWrongBucket
+        expr: quorumlog_object_storage_wrong == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read the cluster's objects: {{ $labels.reason }}."
+          description: "Start it with the bucket and the keys of the cluster. See `quorumlog cluster status`."
+
+      - alert: QuorumlogObjectsLost
+        expr: quorumlog_object_storage_lost_objects > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found missing or damaged objects in the bucket."
+          description: "Run `quorumlog cluster check-objects`. Put the objects back, or trim their records."
+
       - alert: QuorumlogClocksDisagree
         expr: max by (job, instance) (abs(quorumlog_peer_clock_offset_seconds)) > 5
         for: 10m

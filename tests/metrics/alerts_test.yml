@@ -379,6 +379,37 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'quorumlog_object_storage_wrong{job="quorumlog",instance="a",reason="no_bucket"}', values: 0x20}
+      - {series: 'quorumlog_object_storage_wrong{job="quorumlog",instance="a",reason="missing_key"}', values: 1x9 0x10}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: QuorumlogWrongBucket
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, reason: missing_key, severity: critical}
+            exp_annotations:
+              summary: "a cannot read the cluster's objects: missing_key."
+              description: "Start it with the bucket and the keys of the cluster. See `quorumlog cluster status`."
+      - eval_time: 11m
+        alertname: QuorumlogWrongBucket
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
+      - {series: 'quorumlog_object_storage_lost_objects{job="quorumlog",instance="a"}', values: 0 2x8 0x10}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: QuorumlogObjectsLost
+        exp_alerts:
+          - exp_labels: {job: quorumlog, instance: a, severity: critical}
+            exp_annotations:
+              summary: "a has found missing or damaged objects in the bucket."
+              description: "Run `quorumlog cluster check-objects`. Put the objects back, or trim their records."
+      - eval_time: 11m
+        alertname: QuorumlogObjectsLost
+        exp_alerts: []
+
+  - interval: 1m
+    input_series:
       - {series: 'quorumlog_peer_clock_offset_seconds{job="quorumlog",instance="a",peer="b"}', values: -9x60}
     alert_rule_test:
       - eval_time: 30m

@@ -86,6 +86,22 @@ class Brokers:
         await self._stack.aclose()
         assert self._failures == []
 
+    async def restart(self, names, meanwhile=lambda: None):
+        """Stop these nodes together, call ``meanwhile``, and start them on the same disks."""
+        self.down.update(names)
+        for name in names:
+            await self.nodes[name].close()
+        meanwhile()
+        for name in names:
+            node = _Node(self, name, self._failures.append, self.nodes[name].host.disk)
+            self.nodes[name] = node
+            self._stack.push_async_callback(node.close)
+            await node.controller.start(self.cluster_id, Members(tuple(self.names)), self._level)
+            self.down.discard(name)
+        self.broker, self.services = self.nodes["a"].broker, self.nodes["a"].services
+        self.metadata = self.broker.known_metadata
+        self.leader = self.nodes.get("b", self.nodes["a"]).broker
+
     def admin(self, node="a"):
         """Return the Admin service of a node."""
         return self.nodes[node].services.methods["/quorumlog.v1.Admin/Status"].handler.__self__
@@ -223,12 +239,15 @@ class _Lost(Exception):
 class _Node:
     """A broker. It is also the clock, worker, transport, membership and calls of that broker."""
 
-    def __init__(self, cluster, name, on_failure):
+    def __init__(self, cluster, name, on_failure, disk=None):
         self._cluster, self.name = cluster, name
         self.monotonic_s = asyncio.get_running_loop().time
-        disk, rng = MemoryDisk(), random.Random(name)
-        disk.make_directory(_DIRECTORY)
-        GroupList(disk, _DIRECTORY).rebuild(is_complete=True)
+        # After a restart, other nodes have to see another incarnation.
+        rng = random.Random(name if disk is None else f"{name} {self.monotonic_s()}")
+        if disk is None:
+            disk = MemoryDisk()
+            disk.make_directory(_DIRECTORY)
+            GroupList(disk, _DIRECTORY).rebuild(is_complete=True)
         self.host = GroupHost(
             node_id=name,
             directory=_DIRECTORY,

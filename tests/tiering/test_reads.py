@@ -386,11 +386,10 @@ async def test_what_an_earlier_process_has_announced_does_not_count():
         assert cluster.replica().log.start_offset > start
 
 
-@pytest.mark.parametrize("has_bucket", [True, False])
 @pytest.mark.slow
 @simulated
-async def test_a_replica_that_cannot_serve_the_history_declines_to_lead(has_bucket):
-    async with Tiered("abcd", d={} if has_bucket else {"bucket": None}) as cluster:
+async def test_a_replica_that_cannot_serve_the_history_declines_to_lead():
+    async with Tiered("abcd") as cluster:
         await cluster.filled(200, key_index=True)
         name = cluster.objects()[3]
         data = cluster.bucket.objects.pop(name)
@@ -398,20 +397,11 @@ async def test_a_replica_that_cannot_serve_the_history_declines_to_lead(has_buck
         await asyncio.sleep(5)
         with pytest.raises(Unavailable, match="did not take over"):
             await cluster.broker.transfer_leadership("t", 0, "d")
-        cause = f"{name} is missing" if has_bucket else "has no object storage"
-        with pytest.raises(Unavailable, match=cause):
+        with pytest.raises(Unavailable, match=f"{name} is missing"):
             await cluster.nodes["d"].controller.key_indexes[cluster.group("t")].catch_up()
-        if has_bucket:
-            cluster.bucket.objects[name] = data
-            await asyncio.sleep(3)
-            assert await cluster.broker.transfer_leadership("t", 0, "d") == "d"
-
-
-@simulated
-async def test_a_leader_without_a_bucket_does_not_blame_other_nodes():
-    async with Tiered(a={"bucket": None}) as cluster:
-        await cluster.filled(200)
-        assert "this node has no object storage" in cluster.storage().failure
+        cluster.bucket.objects[name] = data
+        await asyncio.sleep(3)
+        assert await cluster.broker.transfer_leadership("t", 0, "d") == "d"
 
 
 @simulated

@@ -87,6 +87,7 @@ cluster members
 cluster settings --keep-deleted-s 60
 cluster balance
 cluster clients
+cluster check-objects
 cluster can-stop node-1
 cluster add node-1
 cluster move spare 0 --to node-1

@@ -123,6 +123,8 @@ class Broker:
         self.staging = Staging(
             host, lambda: self.metadata, log_config, controller.bucket_reader.storage
         )
+        self.bucket = controller.bucket
+        self.object_check = controller.object_check
 
     @property
     def metadata(self) -> MetadataState:
@@ -732,6 +734,9 @@ class Broker:
         They lost the list of the replicas that they had
         (:mod:`quorumlog.replication.group_list`)."""
         return self._controller.gossip.ineligible()
+
+    def racks(self) -> dict[NodeId, str]:
+        return self._controller.gossip.racks()
 
     def descriptor_limits(self) -> dict[NodeId, int]:
         """The file descriptors for partitions of each node that has a limit."""

@@ -23,6 +23,8 @@ from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.producers import ProducerMemory
 from quorumlog.broker.peer_calls import PeerCalls, Unreachable
 from quorumlog.broker.reconcilers.balance import BalanceReconciler
+from quorumlog.broker.reconcilers.bucket_holders import Holders
+from quorumlog.broker.reconcilers.bucket_identity import BucketIdentity
 from quorumlog.broker.reconcilers.bucket_upkeep import BucketUpkeep
 from quorumlog.broker.reconcilers.claim_check import ClaimCheck, is_address
 from quorumlog.broker.reconcilers.compaction import CompactionReconciler
@@ -37,6 +39,7 @@ from quorumlog.broker.reconcilers.local_replicas import LocalReplicaReconciler
 from quorumlog.broker.reconcilers.loop import ReconcileLoop, Reconciler
 from quorumlog.broker.reconcilers.metadata_voters import MetadataVoterReconciler
 from quorumlog.broker.reconcilers.move_room import MoveRoom
+from quorumlog.broker.reconcilers.object_check import ObjectCheck
 from quorumlog.broker.reconcilers.producer_memory import remembered_batches
 from quorumlog.broker.reconcilers.purge import PurgeReconciler
 from quorumlog.broker.reconcilers.rates import RateMeter
@@ -47,6 +50,7 @@ from quorumlog.broker.reconcilers.replacement import ReplacementReconciler
 from quorumlog.broker.reconcilers.retention import RetentionConfig, RetentionReconciler
 from quorumlog.broker.reconcilers.uploads import UploadReconciler
 from quorumlog.broker.reports.replacements import Replacement
+from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.gossip_view import GossipView
 from quorumlog.broker.status.survey import GroupSurvey
 from quorumlog.broker.status.usage import UsageSurvey
@@ -143,6 +147,7 @@ class Controller:
         self._create_views(can_accept)
         self._create_proposer(require_level)
         self._create_local_replicas(capacity, key_stores, index_worker)
+        self._create_bucket_duties()
         self._create_cleanup(retention, compaction_worker)
         self._create_partition_duties(membership, balance)
         self._create_metadata_duties(balance)
@@ -156,6 +161,7 @@ class Controller:
         self._registration_loop = ReconcileLoop(interval_s=_INTERVAL_S)
         self._reassignment_loop = ReconcileLoop(delay_s=_DELAY_S)
         self._room_loop = ReconcileLoop()
+        self._bucket_loop = ReconcileLoop(interval_s=_INTERVAL_S)
         self._drain_loop = ReconcileLoop(delay_s=_DELAY_S)
         self._balance_loop = ReconcileLoop(interval_s=balance.rest_s)
         self.retention_loop = ReconcileLoop(interval_s=retention.interval_s)
@@ -229,7 +235,7 @@ class Controller:
         self.partitions = local_replicas.machines
         self._rates = RateMeter(self.partitions, self.metadata, self.clock)
         self.usage = UsageSurvey(
-            self.node_id, self._host, self._calls, self._rates.add_to, key_stores.sizes
+            self.node_id, self._host, self._calls, self._complete_usage, key_stores.sizes
         )
         self._key_indexes = KeyIndexReconciler(
             node_id=self.node_id,
@@ -242,6 +248,24 @@ class Controller:
             is_caught_up=lambda: self.caught_up,
         )
         self.key_indexes = self._key_indexes.indexes
+
+    def _complete_usage(self, usage: Usage, topic: GroupId | None) -> Usage:
+        return replace(self._rates.add_to(usage, topic), bucket=self.bucket.report())
+
+    def _create_bucket_duties(self) -> None:
+        host, metadata, storage = self._host, self.metadata, self.bucket_reader.storage
+        self.bucket: BucketIdentity = BucketIdentity(
+            host=host,
+            metadata=metadata,
+            gossip=self.gossip,
+            storage=storage,
+            usage=self.usage,
+            is_caught_up=lambda: self.caught_up,
+            requeue=self._bucket_loop.trigger,
+            on_change=self._upload_loop.trigger,
+        )
+        self.object_check = ObjectCheck(host, metadata, self.bucket_reader, self.bucket)
+        self._holders = Holders(host, metadata, self.gossip, storage, self.bucket.access)
 
     def _producer_memory(self, group: GroupId) -> ProducerMemory | None:
         """None: release 0.3 could not read the command that repeats the batches of producers."""
@@ -267,7 +291,7 @@ class Controller:
         self._uploads: UploadReconciler = UploadReconciler(
             host=self._host,
             metadata=self.metadata,
-            gossip=self.gossip,
+            holders=self._holders,
             partitions=self._retention.partitions,
             ages=self._retention.ages,
             indexes=self.key_indexes,
@@ -316,6 +340,7 @@ class Controller:
             clock=self.clock,
             config=balance,
             is_unreachable=self.reachability.is_unreachable,
+            is_unfit=self._holders.is_unfit,
         )
         self.move_room = MoveRoom(
             node_id=self.node_id,
@@ -325,6 +350,7 @@ class Controller:
             is_alive=self.gossip.is_alive,
             requeue=self._room_loop.trigger,
             on_checked=self._reassignment_loop.trigger,
+            bucket_access=self.bucket.access,
             clock=self.clock,
         )
         self._reassignment = ReassignmentReconciler(
@@ -343,6 +369,7 @@ class Controller:
             metadata=self.metadata,
             is_alive=self.gossip.is_alive,
             is_unreachable=self.reachability.is_unreachable,
+            is_unfit=self._holders.is_unfit,
         )
 
     def _create_metadata_duties(self, balance: BalanceConfig) -> None:
@@ -356,6 +383,7 @@ class Controller:
             is_unreachable=self.reachability.is_unreachable,
             detector=self._failure_detector(),
             propose=self._proposer.propose_as_leader,
+            bucket_access=self.bucket.access,
             # One leader records an absence, another one judges how long it was.
             clock=self._host.clock,
         )
@@ -369,6 +397,7 @@ class Controller:
             led_groups=self.survey.led_groups,
             propose=self._proposer.propose_as_leader,
             clock=self.clock,
+            bucket_access=self.bucket.access,
         )
         self.balance = BalanceReconciler(
             node_id=self.node_id,
@@ -381,6 +410,7 @@ class Controller:
             propose=self._proposer.propose_as_leader,
             clock=self.clock,
             calm_s=balance.calm_s,
+            bucket_access=self.bucket.access,
         )
         self._liveness = LivenessReconciler(
             metadata=self.metadata,
@@ -447,7 +477,11 @@ class Controller:
         ]
         if self.has_bucket:
             storage, interval_s = self.bucket_reader.storage, self._retention_config.interval_s
-            periodic.append(BucketUpkeep(self._host, self.metadata, storage, interval_s))
+            upkeep = BucketUpkeep(
+                self._host, self.metadata, storage, interval_s, lambda: self.bucket.is_usable
+            )
+            periodic += upkeep, self.object_check
+            self._bucket_loop.trigger()
         self.retention_loop.trigger()
         self._tasks = [
             asyncio.create_task(work)
@@ -469,6 +503,7 @@ class Controller:
                     lambda: self.wait_applied(lambda: self.caught_up)
                 ),
                 self._upload_loop.run(self._uploads),
+                self._bucket_loop.run(self.bucket),
             )
         ]
         if self._on_failure is not None:
@@ -641,6 +676,8 @@ class Controller:
             self._drain_loop.trigger()
             if (topic := getattr(change, "topic", None)) and topic.config._is_tiered:
                 self._upload_loop.trigger()
+                if not self.has_bucket:
+                    self.bucket.hurry()
 
     def _metadata_confirmed(self) -> None:
         self._replica_loop.trigger()

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from quorumlog.cli.balance import balance
+from quorumlog.cli.check_objects import check_objects
 from quorumlog.cli.clients import clients, count_clients
 from quorumlog.cli.cluster_changes import add, cancel_moves, drain, move, raise_level, remove
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
@@ -45,6 +46,7 @@ def cluster() -> None:
 
 for each in (add, remove, drain, move, cancel_moves, balance, raise_level, recover, clients):
     cluster.add_command(each)
+cluster.add_command(check_objects)
 
 
 @cluster.command()

@@ -24,6 +24,9 @@ SNAPSHOTS: Final = ".quorumlog-snapshots"
 
 _NAME = re.compile(r"[a-zA-Z0-9._-]+")
 
+STAGED: Final = "quorumlog-restoring."
+"""Begins the name of a kept topic whose replicas are being written from a backup."""
+
 
 def is_internal_table(name: str) -> bool:
     """Whether quorumlog creates a table with this name. Other topics can have any name."""

@@ -259,6 +259,7 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "Status": _cluster(DESCRIBE),
         "CanStop": _cluster(DESCRIBE),
         "PlanBalance": _cluster(DESCRIBE),
+        "CheckObjects": CallRule(always=((MANAGE, CLUSTER, ""),)),
         "TransferLeadership": _MANAGE_CLUSTER,
         "AssignReplicas": _MANAGE_CLUSTER,
         "AddVoter": _MANAGE_CLUSTER,

@@ -8,6 +8,7 @@ from typing import Any, Final
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.broker.metadata.level_raise import available_level, check_releases
 from quorumlog.broker.metadata.levels import LEVEL_0_2, LEVEL_0_3, NEWEST, raise_command
@@ -17,6 +18,7 @@ from quorumlog.broker.metadata.model import (
     MembershipStatus,
     NodeInfo,
     PartitionInfo,
+    Topic,
 )
 from quorumlog.broker.metadata.placement import (
     Reassignment,
@@ -90,6 +92,8 @@ class ClusterAdmin:
         self._check_eligible([node for node in wanted if node not in partition.target])
         topic = metadata.topic(name)
         _check_may_keep(metadata, partition, wanted)
+        if new_nodes := [node for node in wanted if node not in partition.holders]:
+            (await self._bucket_access_for([topic])).check_admits(topic, new_nodes)
         led = await self._broker.led_groups([partition.group])
         check_reassignments(metadata, [(topic, partition, wanted)], self._broker.alive_nodes(), led)
         await self._check_room(f"{name}/{number}", partition, wanted)
@@ -119,6 +123,7 @@ class ClusterAdmin:
         if name == node or name.endswith(_FIRST_WORKER) or len(workers) == 1:
             return node
         able = metadata.eligible_nodes(eligible_nodes(self._broker, self._broker.alive_nodes(), 1))
+        able = self._broker.bucket.access().candidates(metadata.topic_of(partition.group), able, 1)
         load = load_of(metadata.topics()).replicas
         return min(
             workers, key=lambda it: (it not in partition.target, it not in able, load.get(it, 0))
@@ -182,6 +187,7 @@ class ClusterAdmin:
                 voters=voters,
                 voters_index=voters_index,
             )
+            await self._assign_by_bucket(moves)
             if await self._change_voters(metadata_pb2.Command(remove_node=message), voters_index):
                 return len(moves)
 
@@ -207,6 +213,7 @@ class ClusterAdmin:
             replicas=replicas,
             candidates=self._eligible_for_replicas_of(node, alive),
         )
+        await self._assign_by_bucket(moves)
         await apply_command(self._broker, metadata_pb2.Command(drain_node=message))
         return len(moves)
 
@@ -269,10 +276,36 @@ class ClusterAdmin:
         UnsafeChange."""
         metadata, up = self._broker.metadata, list(alive)
         eligible = metadata.eligible_nodes(self._eligible_for_replicas_of(node, up))
-        moves = evacuation(metadata.topics(), node.id, eligible, replacement)
+        with_replicas = {
+            topic.name: topic
+            for part in (node, *metadata.parts_of(node.id))
+            for topic, _ in metadata.groups_of(part.id)
+        }
+        bucket = await self._bucket_access_for(with_replicas.values())
+        topics, racks = metadata.topics(), self._broker.racks()
+        moves = evacuation(topics, node.id, eligible, replacement, racks, bucket.successors)
         led = await self._broker.led_groups([partition.group for _, partition, _ in moves])
         check_reassignments(metadata, moves, up, led)
         return moves
+
+    async def _bucket_access_for(self, topics: Iterable[Topic]) -> BucketAccess:
+        """Waits for nodes that have just started only if one of ``topics`` needs the bucket."""
+        bucket = self._broker.bucket
+        if any(map(bucket.access().is_needed_by, topics)):
+            return await bucket.settled_access()
+        return bucket.access()
+
+    async def _assign_by_bucket(self, moves: Iterable[Reassignment]) -> None:
+        """Begin those ``moves`` for which the metadata might choose a node without the bucket.
+
+        The command that empties a node has one list of candidates for all topics, and leaves these
+        partitions alone afterwards."""
+        bucket, alive = self._broker.bucket.access(), self._broker.alive_nodes()
+        for topic, partition, target in moves:
+            others = (node for node in alive if node not in partition.target)
+            if not all(bucket.admits(topic, node) for node in others):
+                message = metadata_pb2.AssignReplicas(group=partition.group, wanted=target)
+                await apply_command(self._broker, metadata_pb2.Command(assign_replicas=message))
 
     async def _change_voters(self, command: metadata_pb2.Command, voters_index: int) -> bool:
         """Apply ``command``, which was planned for the voters as of ``voters_index``.

@@ -7,10 +7,10 @@ from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.admin.topics import Settings, creation
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.metadata.commands import BARRIER
-from quorumlog.broker.metadata.deleted import STAGED, check_not_reserved, is_staged
+from quorumlog.broker.metadata.deleted import check_not_reserved, is_staged
 from quorumlog.broker.metadata.growth import count_active
 from quorumlog.errors import InvalidArgument, NotFound, TopicExists
-from quorumlog.protocol.names import check_topic_name
+from quorumlog.protocol.names import STAGED, check_topic_name
 from quorumlog.types import GroupId
 
 _STAGED_MS: Final = 7 * 86_400_000

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from quorumlog.broker._pb import metadata_pb2
@@ -65,6 +65,8 @@ class TopicAdmin:
     ) -> Topic:
         """``partitions`` and ``replicas`` may be 0 for their defaults."""
         check_not_reserved(name)
+        if _is_tiered(settings):
+            await self._broker.bucket.settled_access()
         await apply_command(
             self._broker, creation(self._broker, name, partitions, replicas, settings, owner)
         )
@@ -88,16 +90,17 @@ class TopicAdmin:
         if config.table:
             topic_id = await self._guard.check_becomes_table(name, topic_id)
         alive = candidates = self._broker.alive_nodes()
+        usable = await self._nodes_for_altered(name, config, alive, partitions, replicas)
         if replicas:
             metadata = self._broker.metadata
-            candidates = eligible_nodes(self._broker, alive, replicas)
+            candidates = eligible_nodes(self._broker, usable, replicas)
             topic, eligible = metadata.topic(name), metadata.eligible_nodes(candidates)
             moves = resized(metadata.topics(), topic, replicas, eligible)
             led = await self._broker.led_groups([partition.group for _, partition, _ in moves])
             check_reassignments(metadata, moves, alive, led)
         elif partitions:
             present = self._broker.metadata.topic(name).replicas
-            candidates = within_reach(alive, self._broker.cluster_status().unreachable, present)
+            candidates = within_reach(usable, self._broker.cluster_status().unreachable, present)
         command = metadata_pb2.AlterTopic(
             name=name,
             partitions=partitions,
@@ -108,6 +111,39 @@ class TopicAdmin:
         )
         await apply_command(self._broker, metadata_pb2.Command(alter_topic=command))
         return self._broker.metadata.topic(name)
+
+    async def _nodes_for_altered(
+        self,
+        name: str,
+        config: metadata_pb2.TopicConfig,
+        alive: list[NodeId],
+        partitions: int,
+        replicas: int,
+    ) -> list[NodeId]:
+        """Those of ``alive`` that have the bucket, if the altered topic needs it.
+
+        Raises:
+            UnsafeChange: they are too few, or a topic would begin to upload on another node.
+        """
+        metadata = self._broker.metadata
+        if not metadata.has_topic(name):
+            return alive  # the metadata refuses the command, unless this node is behind
+        topic = metadata.topic(name)
+        altered = replace(topic, config=topic.config._changed_by(config))
+        begins_uploads = altered.config._is_tiered and not topic.config._is_tiered
+        gets_replicas = partitions > len(topic.partitions) or replicas > 0
+        if not begins_uploads and not gets_replicas:
+            return alive
+        bucket = await self._broker.bucket.settled_access()
+        holders = sorted({node for partition in topic.partitions for node in partition.target})
+        if begins_uploads:
+            bucket.check_none_unfit(altered, holders)
+        if not gets_replicas:
+            return alive
+        if partitions <= len(topic.partitions) and replicas <= topic.replicas:
+            # Replicas are removed first from the nodes that are left out.
+            return bucket.candidates(altered, alive, replicas)
+        return _with_bucket(self._broker, altered, alive, replicas or topic.replicas)
 
     async def delete(self, name: str, topic_id: TopicId, *, force: bool = False) -> Deletion:
         metadata = self._broker.metadata
@@ -170,10 +206,12 @@ class TopicAdmin:
         metadata, alive = self._broker.metadata, self._broker.alive_nodes()
         leaving = {it.id for it in metadata.nodes() if it.status is MembershipStatus.LEAVING}
         check_survives(deleted.topic, metadata.is_removed, leaving.difference(alive))
+        bucket = self._broker.bucket.access()
+        usable = bucket.candidates(deleted.topic, alive, deleted.topic.replicas)
         command = metadata_pb2.UndeleteTopic(
             first_group=deleted.first_group,
             name=new_name,
-            candidates=eligible_nodes(self._broker, alive, 1),
+            candidates=eligible_nodes(self._broker, usable, 1),
         )
         await apply_command(self._broker, metadata_pb2.Command(undelete_topic=command))
         return self._broker.metadata.topic(new_name)
@@ -208,10 +246,27 @@ class TopicAdmin:
 
 
 def _config_of(broker: Broker, settings: Settings) -> metadata_pb2.TopicConfig:
-    config = metadata_pb2.TopicConfig(**settings)
-    if TopicConfig()._changed_by(config)._is_tiered:
+    if _is_tiered(settings):
         broker.check_has_bucket()
-    return config
+    return metadata_pb2.TopicConfig(**settings)
+
+
+def _is_tiered(settings: Settings) -> bool:
+    return TopicConfig()._changed_by(metadata_pb2.TopicConfig(**settings))._is_tiered
+
+
+def _with_bucket(broker: Broker, topic: Topic, nodes: list[NodeId], replicas: int) -> list[NodeId]:
+    """Those ``nodes`` that can get replicas of ``topic`` as far as the bucket is concerned.
+
+    Raises:
+        UnsafeChange: too few are left for this number of ``replicas``.
+    """
+    bucket, active = broker.bucket.access(), broker.metadata.eligible_nodes(nodes)
+    usable = bucket.candidates(topic, active, replicas)
+    if len(machines_of(usable)) < replicas:
+        bucket.check_none_unfit(topic, active)
+    left_out = set(active).difference(usable)
+    return [node for node in nodes if node not in left_out]
 
 
 def creation(
@@ -235,11 +290,14 @@ def creation(
     _check_enough_are_up(replicas, candidates, known)
     eligible = broker.metadata.eligible_nodes
     _check_enough_are_up(replicas, eligible(candidates), eligible(known))
+    config = _config_of(broker, settings)
+    topic = Topic(name, replicas, TopicConfig()._changed_by(config), ())
+    candidates = _with_bucket(broker, topic, candidates, replicas)
     command = metadata_pb2.CreateTopic(
         name=name,
         partitions=partitions or 1,
         replicas=replicas,
-        config=_config_of(broker, settings),
+        config=config,
         candidates=within_reach(candidates, broker.cluster_status().unreachable, replicas),
     )
     if broker.metadata.has_level(LEVEL_0_3):

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
 
-from quorumlog.broker.metadata.deleted import STAGED, is_staged
+from quorumlog.broker.metadata.deleted import is_staged
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.status.safety import names_of
@@ -24,6 +24,7 @@ from quorumlog.log.config import LogConfig
 from quorumlog.log.disk_errors import is_full
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, save_snapshot
+from quorumlog.protocol.names import STAGED
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.replication.catch_up.resync import HARD_STATE_NAME
 from quorumlog.replication.host import GroupHost

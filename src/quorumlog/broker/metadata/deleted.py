@@ -7,13 +7,11 @@ from typing import Final
 from quorumlog.broker.metadata.events import Change, PartitionRemoved
 from quorumlog.broker.metadata.model import MAX_PARTITIONS, Topic
 from quorumlog.errors import InvalidArgument, UnsafeChange
+from quorumlog.protocol.names import STAGED
 from quorumlog.types import GroupId, NodeId
 
 MAX_KEPT: Final = 1000
 """Topics. Beyond this number, or beyond ``MAX_PARTITIONS``, the oldest ones are purged."""
-
-STAGED: Final = "quorumlog-restoring."
-"""Begins the name of a kept topic whose replicas are being written from a backup."""
 
 
 @dataclass(frozen=True, slots=True)

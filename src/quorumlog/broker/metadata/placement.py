@@ -11,7 +11,7 @@ vote in each majority.
 """
 
 from collections import Counter
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Final
@@ -187,12 +187,14 @@ def evacuation(
     eligible: Iterable[NodeId],
     replacement: NodeId | None,
     racks: Racks = NO_RACKS,
+    successors: Callable[[Topic, list[NodeId]], list[NodeId]] = lambda topic, nodes: nodes,
 ) -> list[Reassignment]:
     """The reassignments that move all replicas off ``node``: a machine, or one further worker.
 
     A replica moves to ``replacement``, if that is given and has no replica of the partition yet.
     Otherwise it stays on its machine if it can, or moves to the eligible node with the fewest
     replicas, if possible in another rack than the other replicas. These do not move.
+    ``successors`` returns those of the free nodes that suit a topic.
 
     Raises:
         UnsafeChange: every eligible node already has a replica of a partition.
@@ -202,6 +204,7 @@ def evacuation(
     preferred = [each for each in candidates if is_part_of(each, replacement or machine_of(node))]
     if replacement is not None and not preferred:
         preferred = [replacement]
+    others = [each for each in candidates if each not in preferred]
     found: list[Reassignment] = []
     for topic in topics:
         for partition in topic.partitions:
@@ -209,7 +212,9 @@ def evacuation(
             kept = [each for each in target if not is_part_of(each, node)]
             if len(kept) == len(target):
                 continue
-            free = apart_from(kept, preferred) or apart_from(kept, candidates)
+            first_choice = apart_from(kept, preferred)
+            able = successors(topic, [*first_choice, *apart_from(kept, others)])
+            free = [each for each in able if each in first_choice] or able
             if not free:
                 raise UnsafeChange(
                     f"{topic.name}/{partition.partition} has {len(target)} replicas and no other "

@@ -164,4 +164,5 @@ class UploadedRecords:
         newer = catalog_of(self._replica) or catalog
         if (newer.generation, newer.first_number) == (catalog.generation, catalog.first_number):
             self._reader.storage.failed(error)
+            self._reader.storage.on_lost(self._replica.group)
             raise StorageError(str(error)) from error

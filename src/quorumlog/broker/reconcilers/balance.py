@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.model import MembershipStatus
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.balance_plan import BalancePlanner, Move
@@ -62,6 +63,7 @@ class BalanceReconciler:
         propose: Callable[[metadata_pb2.Command], Awaitable[object]],
         clock: Clock,
         calm_s: float,
+        bucket_access: Callable[[], BucketAccess] = BucketAccess,
     ) -> None:
         """
         Args:
@@ -71,6 +73,7 @@ class BalanceReconciler:
         self._node_id = node_id
         self._metadata = metadata
         self._gossip = gossip
+        self._bucket_access = bucket_access
         self._usage = usage
         self._replica = replica
         self._is_unreachable = is_unreachable
@@ -101,7 +104,8 @@ class BalanceReconciler:
         usage = await self._usage.of(nodes)
         if silent := [node for node in nodes if node not in usage]:
             return Plan(obstacle=f"nodes do not report their sizes: {names_of(metadata, silent)}")
-        steps = BalancePlanner(topics, usage, gossip.racks(), gossip.descriptor_limits()).plan()
+        limits, bucket = gossip.descriptor_limits(), self._bucket_access()
+        steps = BalancePlanner(topics, usage, gossip.racks(), limits, bucket).plan()
         while True:
             try:
                 next(steps)
@@ -165,7 +169,9 @@ class BalanceReconciler:
         metadata, safe = self._metadata, []
         led = await self._led_groups([move.partition.group for move in moves], up)
         for move in moves:
+            new_nodes = set(move.target).difference(move.partition.replicas)
             try:
+                self._bucket_access().check_admits(move.topic, new_nodes)
                 check_reassignments(metadata, [(move.topic, move.partition, move.target)], up, led)
             except UnsafeChange as error:
                 _log.info("balance_move_skipped", error=str(error))

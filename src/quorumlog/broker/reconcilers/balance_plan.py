@@ -12,6 +12,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Final
 
+from quorumlog.broker.metadata.bucket_access import ALL_NODES, BucketAccess
 from quorumlog.broker.metadata.capacity import descriptors_of
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.reports.usage import Usage
@@ -104,6 +105,7 @@ class BalancePlanner:
         usage: Mapping[NodeId, Usage],
         racks: Mapping[NodeId, str],
         limits: Mapping[NodeId, int],
+        bucket: BucketAccess = ALL_NODES,
     ) -> None:
         """Only the nodes in ``usage`` give and take replicas. ``limits`` are the file descriptors
         that nodes have for partitions. No partition may be moving."""
@@ -111,6 +113,7 @@ class BalancePlanner:
         self._usage = usage
         self._nodes = sorted(usage)
         self._racks = racks
+        self._bucket = bucket
         self._machines = {node: machine_of(node) for node in usage}
         self._movable: dict[NodeId, dict[GroupId, _Placed]] = {node: {} for node in usage}
         self._count = Counter[NodeId]()
@@ -193,7 +196,7 @@ class BalancePlanner:
         self._moved.setdefault(each.partition.group, (each, reason))
 
     def _may_take(self, each: _Placed, source: NodeId, to: NodeId) -> bool:
-        if to in each.nodes:
+        if to in each.nodes or not self._bucket.admits(each.topic, to):
             return False
         machine = self._machines[to]
         if machine != self._machines[source] and machine in map(machine_of, each.nodes):
@@ -350,7 +353,7 @@ class BalancePlanner:
 
     def _by_leads(self) -> _Steps:
         for source, to in self._pairs(self._leads, 2):
-            fits = partial(_can_hand_over, source, to)
+            fits = partial(self._can_hand_over, source, to)
             if able := (yield from self._find(Reason.LEADER, source, to, fits)):
                 in_topic = Counter(each.topic.name for each in able)
                 chosen = max(able, key=lambda each: in_topic[each.topic.name])
@@ -358,6 +361,5 @@ class BalancePlanner:
                 return True
         return False
 
-
-def _can_hand_over(source: NodeId, to: NodeId, each: _Placed) -> bool:
-    return each.nodes[0] == source and to in each.nodes
+    def _can_hand_over(self, source: NodeId, to: NodeId, each: _Placed) -> bool:
+        return each.nodes[0] == source and to in each.nodes and self._bucket.admits(each.topic, to)

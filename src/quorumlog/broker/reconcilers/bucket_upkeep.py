@@ -1,13 +1,13 @@
-"""Announces this node in the bucket. At the metadata's leader, removes the objects of topics that
-were deleted for good."""
+"""At the metadata's leader, removes the objects of topics that were deleted for good."""
 
+from collections.abc import Callable
 from typing import Final
 
 from quorumlog.broker.metadata.events import Change, PartitionRemoved
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.tiering.registry import Registry
 from quorumlog.broker.tiering.storage import ObjectStorage
-from quorumlog.errors import Unavailable
+from quorumlog.errors import ConfigError, Unavailable
 from quorumlog.ports import MAX_TRANSFER_S
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.backoff import Backoff
@@ -24,13 +24,20 @@ partition were removed."""
 
 class BucketUpkeep:
     def __init__(
-        self, host: GroupHost, metadata: MetadataState, storage: ObjectStorage, interval_s: float
+        self,
+        host: GroupHost,
+        metadata: MetadataState,
+        storage: ObjectStorage,
+        interval_s: float,
+        may_delete: Callable[[], bool],
     ) -> None:
+        """``may_delete`` tells whether this node has the cluster's bucket and keys."""
+        self._may_delete = may_delete
         self._host = host
         self._metadata = metadata
         self._storage = storage
         self._backoff = Backoff(min(1.0, interval_s), interval_s)
-        self._announce_s = self._sweep_s = 0.0
+        self._sweep_s = 0.0
         self._swept_term = 0
         self._emptied_s: dict[GroupId, float] = {}
         metadata.on_change(self._metadata_changed)
@@ -42,16 +49,13 @@ class BucketUpkeep:
     async def reconcile(self) -> float | None:
         registry = Registry(self._storage, self._metadata.cluster_id)
         now_s, replica = self._host.clock.monotonic_s(), self._host.replicas.get(METADATA_GROUP)
+        if replica is None or not replica.serving or not self._may_delete():
+            return None
         try:
-            if now_s >= self._announce_s:
-                await registry.add_node(self._host.node_id)
-                self._announce_s = now_s + _AGAIN_S
-            if replica is None or not replica.serving:
-                return None
             if now_s >= self._sweep_s or replica.core.term != self._swept_term:
                 self._sweep_s, self._swept_term = now_s + _AGAIN_S, replica.core.term
                 await self._sweep(registry, now_s)
-        except Unavailable as error:
+        except (Unavailable, ConfigError) as error:
             self._swept_term = 0
             self._storage.failed(error)
             return self._backoff.next_s()

@@ -36,12 +36,15 @@ class DrainReconciler:
         metadata: MetadataState,
         is_alive: Callable[[NodeId], bool],
         is_unreachable: Callable[[NodeId], bool],
+        is_unfit: Callable[[GroupId, NodeId], bool] = lambda group, node: False,
     ) -> None:
         """
         Args:
             is_alive: tells whether gossip sees a node alive.
             is_unreachable: tells whether most of the other nodes cannot reach a node.
+            is_unfit: tells whether a node cannot read the objects of a partition.
         """
+        self._is_unfit = is_unfit
         self._node_id = node_id
         self._host = host
         self._metadata = metadata
@@ -75,9 +78,9 @@ class DrainReconciler:
     def successor_of(self, replica: Replica, *, must_lead: bool = False) -> NodeId | None:
         """The voter that should take over the group of ``replica``, which this node leads.
 
-        Its node must be up, and its replica must answer. Nodes that the others can reach are
-        preferred, then the replica with the longest log, then the order of the replicas. With
-        ``must_lead``, a draining node is chosen if there is no other."""
+        Its node must be up, and its replica must answer. Nodes that the others can reach and that
+        can read its objects are preferred, then the replica with the longest log, then the order of
+        the replicas. With ``must_lead``, a draining node is chosen if there is no other."""
         leadership = replica.core.leadership
         if leadership is None:
             return None
@@ -96,5 +99,6 @@ class DrainReconciler:
             if is_unreachable and needs_reachable:
                 continue
             place = order.index(voter) if voter in order else len(order)
-            found.append((is_draining or is_unreachable, -progress.match_index, place, voter))
+            is_poor = is_draining or is_unreachable or self._is_unfit(replica.group, voter)
+            found.append((is_poor, -progress.match_index, place, voter))
         return min(found)[3] if found else None

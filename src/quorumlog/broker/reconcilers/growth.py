@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.growth import (
     count_active,
     grown_count,
@@ -61,6 +62,7 @@ class GrowthReconciler:
         led_groups: Callable[[Sequence[GroupId], Sequence[NodeId]], Awaitable[LedGroups]],
         propose: Callable[[metadata_pb2.Command], Awaitable[object]],
         clock: Clock,
+        bucket_access: Callable[[], BucketAccess] = BucketAccess,
     ) -> None:
         """
         Args:
@@ -74,6 +76,7 @@ class GrowthReconciler:
         self._node_id = node_id
         self._metadata = metadata
         self._gossip = gossip
+        self._bucket_access = bucket_access
         self._replica = replica
         self._has_contact = has_contact
         self._is_unreachable = is_unreachable
@@ -162,7 +165,8 @@ class GrowthReconciler:
         eligible = metadata.eligible_nodes(
             node for node in alive if node not in ineligible and not self._is_unreachable(node)
         )
-        new = NewReplicas(metadata.topics(), eligible, gossip.descriptor_limits(), gossip.racks())
+        limits, bucket = gossip.descriptor_limits(), self._bucket_access()
+        new = NewReplicas(metadata.topics(), eligible, limits, gossip.racks(), bucket)
         planned: list[Reassignment] = []
         waiting: dict[str, str] = {}
         for topic, partition in due:
@@ -173,7 +177,8 @@ class GrowthReconciler:
             if missing <= 0:
                 waiting[name] = (
                     f"it should have {target} replicas, but only {possible} of the nodes can have "
-                    "one: start more nodes, or raise their limits of open files"
+                    "one: start more nodes, raise their limits of open files, or correct the "
+                    "problems with their object storage"
                 )
                 continue
             if partition.group in self._unsafe:

@@ -108,9 +108,11 @@ class LeaderBalanceReconciler:
         clock: Clock,
         config: BalanceConfig,
         is_unreachable: Callable[[NodeId], bool] = lambda node: False,
+        is_unfit: Callable[[GroupId, NodeId], bool] = lambda group, node: False,
     ) -> None:
         """``is_unreachable`` tells whether the other nodes cannot reach a node. Such a node gets no
-        leaderships."""
+        leaderships. ``is_unfit`` tells whether a node cannot read the objects of a partition."""
+        self._is_unfit = is_unfit
         self._node_id = node_id
         self._host = host
         self._metadata = metadata
@@ -206,7 +208,7 @@ class LeaderBalanceReconciler:
         candidate, progress = self._candidates.get(target), leadership.progress_of(target)
         if candidate is None or progress is None or now < candidate.eligible_at:
             return None
-        if not replica.answers(target):
+        if not replica.answers(target) or self._is_unfit(replica.group, target):
             return None
         if self._host.has_slower_disk(target):
             return None  # it would give up the leadership again when one of its flushes hangs

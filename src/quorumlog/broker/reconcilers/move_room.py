@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
@@ -64,6 +65,7 @@ class MoveRoom:
         requeue: Callable[[], None],
         on_checked: Callable[[], None],
         clock: Clock,
+        bucket_access: Callable[[], BucketAccess] = BucketAccess,
     ) -> None:
         """
         Args:
@@ -76,6 +78,7 @@ class MoveRoom:
         self._host = host
         self._metadata = metadata
         self._usage = usage
+        self._bucket_access = bucket_access
         self._is_alive = is_alive
         self._requeue = requeue
         self._on_checked = on_checked
@@ -107,8 +110,11 @@ class MoveRoom:
             group = partition.group
             if self._metadata.group(group) is None:
                 continue  # deleted while the nodes were asked
+            obstacle = self._unfit_receiver(partition)
             if group in shortages:
-                verdict = Verdict(obstacle=shortages[group].describe(self._metadata))
+                obstacle = shortages[group].describe(self._metadata)
+            if obstacle:
+                verdict = Verdict(obstacle=obstacle)
                 name = f"{self._metadata.topic_of(group).name}/{partition.partition}"
                 waiting[name] = verdict.obstacle
             else:
@@ -118,6 +124,12 @@ class MoveRoom:
         self._condition.update(waiting)
         self._on_checked()
         return _INTERVAL_S if led else None
+
+    def _unfit_receiver(self, partition: PartitionInfo) -> str:
+        """Why a new node cannot read the objects; or empty. That may be found after the order."""
+        bucket, topic = self._bucket_access(), self._metadata.topic_of(partition.group)
+        unfit = (node for node in receivers_of(partition) if bucket.is_unfit_for(topic, node))
+        return next((bucket.unfit[node] for node in unfit), "")
 
     def _leads(self, group: GroupId) -> bool:
         replica = self._host.replicas.get(group)

@@ -4,6 +4,7 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
+from quorumlog.broker.metadata.bucket_access import ALL_NODES, BucketAccess
 from quorumlog.broker.metadata.capacity import descriptors_of, free_descriptors
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.placement import apart_from, load_of
@@ -19,8 +20,10 @@ class NewReplicas:
         eligible: Iterable[NodeId],
         limits: Mapping[NodeId, int],
         racks: Mapping[NodeId, str],
+        bucket: BucketAccess = ALL_NODES,
     ) -> None:
         """``limits`` are the file descriptors that nodes have for partitions."""
+        self.bucket = bucket
         self._eligible = sorted(eligible)
         self._replicas = Counter(load_of(topics).replicas)
         self._free = free_descriptors(topics, limits)
@@ -29,11 +32,13 @@ class NewReplicas:
     def able(self, topic: Topic, partition: PartitionInfo, kept: Sequence[NodeId]) -> list[NodeId]:
         """The eligible nodes that can get a replica of ``partition``, beside those on ``kept``."""
         needed = descriptors_of(topic.config)
-        return [
+        free = [
             node
             for node in apart_from(kept, self._eligible)
             if node not in partition.target and self._free.get(node, math.inf) >= needed
         ]
+        # A repair takes an unconfirmed node if it has to. Growth can wait.
+        return self.bucket.candidates(topic, free, machines=len(partition.target) - len(kept))
 
     def choose(
         self, topic: Topic, partition: PartitionInfo, kept: Sequence[NodeId], count: int

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from quorumlog.broker._pb import metadata_pb2
+from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.capacity import DESCRIPTORS_PER_PARTITION, free_descriptors
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo, PartitionInfo
 from quorumlog.broker.metadata.placement import replicas_needed, within_reach
@@ -90,6 +91,7 @@ class ReplacementReconciler:
         detector: FailureDetector,
         propose: Callable[[metadata_pb2.Command], Awaitable[metadata_pb2.Result]],
         clock: Clock,
+        bucket_access: Callable[[], BucketAccess] = BucketAccess,
     ) -> None:
         """
         Args:
@@ -104,6 +106,7 @@ class ReplacementReconciler:
         self._node_id = node_id
         self._metadata = metadata
         self._gossip = gossip
+        self._bucket_access = bucket_access
         self._replica = replica
         self._has_contact = has_contact
         self._is_unreachable = is_unreachable
@@ -221,7 +224,8 @@ class ReplacementReconciler:
         unreachable = {each for each in able if self._is_unreachable(each)}
         reachable = within_reach(able, unreachable, replicas_needed(metadata.groups_of(failed)))
         eligible = metadata.eligible_nodes(reachable)
-        return NewReplicas(metadata.topics(), eligible, limits, self._gossip.racks())
+        racks, bucket = self._gossip.racks(), self._bucket_access()
+        return NewReplicas(metadata.topics(), eligible, limits, racks, bucket)
 
     async def _begin(self, node: NodeId, steps: ReplacementSteps) -> int:
         """Propose ``steps`` while ``node`` remains silent, and return how many were proposed."""

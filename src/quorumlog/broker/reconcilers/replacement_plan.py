@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo, PartitionInfo, Topic
-from quorumlog.broker.metadata.placement import Reassignment, evacuation
+from quorumlog.broker.metadata.placement import Reassignment, apart_from, evacuation
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.new_replicas import NewReplicas
 from quorumlog.broker.reports.led_groups import LedGroups
@@ -115,6 +115,8 @@ def find_steps(
             kept = [each for each in partition.target if each != node]
             able = new_replicas.able(topic, partition, kept)
             try:
+                if not able:
+                    new_replicas.bucket.check_none_unfit(topic, apart_from(kept, alive))
                 _check_movable(metadata, topic, partition, node, able, alive)
             except UnsafeChange as error:
                 refusals.append(str(error))

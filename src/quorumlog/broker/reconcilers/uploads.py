@@ -14,12 +14,11 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.catalog_writer import CatalogWriter
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
 from quorumlog.broker.partition.uploaded import catalog_of
+from quorumlog.broker.reconcilers.bucket_holders import Holders
 from quorumlog.broker.reconcilers.erasure import ErasureContext, ErasureStatus, PartitionErasure
 from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions
 from quorumlog.broker.reconcilers.partition_ages import PartitionAges
 from quorumlog.broker.reconcilers.retention import RetentionConfig
-from quorumlog.broker.status.gossip_view import RUNNING, GossipView
-from quorumlog.broker.status.safety import names_of
 from quorumlog.broker.tiering.catalog import (
     NOT_ERASED,
     Catalog,
@@ -29,8 +28,7 @@ from quorumlog.broker.tiering.catalog import (
 )
 from quorumlog.broker.tiering.objects import Extent, encode_object, encode_page
 from quorumlog.broker.tiering.reader import BY_OFFSET, BucketReader
-from quorumlog.broker.tiering.registry import TOKEN_TAG, Registry
-from quorumlog.broker.tiering.storage import NOT_CONFIGURED
+from quorumlog.broker.tiering.registry import Registry
 from quorumlog.errors import (
     Closed,
     ConfigError,
@@ -53,7 +51,7 @@ from quorumlog.replication.state_machine import LogStart
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Tasks, together
-from quorumlog.types import GroupId, Index, NodeId, Offset
+from quorumlog.types import GroupId, Index, Offset
 
 _log = get_logger(__name__)
 
@@ -63,8 +61,6 @@ _GIVE_UP_S: Final = 30.0
 """Between the attempts of an unfit leader, each of which may delay producers."""
 _MAX_UPLOADS: Final = 4
 """The objects that a node has in memory at a time."""
-_CHECKED_S: Final = 60.0
-"""For this time, a node counts as able to read what this one uploads."""
 
 
 @dataclass(slots=True)
@@ -97,7 +93,7 @@ class UploadReconciler:
         *,
         host: GroupHost,
         metadata: MetadataState,
-        gossip: GossipView,
+        holders: Holders,
         partitions: OpenPartitions,
         ages: PartitionAges,
         indexes: Mapping[GroupId, PartitionKeyIndex],
@@ -108,7 +104,7 @@ class UploadReconciler:
         """``on_moved`` is called when retention has new work."""
         self._host = host
         self._metadata = metadata
-        self._gossip = gossip
+        self._holders = holders
         self._partitions = partitions
         self._ages = ages
         self._indexes = indexes
@@ -118,8 +114,6 @@ class UploadReconciler:
         self._max_lag_s = config.max_lag_s
         self._on_moved = on_moved
         self._progress: dict[GroupId, _Progress] = {}
-        self._checked: dict[NodeId, tuple[str | None, float]] = {}
-        """For each node, the token with which it was checked, and until when that holds."""
         self._slots = asyncio.Semaphore(_MAX_UPLOADS)
         self._tasks = Tasks()
         self._erasure = ErasureContext(
@@ -166,7 +160,7 @@ class UploadReconciler:
                 progress = _Progress(replica, backoff, machine.log_start, writer)
                 prepare_writes = partial(self._prepare_writes, progress)
                 progress.erasure = PartitionErasure(self._erasure, writer, prepare_writes)
-                replica.declines_leadership = partial(self._is_unfit, replica)
+                replica.declines_leadership = partial(self._declines_leadership, replica)
             self._progress[replica.group] = progress
             with self._partitions.isolated(replica, "upload_failed"):
                 self._visit(partition, progress)
@@ -185,10 +179,9 @@ class UploadReconciler:
             progress.log_start = machine.log_start
             self._on_moved()
         now_s = self._host.clock.monotonic_s()
-        if self._is_unfit(replica) and now_s >= progress.give_up_s:
+        self._holders.hand_over(replica)
+        if self._lacks_keys(replica) and now_s >= progress.give_up_s:
             progress.give_up_s = now_s + _GIVE_UP_S
-            if self._storage.config.bucket is None:
-                self._storage.failed(ConfigError(NOT_CONFIGURED))
             if replica.serving:
                 replica.give_up_leadership()
         if not replica.serving or progress.is_working or now_s < progress.retry_s:
@@ -200,13 +193,14 @@ class UploadReconciler:
             progress.is_working = True
             self._tasks.start(self._work(partition, progress), "uploads")
 
-    def _is_unfit(self, replica: Replica) -> bool:
-        """Whether the replica could not serve the uploaded records, or the keys in them."""
+    def _declines_leadership(self, replica: Replica) -> bool:
+        return self._lacks_keys(replica) or bool(self._holders.better_leaders(replica))
+
+    def _lacks_keys(self, replica: Replica) -> bool:
+        """Whether the replica could not serve the keys of the uploaded records."""
         catalog, group = catalog_of(replica), replica.group
         if catalog is None or not catalog.has_records or self._metadata.group(group) is None:
             return False
-        if self._storage.config.bucket is None:
-            return True
         index = self._indexes.get(group)
         has_keys = self._metadata.topic_of(group).config.key_index
         return has_keys and (index is None or index.lacks_uploaded)
@@ -250,7 +244,7 @@ class UploadReconciler:
         """Raise unless this node may write objects of the partition."""
         name, _, replica, _ = partition
         registry = Registry(self._storage, self._metadata.cluster_id)
-        await self._check_holders(registry, replica.group)
+        await self._holders.check(replica.group)
         if not progress.is_registered:
             await registry.add_partition(replica.group, name)
             progress.is_registered = True
@@ -277,17 +271,6 @@ class UploadReconciler:
             unindexed = (each for each in segments if each.next_index - 1 > index.covered_index)
             end = min(end, next((each.base_offset for each in unindexed), end))
         return end
-
-    async def _check_holders(self, registry: Registry, group: GroupId) -> None:
-        partition = self._metadata.group(group)
-        claims, now_s = self._gossip.claims(), self._host.clock.monotonic_s()
-        for node in partition.target if partition else ():
-            running = [each for each in claims.get(node, ()) if each.state in RUNNING]
-            token = running[0].tags.get(TOKEN_TAG, "") if running else None
-            known, until_s = self._checked.get(node, (None, now_s))
-            if node != self._host.node_id and (known != token or now_s >= until_s):
-                await registry.check_node(node, names_of(self._metadata, [node]), token)
-                self._checked[node] = token, now_s + _CHECKED_S
 
     async def _upload(self, partition: OpenPartition, end: int, writer: CatalogWriter) -> None:
         """Upload some objects with the records before ``end``, and commit them."""

@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from quorumlog.broker.reports.bucket import BucketReport
 from quorumlog.ports import Space
 from quorumlog.types import GroupId
 
@@ -21,7 +22,7 @@ class Usage:
     """The report of one node. ``sizes`` has the bytes of the segments of each open replica.
     ``space`` is that of its file system; None: it has no limit. ``topic_rates`` are by first
     group, and leave out what had no traffic. ``uploaded`` has the bytes of partitions in object
-    storage."""
+    storage. ``bucket`` is None for a node of release 0.3."""
 
     sizes: Mapping[GroupId, int] = field(default_factory=dict)
     space: Space | None = None
@@ -32,6 +33,7 @@ class Usage:
     """The bytes of the key indexes."""
     is_disk_full: bool = field(default=False, kw_only=True)
     """Whether the node refuses records for lack of space."""
+    bucket: BucketReport | None = None
 
     def bytes_of(self, group: GroupId) -> int:
         """The disk space that a replica takes on this node."""

@@ -288,6 +288,11 @@ def page_prefix(name: str) -> str:
     return f"{name.rpartition('/')[0]}/{_PAGE}-"
 
 
+def cluster_of(name: str) -> str:
+    """The id of the cluster in whose folder an object is."""
+    return name.partition("/")[0]
+
+
 def page_folder(folder: str, page: int) -> str:
     return f"{folder}/{page:08d}"
 

@@ -172,6 +172,12 @@ def head_size(raw: bytes, name: str, crc: int) -> int:
     return at + _CRC.size
 
 
+def key_name_of(head: bytes, name: str) -> str:
+    """The key of an object or a page whose head has the right checksum; empty if it has none."""
+    stamp = decode_segment_header(head[len(_MAGIC) :], name).key
+    return "" if stamp is None else stamp.key_id
+
+
 def decode_block(stored: bytes, name: str, cipher: SegmentCipher | None, block: Extent) -> bytes:
     """The batches of a block. Raises StorageError."""
     try:

@@ -176,11 +176,7 @@ class BucketReader:
     async def objects_in(self, catalog: Catalog, page: int) -> list[ListedObject]:
         """The objects of one of ``catalog.pages`` that may not be removed yet."""
         extents = catalog.recent if page == catalog.recent_page else await self._page(catalog, page)
-        return [
-            ListedObject(number, catalog.object_name(number, extent), extent)
-            for number, extent in enumerate(extents, start=page * catalog.page_objects)
-            if number >= catalog.first_number
-        ]
+        return listed_objects(catalog, page, extents)
 
     async def page_with(
         self, catalog: Catalog, field: Field, value: int
@@ -225,7 +221,7 @@ class BucketReader:
         try:
             head = await self._head(name, size_bytes, None)
         except FileNotFoundError:
-            successor = await self._successor(name, page_prefix(name))
+            successor = await self.successor_of_page(name)
             if successor is None:
                 raise
             head = await self._head(successor, size_bytes, None)
@@ -241,15 +237,26 @@ class BucketReader:
         try:
             return _Object(name, extent, await self._head(name, extent.head_bytes, extent))
         except FileNotFoundError:
-            prefix = name[:-_CRC_DIGITS]
-            successor = await self._successor(name, prefix)
+            successor = await self.successor_of(name, extent)
             if successor is None:
                 raise
+        name, extent = successor
+        return _Object(name, extent, await self._head(name, extent.head_bytes, extent))
+
+    async def successor_of_page(self, name: str) -> str | None:
+        """The page that erasure has put in the place of a missing one of an earlier cluster."""
+        return await self._successor(name, page_prefix(name))
+
+    async def successor_of(self, name: str, extent: Extent) -> tuple[str, Extent] | None:
+        """The same for an object: its name, and ``extent`` with the fields of its head."""
+        prefix = name[:-_CRC_DIGITS]
+        successor = await self._successor(name, prefix)
+        if successor is None:
+            return None
         crc = int(successor.removeprefix(prefix), 16)
         # Erasure adds few blocks, if any, so the new head is in this part.
         raw = await self.storage.get(successor, 0, 2 * extent.head_bytes)
-        extent = extent._replace(head_bytes=head_size(raw, successor, crc), crc=crc)
-        return _Object(successor, extent, await self._head(successor, extent.head_bytes, extent))
+        return successor, extent._replace(head_bytes=head_size(raw, successor, crc), crc=crc)
 
     async def _successor(self, name: str, prefix: str) -> str | None:
         """What erasure has put in the place of a missing object or page of an earlier cluster.
@@ -358,6 +365,15 @@ class BucketReader:
                 self._start(found, range(first, end), is_ahead=True)
                 blocks -= end - first
                 offset = found.blocks[end - 1].next_offset
+
+
+def listed_objects(catalog: Catalog, page: int, extents: Sequence[Extent]) -> list[ListedObject]:
+    """Of the ``extents`` of a page, the objects that may not be removed yet."""
+    return [
+        ListedObject(number, catalog.object_name(number, extent), extent)
+        for number, extent in enumerate(extents, start=page * catalog.page_objects)
+        if number >= catalog.first_number
+    ]
 
 
 def _within(blocks: Sequence[Extent], first: int, max_bytes: int) -> range:

@@ -30,18 +30,21 @@ class Registry:
         self._partitions = f"{cluster_id}/partitions"
 
     async def add_node(self, node: NodeId) -> None:
-        keys = self._storage.config.keys
-        prints = [_fingerprint(keys, name) for name in keys.names] if keys else []
-        await self._put(f"{self._nodes}/{node}", keys=prints, token=self._storage.config.token)
+        """Announce this process, which runs ``node``, and its keys."""
+        config = self._storage.config
+        keys = config.keys
+        prints = [fingerprint_of(keys, name) for name in keys.names] if keys else []
+        announcement = _encoded(keys=prints, token=config.token)
+        await self._storage.put_unchecked(f"{self._nodes}/{node}", announcement)
+
+    async def has_node(self, node: NodeId, token: str) -> bool:
+        """Whether the process with ``token`` has announced itself in this bucket."""
+        return await self._keys_of(node, token) is not None
 
     async def check_node(self, node: NodeId, name: str, token: str | None) -> None:
         """Raise ConfigError unless ``node`` can read what this node uploads. ``token`` is that of
         its process, or None if it does not run."""
-        try:
-            found = json.loads(await self._storage.get(f"{self._nodes}/{node}"))
-            prints = list(found["keys"]) if token in (None, found["token"]) else None
-        except (FileNotFoundError, json.JSONDecodeError, UnicodeDecodeError, KeyError, TypeError):
-            prints = None
+        prints = await self._keys_of(node, token)
         if prints is None:
             raise ConfigError(
                 f"nothing is uploaded, because {name} has not written to this node's bucket since "
@@ -49,7 +52,7 @@ class Registry:
                 "can reach"
             )
         keys = self._storage.config.keys
-        if keys and keys.active and _fingerprint(keys, keys.active) not in prints:
+        if keys and keys.active and fingerprint_of(keys, keys.active) not in prints:
             raise ConfigError(
                 f"nothing is uploaded, because {name} lacks this node's key {keys.active!r}: "
                 "start all nodes with the same key file"
@@ -57,7 +60,7 @@ class Registry:
 
     async def add_partition(self, group: GroupId, name: str) -> None:
         """Call this before its first upload."""
-        await self._put(f"{self._partitions}/{group}", partition=name)
+        await self._storage.put(f"{self._partitions}/{group}", _encoded(partition=name))
 
     async def partitions(self) -> Sequence[GroupId]:
         names = (each.rpartition("/")[2] for each in await self._storage.names_in(self._partitions))
@@ -72,11 +75,21 @@ class Registry:
     async def remove_partition(self, group: GroupId) -> None:
         await self._storage.delete([f"{self._partitions}/{group}"])
 
-    async def _put(self, name: str, **fields: object) -> None:
-        await self._storage.put(name, json.dumps({"format": 1, **fields}).encode())
+    async def _keys_of(self, node: NodeId, token: str | None) -> list[object] | None:
+        """The fingerprints in the announcement of ``node``. None: there is none with ``token``."""
+        try:
+            found = json.loads(await self._storage.get(f"{self._nodes}/{node}"))
+            return list(found["keys"]) if token in (None, found["token"]) else None
+        except (FileNotFoundError, ValueError, KeyError, TypeError):
+            return None
 
 
-def _fingerprint(keys: "KeyRing", name: str) -> str:
+def _encoded(**fields: object) -> bytes:
+    return json.dumps({"format": 1, **fields}).encode()
+
+
+def fingerprint_of(keys: "KeyRing", name: str) -> str:
+    """Tells two keys with the same name apart, and reveals nothing about them."""
     import hmac
 
     text = f"quorumlog key fingerprint {name}".encode()

@@ -1,7 +1,7 @@
 """The bucket of a node: its settings, and the requests to it with their counters."""
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -9,6 +9,7 @@ from quorumlog.errors import ConfigError
 from quorumlog.ports import Bucket
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import for_each
+from quorumlog.types import GroupId
 
 if TYPE_CHECKING:
     from quorumlog.log.key_ring import KeyRing
@@ -50,12 +51,17 @@ class ObjectStorage:
 
     Attributes:
         failure: the text of the last failure.
+        check_may_change: awaited before each upload and deletion. That of a node raises ConfigError
+            if the bucket is not the cluster's, and Unavailable if that is not known.
+        on_lost: called with a partition of which a reader has missed an object.
     """
 
     def __init__(self, config: TieringConfig) -> None:
         self.config = config
         self.uploaded_bytes = self.downloaded_bytes = self.failures = 0
         self.failure = ""
+        self.check_may_change: Callable[[], Awaitable[None]] = _allow
+        self.on_lost: Callable[[GroupId], None] = lambda group: None
         self._downloads = asyncio.Semaphore(_MAX_DOWNLOADS)
         self._logged_s = -_LOG_INTERVAL_S
 
@@ -66,6 +72,11 @@ class ObjectStorage:
         return self.config.bucket
 
     async def put(self, name: str, data: bytes) -> None:
+        await self.check_may_change()
+        await self.put_unchecked(name, data)
+
+    async def put_unchecked(self, name: str, data: bytes) -> None:
+        """For the announcement of a node, by which it finds out whether the bucket is right."""
         await self._bucket.put(name, data)
         self.uploaded_bytes += len(data)
 
@@ -84,7 +95,12 @@ class ObjectStorage:
     async def names_in(self, folder: str) -> Sequence[str]:
         return [each.name for each in await self._bucket.list(folder)]
 
+    async def sizes_in(self, folder: str) -> dict[str, int]:
+        return {each.name: each.size_bytes for each in await self._bucket.list(folder)}
+
     async def delete(self, names: Iterable[str]) -> None:
+        # Also without names: the caller has listed them in this bucket, and would count as done.
+        await self.check_may_change()
         await for_each(names, self._bucket.delete, _MAX_DELETIONS)
 
     def failed(self, error: Exception) -> None:
@@ -95,3 +111,7 @@ class ObjectStorage:
         if now_s - self._logged_s >= _LOG_INTERVAL_S:
             self._logged_s = now_s
             _log.warning("object_storage_failed", error=self.failure)
+
+
+async def _allow() -> None:
+    """A program that is no node changes the bucket that its operator has named."""

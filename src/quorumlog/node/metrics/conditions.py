@@ -65,13 +65,15 @@ _HOUR_S: Final = 3600
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """What the conditions know of a node. ``refusal`` is why it does not use its files for TLS."""
+    """What the conditions know of a node. ``refusal`` is why it does not use its files for TLS.
+    ``bucket_fault`` is what is wrong with its object storage, then a colon and the remedy."""
 
     id: str
     name: str
     metrics: History
     wall_s: float
     refusal: str = ""
+    bucket_fault: str = ""
     waiting_moves: Mapping[str, str] = field(default_factory=dict, kw_only=True)
     """Why moves wait, by the name of the partition."""
 
@@ -197,16 +199,16 @@ def _disk_fills_up(node: NodeFacts) -> Iterator[Finding]:
 
 def _moves_wait(node: NodeFacts) -> Iterator[Finding]:
     if count := node.metrics.value(f.WAITING_MOVES):
-        message = f"{count:,.0f} moves of partitions that {node.name} leads wait for room"
+        message = f"{count:,.0f} moves of partitions that {node.name} leads wait"
         if node.waiting_moves:
             name, obstacle = min(node.waiting_moves.items())
             first = f"the move of {name} waits, because {obstacle}"
             message = first if count == 1 else f"{message}; {first}"
         yield Finding(
             message,
-            "Free space there, choose other nodes with `quorumlog cluster move`, or run "
-            "`quorumlog cluster cancel-moves`. After a start with fewer workers, restart the node "
-            "with the former number instead.",
+            "Free space there or correct its object storage, choose other nodes with `quorumlog "
+            "cluster move`, or run `quorumlog cluster cancel-moves`. After a start with fewer "
+            "workers, restart the node with the former number instead.",
         )
 
 
@@ -253,6 +255,26 @@ def _erasure_stuck(node: NodeFacts) -> Iterator[Finding]:
             action,
             of_node=False,
             topic="" if topic == OTHER else topic,
+        )
+
+
+def _wrong_bucket(node: NodeFacts) -> Iterator[Finding]:
+    if any(node.metrics.series(f.WRONG_BUCKET).values()):
+        fault, _, remedy = node.bucket_fault.partition(": ")
+        yield Finding(
+            f"{node.name} {fault}",
+            f"{remedy[:1].upper()}{remedy[1:]}. Until then, it uploads nothing, and cannot read "
+            "old records.",
+        )
+
+
+def _objects_lost(node: NodeFacts) -> Iterator[Finding]:
+    if count := node.metrics.value(f.LOST_OBJECTS):
+        which = "an object" if count == 1 else f"{count:,.0f} objects"
+        yield Finding(
+            f"{node.name} has found {which} missing or unreadable in the bucket",
+            "Run `quorumlog cluster check-objects` for the names and partitions. Put the objects "
+            "back, or trim their records.",
         )
 
 
@@ -378,6 +400,8 @@ def _of_reader(message: str, action: str, node: NodeFacts, group: str, topic: st
 CONDITIONS: Final[Mapping[str, tuple[str, Callable[[NodeFacts], Iterator[Finding]]]]] = {
     "DiskFull": ("critical", _disk_full),
     "DiskHangs": ("critical", _disk_hangs),
+    "WrongBucket": ("critical", _wrong_bucket),
+    "ObjectsLost": ("critical", _objects_lost),
     "NodeNotReady": ("warning", _not_ready),
     "DiskFillsUp": ("warning", _disk_fills_up),
     "MovesWait": ("warning", _moves_wait),

@@ -190,6 +190,16 @@ OBJECT_CACHE = _gauge("quorumlog_object_storage_cache_bytes", "Downloaded bytes 
 OBJECT_FAILURES = _counter(
     "quorumlog_object_storage_failures_total", "Uploads, reads and deletions that failed."
 )
+WRONG_BUCKET = _gauge(
+    "quorumlog_object_storage_wrong",
+    "1 if this node cannot read the cluster's objects. The reason is no_bucket, other_bucket or "
+    "missing_key.",
+    "reason",
+)
+LOST_OBJECTS = _gauge(
+    "quorumlog_object_storage_lost_objects",
+    "Objects that are missing or damaged, of the partitions that this node checks.",
+)
 
 CATALOG.begin_section("Gossip and peers")
 GOSSIP_MEMBERS = _gauge(

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 import quorumlog
 from quorumlog.broker.metadata.growth import count_machines
 from quorumlog.broker.quotas.tenants import Tenants
+from quorumlog.broker.reports.bucket import BucketFault
 from quorumlog.broker.status.backlogs import Backlog, Position
 from quorumlog.broker.status.gossip_view import without_removed
 from quorumlog.node.config import NodeConfig
@@ -101,6 +102,7 @@ class NodeMetrics:
             refusal=lambda: certificates.refusal if certificates is not None else "",
             ask_peer=calls.problems,
             waiting_moves=lambda: controller.move_room.waiting,
+            bucket_fault=lambda: controller.bucket.reason,
         )
 
     async def close(self) -> None:
@@ -180,6 +182,9 @@ class NodeMetrics:
         samples.set(f.DOWNLOADED_BYTES, reader.storage.downloaded_bytes)
         samples.set(f.OBJECT_FAILURES, reader.storage.failures)
         samples.set(f.OBJECT_CACHE, reader.cache.size_bytes)
+        samples.set(f.LOST_OBJECTS, self._controller.object_check.count_lost())
+        for fault in BucketFault:
+            samples.set(f.WRONG_BUCKET, self._controller.bucket.fault is fault, fault.value)
 
     def _peers(self, samples: Samples, gossip: "Gossip", peers: "GrpcPeers") -> None:
         members = without_removed(gossip.members(), self._controller.metadata.is_removed)

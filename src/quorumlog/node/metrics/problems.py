@@ -45,13 +45,16 @@ class ProblemWatch:
         refusal: Callable[[], str],
         ask_peer: Callable[[NodeId], Awaitable[Sequence[pb.Problem]]],
         waiting_moves: Callable[[], Mapping[str, str]] = dict,
+        bucket_fault: Callable[[], str] = str,
     ) -> None:
         """
         Args:
             read_node: adds the metrics that cost little and cannot hang. They are always new.
             refusal: returns why the node does not use its files for TLS.
             waiting_moves: returns why moves wait, by the name of the partition.
+            bucket_fault: returns why the node cannot read the cluster's objects.
         """
+        self._bucket_fault = bucket_fault
         self._node_id = node_id
         self._name = name
         self._clock = clock
@@ -90,7 +93,8 @@ class ProblemWatch:
                 self._name,
                 self._history,
                 wall_s,
-                self._refusal(),
+                refusal=self._refusal(),
+                bucket_fault=self._bucket_fault(),
                 waiting_moves=self._waiting_moves(),
             )
             problems = problems_of(facts)

@@ -139,16 +139,25 @@ class IdentifyRequest(_message.Message):
     def __init__(self, node_id: _Optional[str] = ...) -> None: ...
 
 class Introduction(_message.Message):
-    __slots__ = ("node_id", "cluster_id", "address", "unreachable")
+    __slots__ = ("node_id", "cluster_id", "address", "unreachable", "more_tags")
+    class MoreTagsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     UNREACHABLE_FIELD_NUMBER: _ClassVar[int]
+    MORE_TAGS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     cluster_id: str
     address: str
     unreachable: UnreachableNodes
-    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., address: _Optional[str] = ..., unreachable: _Optional[_Union[UnreachableNodes, _Mapping]] = ...) -> None: ...
+    more_tags: _containers.ScalarMap[str, str]
+    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., address: _Optional[str] = ..., unreachable: _Optional[_Union[UnreachableNodes, _Mapping]] = ..., more_tags: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class UnreachableNodes(_message.Message):
     __slots__ = ("nodes",)
@@ -269,7 +278,7 @@ class UsageRequest(_message.Message):
     def __init__(self, topic: _Optional[int] = ...) -> None: ...
 
 class UsageReply(_message.Message):
-    __slots__ = ("groups", "sizes", "total_bytes", "free_bytes", "is_disk_full", "rates", "topics", "topic_rates", "uploaded", "index_sizes")
+    __slots__ = ("groups", "sizes", "total_bytes", "free_bytes", "is_disk_full", "rates", "topics", "topic_rates", "uploaded", "bucket", "index_sizes")
     class UploadedEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -293,6 +302,7 @@ class UsageReply(_message.Message):
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_RATES_FIELD_NUMBER: _ClassVar[int]
     UPLOADED_FIELD_NUMBER: _ClassVar[int]
+    BUCKET_FIELD_NUMBER: _ClassVar[int]
     INDEX_SIZES_FIELD_NUMBER: _ClassVar[int]
     groups: _containers.RepeatedScalarFieldContainer[int]
     sizes: _containers.RepeatedScalarFieldContainer[int]
@@ -303,8 +313,61 @@ class UsageReply(_message.Message):
     topics: _containers.RepeatedScalarFieldContainer[int]
     topic_rates: _containers.RepeatedScalarFieldContainer[float]
     uploaded: _containers.ScalarMap[int, int]
+    bucket: BucketReport
     index_sizes: _containers.ScalarMap[int, int]
-    def __init__(self, groups: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., is_disk_full: bool = ..., rates: _Optional[_Iterable[float]] = ..., topics: _Optional[_Iterable[int]] = ..., topic_rates: _Optional[_Iterable[float]] = ..., uploaded: _Optional[_Mapping[int, int]] = ..., index_sizes: _Optional[_Mapping[int, int]] = ...) -> None: ...
+    def __init__(self, groups: _Optional[_Iterable[int]] = ..., sizes: _Optional[_Iterable[int]] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., is_disk_full: bool = ..., rates: _Optional[_Iterable[float]] = ..., topics: _Optional[_Iterable[int]] = ..., topic_rates: _Optional[_Iterable[float]] = ..., uploaded: _Optional[_Mapping[int, int]] = ..., bucket: _Optional[_Union[BucketReport, _Mapping]] = ..., index_sizes: _Optional[_Mapping[int, int]] = ...) -> None: ...
+
+class BucketReport(_message.Message):
+    __slots__ = ("token", "fault", "reason", "is_announced", "is_confirmed", "keys", "kept", "known_groups", "newest_objects", "found_processes")
+    class KeysEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    class KeptEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    class NewestObjectsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    class FoundProcessesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: bool
+        def __init__(self, key: _Optional[str] = ..., value: bool = ...) -> None: ...
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    FAULT_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    IS_ANNOUNCED_FIELD_NUMBER: _ClassVar[int]
+    IS_CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    KEPT_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_GROUPS_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_OBJECTS_FIELD_NUMBER: _ClassVar[int]
+    FOUND_PROCESSES_FIELD_NUMBER: _ClassVar[int]
+    token: str
+    fault: str
+    reason: str
+    is_announced: bool
+    is_confirmed: bool
+    keys: _containers.ScalarMap[str, str]
+    kept: _containers.ScalarMap[int, int]
+    known_groups: _containers.RepeatedScalarFieldContainer[int]
+    newest_objects: _containers.ScalarMap[str, int]
+    found_processes: _containers.ScalarMap[str, bool]
+    def __init__(self, token: _Optional[str] = ..., fault: _Optional[str] = ..., reason: _Optional[str] = ..., is_announced: bool = ..., is_confirmed: bool = ..., keys: _Optional[_Mapping[str, str]] = ..., kept: _Optional[_Mapping[int, int]] = ..., known_groups: _Optional[_Iterable[int]] = ..., newest_objects: _Optional[_Mapping[str, int]] = ..., found_processes: _Optional[_Mapping[str, bool]] = ...) -> None: ...
 
 class BacklogsRequest(_message.Message):
     __slots__ = ("positions",)

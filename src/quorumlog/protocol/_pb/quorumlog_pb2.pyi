@@ -916,6 +916,67 @@ class AlterClusterRequest(_message.Message):
     keep_deleted_s: int
     def __init__(self, replace_failed_after_s: _Optional[int] = ..., metadata_voters: _Optional[int] = ..., balance: bool = ..., keep_deleted_s: _Optional[int] = ...) -> None: ...
 
+class CheckObjectsRequest(_message.Message):
+    __slots__ = ("positions",)
+    class Position(_message.Message):
+        __slots__ = ("group", "page")
+        GROUP_FIELD_NUMBER: _ClassVar[int]
+        PAGE_FIELD_NUMBER: _ClassVar[int]
+        group: int
+        page: int
+        def __init__(self, group: _Optional[int] = ..., page: _Optional[int] = ...) -> None: ...
+    POSITIONS_FIELD_NUMBER: _ClassVar[int]
+    positions: _containers.RepeatedCompositeFieldContainer[CheckObjectsRequest.Position]
+    def __init__(self, positions: _Optional[_Iterable[_Union[CheckObjectsRequest.Position, _Mapping]]] = ...) -> None: ...
+
+class CheckObjectsResponse(_message.Message):
+    __slots__ = ("parts",)
+    class Lost(_message.Message):
+        __slots__ = ("name", "cause", "next_offset")
+        NAME_FIELD_NUMBER: _ClassVar[int]
+        CAUSE_FIELD_NUMBER: _ClassVar[int]
+        NEXT_OFFSET_FIELD_NUMBER: _ClassVar[int]
+        name: str
+        cause: str
+        next_offset: int
+        def __init__(self, name: _Optional[str] = ..., cause: _Optional[str] = ..., next_offset: _Optional[int] = ...) -> None: ...
+    class Part(_message.Message):
+        __slots__ = ("group", "next_page", "error", "objects", "size_bytes", "folders", "keys", "lost")
+        class FoldersEntry(_message.Message):
+            __slots__ = ("key", "value")
+            KEY_FIELD_NUMBER: _ClassVar[int]
+            VALUE_FIELD_NUMBER: _ClassVar[int]
+            key: str
+            value: int
+            def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+        class KeysEntry(_message.Message):
+            __slots__ = ("key", "value")
+            KEY_FIELD_NUMBER: _ClassVar[int]
+            VALUE_FIELD_NUMBER: _ClassVar[int]
+            key: str
+            value: int
+            def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+        GROUP_FIELD_NUMBER: _ClassVar[int]
+        NEXT_PAGE_FIELD_NUMBER: _ClassVar[int]
+        ERROR_FIELD_NUMBER: _ClassVar[int]
+        OBJECTS_FIELD_NUMBER: _ClassVar[int]
+        SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+        FOLDERS_FIELD_NUMBER: _ClassVar[int]
+        KEYS_FIELD_NUMBER: _ClassVar[int]
+        LOST_FIELD_NUMBER: _ClassVar[int]
+        group: int
+        next_page: int
+        error: str
+        objects: int
+        size_bytes: int
+        folders: _containers.ScalarMap[str, int]
+        keys: _containers.ScalarMap[str, int]
+        lost: _containers.RepeatedCompositeFieldContainer[CheckObjectsResponse.Lost]
+        def __init__(self, group: _Optional[int] = ..., next_page: _Optional[int] = ..., error: _Optional[str] = ..., objects: _Optional[int] = ..., size_bytes: _Optional[int] = ..., folders: _Optional[_Mapping[str, int]] = ..., keys: _Optional[_Mapping[str, int]] = ..., lost: _Optional[_Iterable[_Union[CheckObjectsResponse.Lost, _Mapping]]] = ...) -> None: ...
+    PARTS_FIELD_NUMBER: _ClassVar[int]
+    parts: _containers.RepeatedCompositeFieldContainer[CheckObjectsResponse.Part]
+    def __init__(self, parts: _Optional[_Iterable[_Union[CheckObjectsResponse.Part, _Mapping]]] = ...) -> None: ...
+
 class PlanBalanceRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

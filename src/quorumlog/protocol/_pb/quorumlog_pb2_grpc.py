@@ -1106,6 +1106,11 @@ class AdminStub(object):
                 request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.PlanBalanceRequest.SerializeToString,
                 response_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.BalancePlan.FromString,
                 _registered_method=True)
+        self.CheckObjects = channel.unary_unary(
+                '/quorumlog.v1.Admin/CheckObjects',
+                request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.CheckObjectsRequest.SerializeToString,
+                response_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.CheckObjectsResponse.FromString,
+                _registered_method=True)
         self.CanStop = channel.unary_unary(
                 '/quorumlog.v1.Admin/CanStop',
                 request_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.CanStopRequest.SerializeToString,
@@ -1224,6 +1229,12 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CheckObjects(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CanStop(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1322,6 +1333,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.PlanBalance,
                     request_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.PlanBalanceRequest.FromString,
                     response_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.BalancePlan.SerializeToString,
+            ),
+            'CheckObjects': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckObjects,
+                    request_deserializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.CheckObjectsRequest.FromString,
+                    response_serializer=quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.CheckObjectsResponse.SerializeToString,
             ),
             'CanStop': grpc.unary_unary_rpc_method_handler(
                     servicer.CanStop,
@@ -1815,6 +1831,33 @@ class Admin(object):
             '/quorumlog.v1.Admin/PlanBalance',
             quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.PlanBalanceRequest.SerializeToString,
             quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.BalancePlan.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckObjects(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorumlog.v1.Admin/CheckObjects',
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.CheckObjectsRequest.SerializeToString,
+            quorumlog_dot_protocol_dot___pb_dot_quorumlog__pb2.CheckObjectsResponse.FromString,
             options,
             channel_credentials,
             insecure,

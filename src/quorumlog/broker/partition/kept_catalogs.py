@@ -1,0 +1,110 @@
+"""The catalogs of deleted topics that can be brought back. Their replicas are closed, so each
+catalog is read from the files of its log, once."""
+
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from quorumlog.broker.metadata.deleted import is_staged
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.broker.tiering.storage import ObjectStorage
+from quorumlog.errors import QuorumlogError
+from quorumlog.log.batch import Kind
+from quorumlog.log.following.follower import FollowedLog
+from quorumlog.log.state_snapshot import load_newest
+from quorumlog.replication.host import GroupHost
+from quorumlog.runtime.logger import get_logger
+from quorumlog.types import GroupId, Index
+
+_log = get_logger(__name__)
+
+_RETRY_S: Final = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class KeptCatalog:
+    """
+    Attributes:
+        catalog: None if the partition has never uploaded.
+        version: larger for the replica that was further. One that was behind may list objects that
+            have been removed since.
+        kept_until_ms: tells this deletion from a later one of the same topic.
+    """
+
+    catalog: Catalog | None
+    version: int
+    kept_until_ms: int
+
+
+class KeptCatalogs:
+    """
+    Attributes:
+        loaded: by group, for the replicas on this node.
+    """
+
+    def __init__(
+        self,
+        host: GroupHost,
+        metadata: MetadataState,
+        storage: ObjectStorage,
+        on_loaded: Callable[[], None],
+    ) -> None:
+        self.loaded: dict[GroupId, KeptCatalog] = {}
+        self._host = host
+        self._metadata = metadata
+        self._keys = storage.config.keys
+        self._on_loaded = on_loaded
+        self._retry_s: dict[GroupId, float] = {}
+
+    def get(self, group: GroupId) -> KeptCatalog | None:
+        return self.loaded.get(group) if self._metadata.is_kept(group) else None
+
+    async def update(self) -> None:
+        """Read the catalogs of new deletions, and forget those of the topics that are gone."""
+        here = {
+            partition.group: deleted.kept_until_ms
+            for deleted in self._metadata.deleted_topics()
+            if not is_staged(deleted.topic)
+            for partition in deleted.topic.partitions
+            if self._host.node_id in partition.holders
+        }
+        self.loaded = {
+            group: kept
+            for group, kept in self.loaded.items()
+            if here.get(group) == kept.kept_until_ms
+        }
+        now_s = self._host.clock.monotonic_s()
+        self._retry_s = {group: at_s for group, at_s in self._retry_s.items() if now_s < at_s}
+        for group, kept_until_ms in here.items():
+            if group in self.loaded or group in self._retry_s or group in self._host.replicas:
+                continue
+            try:
+                read = partial(self._read, group, kept_until_ms)
+                self.loaded[group] = await self._host.worker.run(read)
+            except (QuorumlogError, OSError) as error:
+                self._retry_s[group] = now_s + _RETRY_S
+                _log.warning("deleted_partition_not_read", group=group, error=str(error))
+            else:
+                self._on_loaded()
+
+    def _read(self, group: GroupId, kept_until_ms: int) -> KeptCatalog:
+        """Blocks. The last commands may be uncommitted, but their objects were stored before."""
+        host, machine = self._host, PartitionMachine()
+        directory = host.path_of(group)
+        with closing(FollowedLog(host.disk, directory, host.clock, self._keys)) as followed:
+            log = followed.readable()
+            first_index = log.start_index
+            snapshot = load_newest(host.disk, directory, log.last_index).snapshot
+            if snapshot is not None:
+                machine.restore(snapshot.state)
+                first_index = max(first_index, Index(snapshot.index + 1))
+            for batch in log.batches(first_index) if first_index <= log.last_index else ():
+                if batch.header.kind is Kind.COMMAND:
+                    machine.apply(batch)
+            # The order of Raft's elections, as one number.
+            version = (log.last_term << 40 | log.last_index) % 2**64
+        return KeptCatalog(machine.catalog, version, kept_until_ms)

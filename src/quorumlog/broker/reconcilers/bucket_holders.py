@@ -1,0 +1,105 @@
+"""The nodes with a replica of a partition that needs the bucket: whether all of them could read an
+upload, and which of them should lead."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from quorumlog.broker.metadata.bucket_access import BucketAccess
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.status.gossip_view import RUNNING, GossipView
+from quorumlog.broker.status.safety import names_of
+from quorumlog.broker.tiering.registry import TOKEN_TAG, Registry
+from quorumlog.broker.tiering.storage import ObjectStorage
+from quorumlog.replication.host import GroupHost
+from quorumlog.replication.replica import Replica
+from quorumlog.types import GroupId, NodeId
+
+_CHECKED_S: Final = 60.0
+"""For this time, a node counts as able to read what this one uploads."""
+_HAND_OVER_S: Final = 15.0
+"""Between the attempts of an unfit leader in one term, each of which may delay producers."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Checked:
+    token: str | None
+    until_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class _HandOver:
+    """The last attempt to transfer a leadership, and the number of attempts in its term."""
+
+    term: int
+    at_s: float
+    attempts: int
+
+
+class Holders:
+    """One for each node."""
+
+    def __init__(
+        self,
+        host: GroupHost,
+        metadata: MetadataState,
+        gossip: GossipView,
+        storage: ObjectStorage,
+        access: Callable[[], BucketAccess],
+    ) -> None:
+        self._host = host
+        self._metadata = metadata
+        self._gossip = gossip
+        self._storage = storage
+        self._access = access
+        self._checked: dict[NodeId, _Checked] = {}
+        self._hand_overs: dict[GroupId, _HandOver] = {}
+
+    async def check(self, group: GroupId) -> None:
+        """Call this before writing objects of a partition.
+
+        Raises:
+            ConfigError: this node or another one of the partition could not read them.
+            Unavailable: the bucket has failed, or it is not known yet that it is the right one.
+        """
+        await self._storage.check_may_change()
+        registry = Registry(self._storage, self._metadata.cluster_id)
+        partition = self._metadata.group(group)
+        claims, now_s = self._gossip.claims(), self._host.clock.monotonic_s()
+        for node in partition.target if partition else ():
+            running = [each for each in claims.get(node, ()) if each.state in RUNNING]
+            token = running[0].tags.get(TOKEN_TAG, "") if running else None
+            last = self._checked.get(node)
+            is_checked = last is not None and last.token == token and now_s < last.until_s
+            if node != self._host.node_id and not is_checked:
+                await registry.check_node(node, names_of(self._metadata, [node]), token)
+                self._checked[node] = _Checked(token, now_s + _CHECKED_S)
+
+    def is_unfit(self, group: GroupId, node: NodeId) -> bool:
+        """Whether ``node`` could not read the objects of ``group``."""
+        exists = self._metadata.group(group) is not None
+        return exists and self._access().is_unfit_for(self._metadata.topic_of(group), node)
+
+    def better_leaders(self, replica: Replica) -> list[NodeId]:
+        """If this node is unfit for the partition: its voters that are not."""
+        group = replica.group
+        if not self.is_unfit(group, self._host.node_id):
+            return []
+        return [node for node in replica.core.members.voters if not self.is_unfit(group, node)]
+
+    def hand_over(self, replica: Replica) -> None:
+        """Transfer the leadership, if this node has it and there is a better leader."""
+        better = self.better_leaders(replica) if replica.serving else []
+        able = [node for node in better if replica.answers(node)]
+        if not able:
+            self._hand_overs.pop(replica.group, None)
+            return
+        term, now_s = replica.core.term, self._host.clock.monotonic_s()
+        last, attempts = self._hand_overs.get(replica.group), 0
+        if last is not None and last.term == term:
+            if now_s < last.at_s + _HAND_OVER_S:
+                return
+            attempts = last.attempts
+        self._hand_overs[replica.group] = _HandOver(term, now_s, attempts + 1)
+        # A node may decline, for example while it builds a key index. Then the next one is asked.
+        replica.transfer_leadership(able[attempts % len(able)])

@@ -1,0 +1,161 @@
+"""Checks that the objects of one page of a catalog exist, and finds their folders and keys.
+
+It lists their folder for the sizes, and reads the head of each object, whose checksum is in the
+catalog. It does not read the records.
+"""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from quorumlog.broker.tiering.catalog import Catalog, cluster_of
+from quorumlog.broker.tiering.objects import Extent, decode_head, key_name_of
+from quorumlog.broker.tiering.reader import BucketReader, ListedObject, listed_objects
+from quorumlog.errors import KeyMissing, StorageError, WrongKey
+from quorumlog.runtime.tasks import for_each
+
+_HEADS_AT_ONCE: Final = 8
+"""Half of a node's downloads, so that readers get the others."""
+
+
+@dataclass(frozen=True, slots=True)
+class LostObject:
+    """An object, or a page of the catalog, that is missing or damaged.
+
+    Attributes:
+        next_offset: the offset after its records. 0: unknown, because this page and the next one
+            are lost.
+    """
+
+    name: str
+    cause: str
+    next_offset: int
+
+
+@dataclass(slots=True)
+class PageFindings:
+    """The counters include the page itself, and ``objects`` does not.
+
+    Attributes:
+        folders: the number of objects in the folder of each cluster.
+        keys: the number of objects with each key. The key of those without encryption is empty.
+        key_ends: for each key, the offset after the last record that needs it.
+        missing_keys: those of ``keys`` that this node lacks, or has with other bytes.
+        requests: the number of requests that the check has taken.
+    """
+
+    objects: int = 0
+    size_bytes: int = 0
+    folders: Counter[str] = field(default_factory=Counter)
+    keys: Counter[str] = field(default_factory=Counter)
+    key_ends: dict[str, int] = field(default_factory=dict)
+    missing_keys: set[str] = field(default_factory=set)
+    lost: list[LostObject] = field(default_factory=list)
+    requests: int = 0
+
+
+async def check_page(reader: BucketReader, catalog: Catalog, page: int) -> PageFindings:
+    """Check one of ``catalog.pages``. Objects whose records are all deleted are left out.
+
+    An object that seems lost may have been removed by a newer catalog. Raises Unavailable.
+    """
+    found, storage = PageFindings(), reader.storage
+    extents: Sequence[Extent] = catalog.recent
+    if page != catalog.recent_page:
+        extents = await _check_stored_page(reader, catalog, page, found)
+    listed = listed_objects(catalog, page, extents)
+    needed = [each for each in listed if each.extent.next_offset > catalog.start_offset]
+    sizes: dict[str, int] = {}
+    for folder in sorted({each.name.rpartition("/")[0] for each in needed}):
+        found.requests += 1
+        sizes |= await storage.sizes_in(folder)
+    await for_each(needed, partial(_check_object, reader, sizes, found), _HEADS_AT_ONCE)
+    found.lost.sort(key=lambda each: each.next_offset)
+    return found
+
+
+async def _check_stored_page(
+    reader: BucketReader, catalog: Catalog, page: int, found: PageFindings
+) -> Sequence[Extent]:
+    """The extents in the page; none if it cannot be read."""
+    name = catalog.page_name(page)
+    found.requests += 1
+    try:
+        head = await _read_page(reader, name)
+        extents = decode_head(head, name, reader.storage.config.keys).extents
+    except (KeyMissing, WrongKey):
+        key = key_name_of(head, name)
+        found.missing_keys.add(key)
+        _count(found, name, key, catalog.recent[0].base_offset)
+        return ()
+    except (FileNotFoundError, StorageError) as error:
+        found.requests += 1
+        next_offset = await _first_offset_of(reader, catalog, page + 1)
+        if next_offset is None or next_offset > catalog.start_offset:
+            found.lost.append(LostObject(name, _cause_of(error), next_offset or 0))
+        return ()
+    if extents[-1].next_offset > catalog.start_offset:
+        _count(found, name, key_name_of(head, name), extents[-1].next_offset)
+    return extents
+
+
+async def _read_page(reader: BucketReader, name: str) -> bytes:
+    """From the bucket, because the reader's cache would hide a loss."""
+    try:
+        return await reader.storage.get(name)
+    except FileNotFoundError:
+        successor = await reader.successor_of_page(name)
+        if successor is None:
+            raise
+    return await reader.storage.get(successor)
+
+
+async def _first_offset_of(reader: BucketReader, catalog: Catalog, page: int) -> int | None:
+    if page == catalog.recent_page:
+        return catalog.recent[0].base_offset
+    name = catalog.page_name(page)
+    try:
+        head = decode_head(await _read_page(reader, name), name, reader.storage.config.keys)
+        return head.extents[0].base_offset
+    except (FileNotFoundError, StorageError):
+        return None
+
+
+async def _check_object(
+    reader: BucketReader, sizes: Mapping[str, int], found: PageFindings, listed: ListedObject
+) -> None:
+    name, extent, storage = listed.name, listed.extent, reader.storage
+    found.objects += 1
+    found.size_bytes += extent.size_bytes
+    size_bytes = sizes.get(name, extent.size_bytes)
+    if size_bytes != extent.size_bytes:
+        cause = f"damaged: it has {size_bytes:,} bytes instead of {extent.size_bytes:,}"
+        found.lost.append(LostObject(name, cause, extent.next_offset))
+        return
+    found.requests += 1
+    try:
+        if name not in sizes:
+            successor = await reader.successor_of(name, extent)
+            if successor is None:
+                raise FileNotFoundError(name)
+            name, extent = successor
+        head = await storage.get(name, 0, extent.head_bytes)
+        decode_head(head, name, storage.config.keys, extent.crc)
+    except (KeyMissing, WrongKey):
+        found.missing_keys.add(key_name_of(head, name))
+    except (FileNotFoundError, StorageError) as error:
+        found.lost.append(LostObject(name, _cause_of(error), extent.next_offset))
+        return
+    _count(found, name, key_name_of(head, name), extent.next_offset)
+
+
+def _count(found: PageFindings, name: str, key: str, next_offset: int) -> None:
+    found.folders[cluster_of(name)] += 1
+    found.keys[key] += 1
+    found.key_ends[key] = max(next_offset, found.key_ends.get(key, 0))
+
+
+def _cause_of(error: Exception) -> str:
+    return "missing" if isinstance(error, FileNotFoundError) else f"unreadable: {error}"

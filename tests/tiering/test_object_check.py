@@ -1,0 +1,190 @@
+"""The check of objects in the background, and the call behind ``cluster check-objects``."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from quorumlog.broker.access.callers import LOCAL_CALLER
+from quorumlog.broker.reconcilers import object_check
+from quorumlog.client.object_check import check_all_objects
+from quorumlog.errors import StorageError, Unavailable
+from support.changing_buckets import KEYS, ChangingBuckets, CountingBucket
+from support.virtual_time import simulated
+
+HARMS = {
+    "missing": lambda data: None,
+    "damaged: it has": lambda data: data[:-1],
+    "unreadable": lambda data: data[:150] + bytes([data[150] ^ 1]) + data[151:],
+}
+
+
+async def checked(cluster):
+    """What the command finds, with a client that calls the services directly."""
+
+    async def call_once(address, method, request, kind, timeout_s):
+        name = address.partition(":")[0]
+        if name in cluster.down:
+            raise Unavailable(f"{address} cannot be reached")
+        served = cluster.nodes[name].services.methods[method]
+        return kind.FromString(await served.unary(request.SerializeToString(), LOCAL_CALLER))
+
+    async def call(*arguments):
+        return await call_once("a:7400", *arguments)
+
+    nodes = SimpleNamespace(call=call, call_once=call_once)
+    return await check_all_objects(SimpleNamespace(_nodes=nodes, _request_timeout_s=5), 3.0)
+
+
+def lost_in(report):
+    return [each.name for partition in report.failures for each in partition.lost]
+
+
+def end_of(name):
+    return int(name.split("-")[-2])
+
+
+@simulated
+async def test_the_command_counts_the_objects_of_each_folder_and_key():
+    async with ChangingBuckets() as cluster:
+        await cluster.tiered("deleted")
+        await cluster.propose(delete_topic={"name": "deleted", "kept_until_ms": 10**15})
+        await cluster.create("plain", partitions=2)
+        with_first = len(cluster.bucket.objects) - 4  # three nodes and a partition
+        await cluster.restart_with("abc", keys=KEYS.with_new_key("second"))
+        await cluster.tiered()
+        report, names = await checked(cluster), cluster.bucket.with_records()
+        assert (report.is_intact, report.objects) == (True, len(names))
+        assert report.size_bytes == sum(len(cluster.bucket.objects[name]) for name in names)
+        stored = len(cluster.bucket.objects) - 5
+        assert report.folders == {"cluster-1": stored}
+        assert report.keys == {"first": with_first, "second": stored - with_first}
+        await cluster.admin()._topics.purge("deleted", 0)
+        assert (await checked(cluster)).keys.keys() == {"second"}
+
+
+@pytest.mark.parametrize("cause", HARMS)
+@simulated
+async def test_a_lost_object_is_a_problem_until_it_is_back(cause):
+    async with ChangingBuckets("a") as cluster:
+        await cluster.tiered(on="a")
+        name = cluster.bucket.with_records()[5]
+        data = cluster.bucket.objects.pop(name)
+        if (harmed := HARMS[cause](data)) is not None:
+            cluster.bucket.objects[name] = harmed
+        (failure,) = (await checked(cluster)).failures
+        (lost,) = failure.lost
+        assert (failure.topic, lost.name, lost.next_offset) == ("t", name, end_of(name))
+        assert lost.cause.startswith(cause)
+        assert (cluster.count_lost(), cluster.faults()) == (1, {})
+        cluster.bucket.objects[name] = data
+        await asyncio.sleep(15)
+        assert cluster.count_lost() == 0
+
+
+@pytest.mark.parametrize("pages", [[], [0], [0, 1]])
+@simulated
+async def test_the_advised_trim_ends_the_problem(pages):
+    async with ChangingBuckets("a") as cluster:
+        await cluster.tiered(on="a")
+        names = [f"cluster-1/1/{page:08d}/catalog" for page in pages]
+        names = names or cluster.bucket.with_records()[:2]
+        for name in names:
+            del cluster.bucket.objects[name]
+        report = await checked(cluster)
+        assert (lost_in(report), cluster.count_lost()) == (names, len(names))
+        end = max(each.next_offset for each in report.failures[0].lost)
+        await cluster.broker.delete_before("t", 0, end)
+        await asyncio.sleep(3)
+        assert cluster.count_lost() == 0
+        assert (await checked(cluster)).is_intact
+        assert (await cluster.broker.fetch("t", 0, end, 1, 0)).data
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+@simulated
+async def test_an_incomplete_copy_is_noticed_at_the_start(is_deleted):
+    async with ChangingBuckets() as cluster:
+        await cluster.tiered()
+        if is_deleted:
+            await cluster.propose(delete_topic={"name": "t", "kept_until_ms": 10**15})
+        copy = CountingBucket(cluster.bucket.objects)
+        names = [copy.with_records()[1], copy.with_records()[-1]]
+        for name in names:
+            del copy.objects[name]
+        await cluster.restart_with("abc", bucket=copy)
+        assert (cluster.count_lost(), cluster.faults()) == (2, {})
+        report = await checked(cluster)
+        assert (lost_in(report), report.failures[0].is_deleted) == (names, is_deleted)
+
+
+@simulated
+async def test_outdated_files_of_a_deleted_topic_raise_no_alarm():
+    async with ChangingBuckets() as cluster:
+        await cluster.tiered()
+        await cluster.lead("t", "a")
+        cluster.hold("c", cluster.group("t"))
+        await cluster.broker.delete_before("t", 0, 40)
+        await asyncio.sleep(3)
+        await cluster.propose(delete_topic={"name": "t", "kept_until_ms": 10**15})
+        for _ in range(40):
+            await asyncio.sleep(0.25)
+            assert cluster.count_lost() == 0
+        assert (await checked(cluster)).is_intact
+
+
+@simulated
+async def test_a_reader_that_misses_an_object_starts_a_check():
+    async with ChangingBuckets("a") as cluster:
+        await cluster.tiered(on="a")
+        del cluster.bucket.objects[cluster.bucket.with_records()[0]]
+        with pytest.raises(StorageError):
+            await cluster.count_readable()
+        await asyncio.sleep(2)
+        assert cluster.count_lost() == 1
+
+
+@simulated
+async def test_objects_that_retention_removes_during_the_check_are_not_lost():
+    async with ChangingBuckets("a") as cluster:
+        await cluster.tiered(on="a")
+        listed = cluster.bucket.list
+
+        async def trim_first(folder):
+            cluster.bucket.list = listed
+            await cluster.broker.delete_before("t", 0, 50)
+            await asyncio.sleep(2)
+            return await listed(folder)
+
+        cluster.bucket.list = trim_first
+        assert (await checked(cluster)).is_intact
+        assert cluster.bucket.requests["delete"]
+
+
+@pytest.mark.parametrize("cause", ["the bucket has failed", "cannot be reached", "lacks the key"])
+@simulated
+async def test_what_cannot_be_checked_is_neither_intact_nor_lost(cause):
+    async with ChangingBuckets() as cluster:
+        await cluster.tiered(on="c")
+        if cause == "lacks the key":
+            await cluster.restart_with("c", keys=None)
+        cluster.bucket.is_down = cause == "the bucket has failed"
+        cluster.down.update("c" if cause == "cannot be reached" else "")
+        report = await checked(cluster)
+        assert (report.is_intact, lost_in(report), cluster.count_lost()) == (False, [], 0)
+        assert cause in report.failures[0].error
+
+
+@pytest.mark.slow
+@simulated
+async def test_the_slow_check_finds_a_loss_at_a_pace_that_partitions_do_not_raise(monkeypatch):
+    monkeypatch.setattr(object_check, "_SLOWEST_S", 2.0)
+    async with ChangingBuckets("a") as cluster:
+        for number in range(10):
+            await cluster.tiered(f"t{number}", on="a", records=8)
+        del cluster.bucket.objects[cluster.bucket.with_records()[-1]]
+        cluster.bucket.requests.clear()
+        await asyncio.sleep(60)
+        assert cluster.count_lost() == 1
+        # 30 of the slow check, 10 for the lost object, and 2 for the node's announcement.
+        assert cluster.bucket.requests.total() <= 45
