@@ -11,7 +11,7 @@ that ``statvfs`` does not show.
 """
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from enum import Enum
 from threading import Lock
 from typing import Final, TypeVar
@@ -124,6 +124,19 @@ class SpaceReserve:
             else:
                 self.note_low()
             return is_complete
+
+    def missing_bytes(self) -> int:
+        """At least this much has to be freed before :meth:`restore` succeeds. Blocks. Raises
+        OSError."""
+        size_bytes, space = self._size_now(), self._disk.space(self._directory)
+        if space is None:
+            return 0
+        try:
+            with closing(self._disk.open(self._path)) as file:
+                lacking_bytes = max(size_bytes - file.size_bytes(), 0)
+        except FileNotFoundError:
+            lacking_bytes = size_bytes
+        return max(lacking_bytes + size_bytes - space.free_bytes, 0)
 
     def _is_restored(self, size_bytes: int) -> bool:
         if not size_bytes:

@@ -84,6 +84,17 @@ async def test_a_node_with_a_full_disk_purges_its_largest_topics_until_it_has_sp
         assert kept(brokers) == ["elsewhere", *left]
 
 
+@pytest.mark.parametrize(("missing_bytes", "left"), [(10**9, ["small", "large"]), (10, ["small"])])
+@simulated
+async def test_a_full_disk_purges_nothing_if_that_cannot_end_the_shortage(missing_bytes, left):
+    async with keeping() as (brokers, topics):
+        await deleted_with_sizes(brokers, topics, small=1, large=600_000)
+        brokers.nodes["c"].host.space.reserve.missing_bytes = lambda: missing_bytes
+        fill_disk(brokers.nodes["c"], 3)
+        await asyncio.sleep(6)
+        assert kept(brokers) == left
+
+
 @simulated
 async def test_a_node_with_a_full_disk_waits_until_the_files_of_a_purged_topic_are_gone():
     async with keeping() as (brokers, topics):

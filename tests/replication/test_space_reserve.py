@@ -33,6 +33,19 @@ def write(disk: SimDisk, name: str, size_bytes: int) -> None:
     file.allocate(size_bytes)
 
 
+def test_the_missing_bytes_are_exactly_what_ends_the_shortage() -> None:
+    disk = SimDisk(Random(1), DISK_BYTES)
+    reserve = reserve_on(disk)
+    assert reserve.missing_bytes() == 0
+    fill(disk)
+    reserve.covering(lambda: write(disk, "log", 30))
+    others = disk.open("others")
+    others.truncate(others.size_bytes() - reserve.missing_bytes() + 1)
+    assert not reserve.restore()
+    others.truncate(others.size_bytes() - 1)
+    assert reserve.restore()
+
+
 def test_the_reserve_is_a_sixteenth_of_a_small_disk_and_none_on_one_of_unknown_size() -> None:
     disk = SimDisk(Random(1), 320)
     assert SpaceReserve(disk, "reserve", RESERVE_BYTES).restore()

@@ -467,7 +467,11 @@ class Controller:
             self._growth,
             self.balance,
             PurgeReconciler(
-                node_id=self.node_id, host=self._host, metadata=self.metadata, propose=self.propose
+                node_id=self.node_id,
+                host=self._host,
+                metadata=self.metadata,
+                storage=self.bucket_reader.storage,
+                propose=self.propose,
             ),
             self._rates,
             self.reachability,

@@ -91,11 +91,13 @@ class OpenPartitions:
         """Propose the ``deletions`` whose settings are still in force. So no record is deleted by
         a setting that an operator had changed before this call.
 
-        If the settings cannot be confirmed and the call ``is_urgent``, the known ones count."""
+        If the settings cannot be confirmed and the call ``is_urgent``, the known ones count. That
+        does not apply to partitions with records in the bucket: deleting those frees no disk."""
         if not deletions:
             return
         if not await self._confirm():
-            if not is_urgent:
+            deletions = [each for each in deletions if not _has_uploaded(each.partition)]
+            if not is_urgent or not deletions:
                 return
             _log.warning("retention_not_confirmed", partitions=len(deletions))
         for (_, config, replica, _), term, propose in deletions:
@@ -132,3 +134,8 @@ class OpenPartitions:
         _log.warning("retention_met_damage", group=replica.group, error=damage)
         if isinstance(error, Corrupt) and self._host.replicas.get(replica.group) is replica:
             self._host.report_damage(replica.group, error)
+
+
+def _has_uploaded(partition: OpenPartition) -> bool:
+    catalog = partition.machine.catalog
+    return catalog is not None and catalog.has_records

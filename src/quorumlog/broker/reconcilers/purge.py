@@ -5,6 +5,9 @@ from collections.abc import Awaitable, Callable
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.deleted import DeletedTopic, is_staged
 from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.tiering.registry import Registry
+from quorumlog.broker.tiering.storage import ObjectStorage
+from quorumlog.errors import ConfigError, StorageError, Unavailable
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
@@ -14,7 +17,8 @@ _log = get_logger(__name__)
 
 class PurgeReconciler:
     """The metadata's leader purges topics whose time is over. A node with a full disk purges the
-    one that takes most of that disk."""
+    one that takes most of that disk, if purges can end the shortage. It never purges a topic with
+    records in the bucket, because those take none of its disk."""
 
     def __init__(
         self,
@@ -22,15 +26,23 @@ class PurgeReconciler:
         node_id: NodeId,
         host: GroupHost,
         metadata: MetadataState,
+        storage: ObjectStorage,
         propose: Callable[[metadata_pb2.Command], Awaitable[object]],
     ) -> None:
         self._node_id = node_id
         self._host = host
         self._metadata = metadata
+        self._storage = storage
         self._propose = propose
+        self._uploaded: dict[GroupId, bool] = {}
+        """By the first group of a deleted topic, whether it has uploaded records."""
 
     async def reconcile(self) -> None:
         kept, replica = self._metadata.deleted_topics(), self._host.replicas.get(METADATA_GROUP)
+        first_groups = {each.first_group for each in kept}
+        self._uploaded = {
+            group: it for group, it in self._uploaded.items() if group in first_groups
+        }
         if not kept or replica is None:
             return
         if replica.serving and (now := self._host.cluster_time) is not None:
@@ -45,11 +57,35 @@ class PurgeReconciler:
         if not here or any(map(self._is_purged, await self._host.stored_groups())):
             return
         # A topic that is being restored can be downloaded again.
-        here = [each for each in here if is_staged(each.topic)] or here
+        staged = [each for each in here if is_staged(each.topic)]
+        here = staged or await self._without_uploaded(here)
         sizes = [await self._host.stored_bytes(self._groups_here(each)) for each in here]
+        missing_bytes = await self._host.worker.run(self._host.space.reserve.missing_bytes)
+        if not here or (not staged and sum(sizes) < missing_bytes):
+            return
         # Another node may have purged a topic meanwhile.
         if await self._host.space.is_still_low() and self._metadata.deleted_topics() == kept:
             await self._purge([here[sizes.index(max(sizes))]], "disk_full")
+
+    async def _without_uploaded(self, topics: list[DeletedTopic]) -> list[DeletedTopic]:
+        """The topics that have no local retention, and are known to have uploaded nothing.
+
+        Their replicas are closed, and their settings do not tell whether they once had one. So
+        this asks the bucket, once for each topic."""
+        topics = [each for each in topics if not each.topic.config._is_tiered]
+        if self._storage.config.bucket is None:
+            return topics
+        unknown = [each for each in topics if each.first_group not in self._uploaded]
+        if unknown:
+            try:
+                groups = set(await Registry(self._storage, self._metadata.cluster_id).partitions())
+            except (Unavailable, StorageError, ConfigError) as error:
+                self._storage.failed(error)
+                return []
+            for each in unknown:
+                partitions = each.topic.partitions
+                self._uploaded[each.first_group] = any(it.group in groups for it in partitions)
+        return [each for each in topics if not self._uploaded[each.first_group]]
 
     def _groups_here(self, deleted: DeletedTopic) -> list[GroupId]:
         return [each.group for each in deleted.topic.partitions if self._node_id in each.holders]

@@ -178,7 +178,8 @@ def _disk_full(node: NodeFacts) -> Iterator[Finding]:
     if node.metrics.value(f.DISK_FULL):
         yield Finding(
             f"{node.name} refuses records, because its disk is full",
-            "Free space, or lower the retention of topics.",
+            "Free space, lower the retention of topics, or purge those in `quorumlog topic list "
+            "--deleted` that you do not need.",
         )
 
 
