@@ -3,7 +3,7 @@
 Writers append to a few keys and delete them. Each moves a checkpoint with every append, so its
 records must be in the log exactly once. A reader builds a table from the topic, and has a
 checkpoint, so it must see every deletion. At the end, all replicas must have exactly the records
-that the committed log allows.
+that the committed log allows. So must the bucket, if the topic has one.
 """
 
 import asyncio
@@ -26,6 +26,7 @@ from sim.node import SimNode
 from sim.process import Process
 from sim.rpc import RpcFabric
 from sim.swarm import Swarm, rng_for
+from sim.tiering import Tiering
 from sim.trace import Trace
 
 COMPACTED_TOPIC: Final = "compacted"
@@ -169,7 +170,7 @@ class CompactedTopic:
                     return
                 position = await self._read_some(client, position, rng, slowness)
             except OffsetOutOfRange:
-                position = max(position, self._history().starts[-1].offset)
+                position = max(position, self._first_offset())
             except QuorumlogError as error:
                 self._trace.add(f"{name}: {error}")
             await asyncio.sleep(0.05 if self._is_over else rng.uniform(0.1, 0.1 + slowness))
@@ -192,6 +193,10 @@ class CompactedTopic:
 
     # -- checks --------------------------------------------------------------------------------
 
+    def _first_offset(self) -> int:
+        history = self._history()
+        return history.first_offset if self._swarm.tiers else history.starts[-1].offset
+
     def _holders(self, nodes: Mapping[NodeId, SimNode]) -> list[SimNode]:
         if not self.names:
             return []
@@ -205,8 +210,10 @@ class CompactedTopic:
             replica, state = node.host.replicas[group], history.compaction
             work = node.controller._local_compaction._work.get(group)
             index = node.controller.key_indexes.get(group)
-            end = max(state.compacted_to, state.scavenged_to, history.starts[-1].offset)
+            end = max(state.compacted_to, state.scavenged_to, self._first_offset())
             if end < len(history.records) or index is None or index.replica is not replica:
+                return False
+            if self._swarm.tiers and index.covered_index < replica.applied_index:
                 return False
             if any(state) and (work is None or work.replica is not replica or work.done != state):
                 return False
@@ -215,17 +222,23 @@ class CompactedTopic:
             return all(each.value is not None or each.offset == last for each in self._expected())
         return True
 
-    def check(self, nodes: Mapping[NodeId, SimNode]) -> None:
+    def check(self, nodes: Mapping[NodeId, SimNode], tiering: Tiering) -> None:
         """Check the topic after :meth:`is_compacted`. Raises Violation."""
         if not self.names:
             return
         expected = self._expected()
-        start = self._history().starts[-1].offset
+        start = self._first_offset()
         last = len(self._history().records) - 1
         if last >= start and last not in (each.offset for each in expected):
             raise Violation(f"compaction has removed the last record, at offset {last}")
+        uploaded: list[VersionedRecord] = []
+        if self._swarm.tiers:
+            uploaded = _records_in(tiering.listed_batches(self._group()), start)
+            stored = _records_in(tiering.stored_batches(self._group()), start)
+            if left := {each.offset for each in stored} - {each.offset for each in expected}:
+                raise Violation(f"the bucket still has the erased offsets {sorted(left)}")
         for node in self._holders(nodes):
-            self._check_replica(node, expected)
+            self._check_replica(node, uploaded, expected)
         newest = {each.key: each for each in expected}
         live = {key: each.offset for key, each in newest.items() if each.value is not None}
         table = {key: offset for key, offset in self._table.items() if offset >= start}
@@ -238,11 +251,13 @@ class CompactedTopic:
                     f"{name} has moved its checkpoint {count} times for {found} appends"
                 )
 
-    def _check_replica(self, node: SimNode, expected: Sequence[VersionedRecord]) -> None:
+    def _check_replica(
+        self, node: SimNode, uploaded: list[VersionedRecord], expected: Sequence[VersionedRecord]
+    ) -> None:
         group = GroupId(self._group())
         replica = node.host.replicas[group]
         log = replica.log
-        found = _records_in(log.batches(log.start_index), log.start_offset)
+        found = uploaded + _records_in(log.batches(log.start_index), log.start_offset)
         offsets, wanted = ({each.offset for each in records} for records in (found, expected))
         # The index also follows the truncations after the last record.
         needed = {each.offset for each in self._expected(with_last_truncations=True)}
@@ -253,7 +268,9 @@ class CompactedTopic:
         index = node.controller.key_indexes[group]._index
         index.advance(replica.applied_index)
         for key in sorted({each.key for each in _records_in(self._history().committed, 0)}):
-            indexed = [each.offset for each in read_entries(log, index.entries(key, 0, 1 << 30))]
+            entries = index.entries(key, 0, 1 << 30)
+            indexed = [each.offset for each in entries if each.offset < log.start_offset]
+            indexed += [each.offset for each in read_entries(log, entries[len(indexed) :])]
             of_key = [each for each in found if each.key == key and each.offset in needed]
             is_present = bool(of_key) and of_key[-1].value is not None
             if indexed != [each.offset for each in of_key] or index.is_present(key) != is_present:
@@ -266,7 +283,7 @@ class CompactedTopic:
         state = history.compaction
         of_key: dict[bytes | None, list[VersionedRecord]] = {}
         for batch in history.committed:
-            for record in _records_in([batch], history.starts[-1].offset):
+            for record in _records_in([batch], self._first_offset()):
                 kept = of_key.setdefault(record.key, [])
                 if record.offset < state.compacted_to or (
                     record.value is None and state.scavenged_to

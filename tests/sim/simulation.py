@@ -52,7 +52,7 @@ from sim.slow_disks import SlowDisks
 from sim.streams.cluster import StreamNetwork, with_real_transport
 from sim.survey import Survey
 from sim.swarm import NEVER_S, REPLACED_AFTER_S, Swarm, rng_for
-from sim.tiering import Tiering, has_tiering, with_tiering
+from sim.tiering import LATE_REQUEST_S, Tiering, has_tiering, with_tiering
 from sim.topic_recreation import TopicRecreation
 from sim.trace import Trace
 from sim.workers import Workers, has_workers, with_workers
@@ -380,7 +380,7 @@ class Simulation:
         while not all(self._knows_all(node) for node in self.nodes.values()):
             await asyncio.sleep(0.05)
         for topic, config in self._topics():
-            is_uploaded = topic in (TOPIC, KEYED_TOPIC, self.kafka.TOPIC)
+            is_uploaded = topic in (TOPIC, KEYED_TOPIC, COMPACTED_TOPIC, self.kafka.TOPIC)
             tiering = self.tiering.settings if is_uploaded else {}
             await self.workload.create_topic(topic, **config, **tiering)
             while not all(node.metadata.has_topic(topic) for node in self.nodes.values()):
@@ -462,7 +462,7 @@ class Simulation:
         self.checker.check_metadata()
         self.checker.check_starts()
         self.keyed.check(self.nodes)
-        self.compacted.check(self.nodes)
+        self.compacted.check(self.nodes, self.tiering)
         await self.coordination.check_replicas()
         self._check_all_read()
         if self.swarm.slow_disks:
@@ -609,7 +609,11 @@ def _settings(swarm: Swarm) -> NodeSettings:
         limits=Limits(),
         scrubs="corruption" in swarm.faults,
         retention=RetentionConfig(
-            interval_s=0.25, max_lag_s=swarm.max_lag_s, producer_memory_s=swarm.producer_memory_s
+            interval_s=0.25,
+            max_lag_s=swarm.max_lag_s,
+            producer_memory_s=swarm.producer_memory_s,
+            late_upload_s=LATE_REQUEST_S,
+            min_upload_bytes=swarm.min_upload_bytes,
         ),
         balance=BalanceConfig(interval_s=0.2, rest_s=0.2, settle_s=0.4),
         worker=swarm.worker,

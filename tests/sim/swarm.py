@@ -148,6 +148,8 @@ class Swarm:
     """The cluster balances itself, and a topic is brought back (:mod:`sim.operations`)."""
     tiers: bool = False
     """Old records move to a bucket (:mod:`sim.tiering`)."""
+    min_upload_bytes: int = 0
+    """Smaller uploads wait for their turn. With 0, all records leave the disks at once."""
     quotas: bool = False
     """All topics have rates, and a tenant reaches its limits (:mod:`sim.quotas`)."""
     has_workers: bool = False

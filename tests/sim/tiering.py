@@ -10,24 +10,31 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from quorumlog.broker.tiering.catalog import Catalog
-from quorumlog.broker.tiering.objects import decode_block, decode_head
+from quorumlog.broker.tiering.catalog import Catalog, is_of_a_catalog
+from quorumlog.broker.tiering.objects import Extent, decode_block, decode_head, head_size
 from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.log.batch import Batch, Kind, iterate_batches
 from quorumlog.ports import StoredObject
-from sim.history import GroupHistory, Violation
+from sim.history import GroupHistory, Violation, is_compacted
 from sim.loop import SimLoop
 from sim.machine_faults import with_small_disks, with_wrong_clocks
 from sim.swarm import Swarm, rng_for
 
 TIERING_SEEDS: Final = range(13_000_000, 14_000_000)
 """All of these seeds have a bucket."""
+ERASURE_SEEDS: Final = range(13_500_000, 14_000_000)
+"""These also have a topic with cleanup scavenge, which erases records from the bucket."""
 _FIRST_SEED: Final = 100_000_000
 """From here on, this share of the seeds has one. Earlier seeds keep their meaning."""
 _SHARE: Final = 0.1
 
+_ERASURE_SHARE: Final = 0.4
+
 _LOCAL_RETENTION_MS: Final = 200
+
+LATE_REQUEST_S: Final = 3.0
+"""A request to the bucket takes effect within this time, or never."""
 
 
 def has_tiering(seed: int) -> bool:
@@ -39,6 +46,9 @@ def with_tiering(drawn: Swarm) -> Swarm:
     rng = rng_for(drawn.seed, "tiering")
     drawn = replace(drawn, tiers=True, keyed=drawn.keyed or rng.choice((0, 2)))
     share = rng.random()
+    has_erasure = drawn.seed >= _FIRST_SEED and share > 1 - _ERASURE_SHARE
+    if has_erasure or drawn.seed in ERASURE_SEEDS:
+        return replace(drawn, cleanup="scavenge", min_upload_bytes=rng.choice((0, 0, 1 << 20)))
     if share < 0.05:
         # Only uploads free space, so the reserve has to hold the batches that are in flight.
         return replace(with_small_disks(drawn), retention_records=-1, batch_bytes=1)
@@ -117,11 +127,17 @@ class Tiering:
         self._histories: list[GroupHistory] = []
         self._objects: dict[int, dict[int, tuple[str, int]]] = {}
         """By group and number: the name and the next offset of each committed object."""
+        self._catalogs: dict[int, Catalog] = {}
         self._violation: Violation | None = None
 
     @property
     def uploads(self) -> int:
         return sum(map(len, self._objects.values()))
+
+    @property
+    def rewrites(self) -> int:
+        """The generations that erasure has committed."""
+        return sum(each.generation.number for each in self._catalogs.values())
 
     def watch(self, history: GroupHistory) -> None:
         if self.settings:
@@ -133,21 +149,69 @@ class Tiering:
         if self._violation is not None:
             raise self._violation
         known = self._objects.setdefault(history.group, {})
+        before = self._catalogs.get(history.group, catalog)
+        self._catalogs[history.group] = catalog.merged(before)
+        if catalog.generation < before.generation:
+            return
+        if catalog.generation > before.generation:
+            self._replaced(history, catalog)
         for number, extent in enumerate(catalog.recent, catalog.next_number - len(catalog.recent)):
             name = catalog.object_name(number, extent)
+            if not extent.size_bytes:
+                continue  # it was removed before this generation
             if number not in known:
                 end = known[number - 1][1] if number else 0
-                if extent.base_offset > max(end, history.first_offset):
-                    raise Violation(f"the records from {end} on are missing before {name}")
-                for batch in self._batches(name, extent.head_bytes):
-                    committed = history.committed[batch.header.index - 1]
-                    if batch.header.kind is Kind.RECORDS and bytes(committed.head) != batch.head:
-                        raise Violation(f"{name} has {batch.header}, not {committed.header}")
+                if extent.base_offset > max(end, history.first_offset) or extent.base_offset < end:
+                    raise Violation(f"{name} does not continue at offset {end}")
+                self._check_batches(history, name)
             if known.setdefault(number, (name, extent.next_offset))[0] != name:
                 raise Violation(f"{name} replaces {known[number][0]}")
         if history.first_offset < local_start != catalog.recent[-1].next_offset:
             raise Violation(f"the log starts at {local_start}, not after {catalog.recent[-1]}")
         self._check_pages(history, catalog)
+
+    def _replaced(self, history: GroupHistory, catalog: Catalog) -> None:
+        """Check that a new generation has an object for each old one, with the same end."""
+        known = self._objects[history.group]
+        for number, extent in self._listed(catalog).items():
+            name, (old_name, next_offset) = catalog.object_name(number, extent), known[number]
+            if extent.next_offset != next_offset:
+                raise Violation(f"{name} replaces {old_name}")
+            self._check_batches(history, name)
+            known[number] = name, next_offset
+
+    def _check_batches(self, history: GroupHistory, name: str) -> None:
+        for batch in self._batches(name):
+            committed = history.committed[batch.header.index - 1]
+            if is_compacted(batch):
+                history.originals(name, batch)
+            elif batch.header.kind is Kind.RECORDS and bytes(committed.head) != batch.head:
+                raise Violation(f"{name} has {batch.header}, not {committed.header}")
+
+    def _listed(self, catalog: Catalog) -> dict[int, Extent]:
+        """The objects of ``catalog``, by number."""
+        extents: list[Extent] = []
+        for name in map(catalog.page_name, catalog.pages[:-1]):
+            if name not in self.bucket.objects:
+                raise Violation(f"{name} is missing")
+            extents += decode_head(self.bucket.objects[name], name, None).extents
+        extents += catalog.recent
+        numbered = enumerate(extents, catalog.next_number - len(extents))
+        return {number: each for number, each in numbered if number >= catalog.first_number}
+
+    def listed_batches(self, group: int) -> list[Batch]:
+        """The batches in the objects that the newest catalog of a partition lists."""
+        catalog = self._catalogs.get(group)
+        if catalog is None:
+            return []
+        names = [catalog.object_name(*each) for each in self._listed(catalog).items()]
+        return [batch for name in names for batch in self._batches(name)]
+
+    def stored_batches(self, group: int) -> list[Batch]:
+        """The batches in all objects of a partition, listed or not."""
+        names = [each for each in self.bucket.objects if each.split("/")[1] == str(group)]
+        names = [each for each in names if is_of_a_catalog(each) and "/catalog" not in each]
+        return [batch for name in names for batch in self._batches(name)]
 
     def _check_pages(self, history: GroupHistory, catalog: Catalog) -> None:
         known, size = self._objects[history.group], catalog.page_objects
@@ -156,11 +220,12 @@ class Tiering:
             if is_needed and catalog.page_name(page) not in self.bucket.objects:
                 raise Violation(f"{catalog.page_name(page)} is missing")
 
-    def _batches(self, name: str, head_bytes: int) -> list[Batch]:
+    def _batches(self, name: str) -> list[Batch]:
         if name not in self.bucket.objects:
             raise Violation(f"{name} is committed, but not in the bucket")
         stored = self.bucket.objects[name]
         try:
+            head_bytes = head_size(stored, name, int(name.rpartition("-")[2], 16))
             blocks = decode_head(stored[:head_bytes], name, None).extents
             return [
                 batch
@@ -181,12 +246,17 @@ class Tiering:
                     # Not raised here, because the node would handle it as its own error.
                     self._violation = Violation(f"{name} is deleted, although its records are not")
 
+    def _is_erased(self, history: GroupHistory) -> bool:
+        catalog = self._catalogs.get(history.group)
+        return catalog is None or catalog.erasure.complete_to >= history.compaction.scavenged_to
+
     def is_settled(self) -> bool:
         """Whether all records have left the disks, and the deleted ones the bucket."""
         if self._violation is not None:
             raise self._violation
         return all(
             history.starts[-1].offset == history.end_offset
+            and self._is_erased(history)
             and not any(
                 end <= history.first_offset and name in self.bucket.objects
                 for name, end in self._objects.get(history.group, {}).values()

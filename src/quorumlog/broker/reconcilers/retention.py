@@ -64,6 +64,9 @@ class RetentionConfig:
     late_upload_s: float = 1900.0
     """An upload of a deposed leader may reach the bucket this much later. An erasure is complete
     only after this time, which is longer than any transfer."""
+    min_upload_bytes: int = 1024 * 1024
+    """Fewer bytes that are due by their age wait for more, or for a turn among the small uploads
+    of the node. More bytes make fewer requests, and take more space on the disks."""
 
     def __post_init__(self) -> None:
         if self.interval_s <= 0:

@@ -2,11 +2,14 @@
 
 The leader uploads committed batches. Then one command adds the objects to the catalog and moves the
 start of the local logs. Deletion takes the reverse order: a command, then the objects.
+
+Age alone seals and uploads fewer than ``min_upload_bytes`` only in the partition's turn
+(:mod:`quorumlog.broker.tiering.small_uploads`), or if the disk is short of space.
 """
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
@@ -29,6 +32,7 @@ from quorumlog.broker.tiering.catalog import (
 from quorumlog.broker.tiering.objects import Extent, encode_object, encode_page
 from quorumlog.broker.tiering.reader import BY_OFFSET, BucketReader
 from quorumlog.broker.tiering.registry import Registry
+from quorumlog.broker.tiering.small_uploads import SmallUploads
 from quorumlog.errors import (
     Closed,
     ConfigError,
@@ -42,8 +46,8 @@ from quorumlog.errors import (
     Unavailable,
 )
 from quorumlog.log.batch import Batch, gap_batch
-from quorumlog.log.cleaning.retention import find_deletable
-from quorumlog.log.log import Log
+from quorumlog.log.cleaning.retention import Reason, find_deletable
+from quorumlog.log.log import Log, SegmentInfo
 from quorumlog.protocol.topic_config import SCAVENGE
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
@@ -79,6 +83,11 @@ class _Progress:
     due_s: float = 0.0
     retry_s: float = 0.0
     give_up_s: float = 0.0
+    wants_turn: bool = False
+    is_held_back: bool = False
+    """Sealed records are due, but they are too few."""
+    granted_offset: int = 0
+    """The records before it have had their turn."""
     removed_number: int = 0
     oldest: Sequence[Extent] = ()
     oldest_generation: Generation | None = None
@@ -112,6 +121,8 @@ class UploadReconciler:
         self._storage = reader.storage
         self._interval_s = config.interval_s
         self._max_lag_s = config.max_lag_s
+        self._min_upload_bytes = config.min_upload_bytes
+        self._small_uploads = SmallUploads(config.interval_s, host.clock.monotonic_s())
         self._on_moved = on_moved
         self._progress: dict[GroupId, _Progress] = {}
         self._slots = asyncio.Semaphore(_MAX_UPLOADS)
@@ -166,15 +177,42 @@ class UploadReconciler:
                 self._visit(partition, progress)
                 if progress.replica is replica:
                     progress.erasure.visit(partition)
+        self._give_turns()
         return min(self._interval_s, _INTERVAL_S) if self._progress else None
+
+    def _give_turns(self) -> None:
+        wanting = [group for group, each in self._progress.items() if each.wants_turn]
+        for group in self._small_uploads.take_turns(wanting, self._host.clock.monotonic_s()):
+            progress = self._progress[group]
+            replica = progress.replica
+            progress.wants_turn = progress.is_held_back = False
+            progress.granted_offset, progress.due_s = replica.log.end_offset, 0.0
+            with self._partitions.isolated(replica, "upload_failed"):
+                if replica.log.active_base_offset < replica.log.end_offset:
+                    replica.trimmer.roll()
+
+    def _roll_if_due(self, partition: OpenPartition, progress: _Progress) -> None:
+        """Seal the active segment, or ask for a turn to do so."""
+        _, config, replica, machine = partition
+        limits, active = config._local_retention, replica.log.maintenance.active()
+        ages = self._ages.of(replica, _LOCAL)
+        is_due = active.next_offset > active.base_offset and ages.should_roll(active, limits)
+        if is_due and (
+            active.size_bytes >= self._min_upload_bytes
+            or ages.should_roll(active, replace(limits, age_s=None))
+            or replica.is_low_on_space
+            # The leader has had its turn. Only sealed segments can be removed.
+            or active.base_offset < machine.log_start.offset
+        ):
+            replica.trimmer.roll()
+            is_due = False
+        progress.wants_turn = replica.serving and (is_due or progress.is_held_back)
 
     def _visit(self, partition: OpenPartition, progress: _Progress) -> None:
         _, config, replica, machine = partition
         limits, active = config._local_retention, replica.log.maintenance.active()
         self._ages.is_older(replica, _LOCAL, limits.age_s)
-        has_records = active.next_offset > active.base_offset
-        if has_records and self._ages.of(replica, _LOCAL).should_roll(active, limits):
-            replica.trimmer.roll()
+        self._roll_if_due(partition, progress)
         if progress.log_start != machine.log_start:
             progress.log_start = machine.log_start
             self._on_moved()
@@ -233,7 +271,7 @@ class UploadReconciler:
     async def _upload_due(self, partition: OpenPartition, progress: _Progress) -> None:
         """Upload what is due now. The next turn finds what has become due meanwhile."""
         replica = partition.replica
-        end = await self._due_offset(partition)
+        end = await self._due_offset(partition, progress)
         while replica.log.start_offset < end and self._is_unchanged(partition):
             await self._prepare_writes(progress, partition)
             async with progress.writer.lock:
@@ -254,17 +292,27 @@ class UploadReconciler:
         is_led = partition.replica.serving and metadata.group(group) is not None
         return is_led and metadata.topic_of(group).config == partition.config
 
-    async def _due_offset(self, partition: OpenPartition) -> int:
+    async def _due_offset(self, partition: OpenPartition, progress: _Progress) -> int:
         """The records before this offset need not stay on the local disks."""
         _, config, replica, _ = partition
         limits = config._local_retention
         if not limits.is_limited:
+            progress.is_held_back = False
             return 0
         segments, damage = await replica.trimmer.segments_before_damage()
         if damage is not None:
             self._partitions.report_damage(replica, damage)
         is_older = self._ages.is_older(replica, _LOCAL, limits.age_s)
-        end = find_deletable(segments, limits, is_older, replica.high_watermark.value).offset
+        due = find_deletable(segments, limits, is_older, replica.high_watermark.value)
+        start, end = replica.log.start_offset, due.offset
+        progress.is_held_back = (
+            progress.granted_offset <= start < end
+            and Reason.BYTES not in due.reasons
+            and _bytes_between(start, end, segments) < self._min_upload_bytes
+            and not replica.is_low_on_space
+        )
+        if progress.is_held_back:
+            return 0
         index = self._indexes.get(replica.group)
         if index is not None and not replica.is_low_on_space:
             # Otherwise conditional appends would wait for the bucket.
@@ -363,6 +411,10 @@ class UploadReconciler:
             await self._storage.delete(each for each in names if catalog.is_removable(each, page))
             progress.removed_number = max(removed, min((page + 1) * size, catalog.first_number))
         _log.info("objects_removed", partition=name, objects=catalog.first_number - removed)
+
+
+def _bytes_between(start: int, end: int, segments: Sequence[SegmentInfo]) -> int:
+    return sum(each.size_bytes for each in segments if start < each.next_offset <= end)
 
 
 def _beginning_at(index: Index, offset: Offset, batches: Iterator[Batch]) -> Iterator[Batch]:

@@ -1,0 +1,34 @@
+"""Limits uploads of few bytes, so that their cost does not grow with the number of partitions."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from quorumlog.types import GroupId
+
+BURST: Final = 64
+"""A node that has made no small uploads for a long time may make this many at once."""
+
+_INTERVALS_PER_TURN: Final = 20
+"""In intervals of retention. By default, a node then makes a small upload every ten minutes."""
+
+
+class SmallUploads:
+    """Gives turns to the partitions that one node leads, in the order in which they ask."""
+
+    def __init__(self, retention_interval_s: float, now_s: float) -> None:
+        self._turn_s = _INTERVALS_PER_TURN * retention_interval_s
+        self._turns = float(BURST)
+        self._counted_s = now_s
+        self._waiting: list[GroupId] = []
+
+    def take_turns(self, wanting: Sequence[GroupId], now_s: float) -> Sequence[GroupId]:
+        """Those of ``wanting`` that may upload now. The others keep their place while they ask in
+        every call."""
+        self._turns = min(self._turns + (now_s - self._counted_s) / self._turn_s, BURST)
+        self._counted_s = now_s
+        asked = set(wanting)
+        queue = [each for each in dict.fromkeys([*self._waiting, *wanting]) if each in asked]
+        count = min(int(self._turns), len(queue))
+        self._turns -= count
+        self._waiting = queue[count:]
+        return queue[:count]
