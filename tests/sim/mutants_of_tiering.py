@@ -5,10 +5,12 @@ from dataclasses import replace
 from typing import Any, Final
 
 from quorumlog.broker.partition.uploaded import UploadedRecords
+from quorumlog.broker.reconcilers import erasure
 from quorumlog.broker.reconcilers.uploads import UploadReconciler
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import Unavailable
+from quorumlog.log.key_index.index import KeyIndex
 from sim.mutant import Mutant
 from sim.swarm import Swarm
 
@@ -23,6 +25,22 @@ def _trimmed(drawn: Swarm) -> Swarm:
 
 def _keyed(drawn: Swarm) -> Swarm:
     return replace(_tiered(drawn), keyed=2, moves=True, nodes=5, recreates_topic=False)
+
+
+def _erased(drawn: Swarm) -> Swarm:
+    return replace(_tiered(drawn), cleanup="scavenge")
+
+
+async def _nothing(self: Any) -> None:
+    pass
+
+
+def _deletions_forgotten(may_have_deleted: Any) -> Any:
+    def wrong(self: Any, ranges: Any, before_index: int) -> Any:
+        self.forget_deleted(before_index, with_holes=False)
+        return may_have_deleted(self, ranges, before_index)
+
+    return wrong
 
 
 def _failure_ignored(put: Any) -> Any:
@@ -66,5 +84,21 @@ TIERING_MUTANTS: Final = (
         lambda right: lambda self, index: False,
         20,
         _keyed,
+    ),
+    Mutant(
+        "erasure leaves the replaced objects",
+        erasure._Leader,
+        "_remove_unlisted",
+        lambda right: _nothing,
+        6,
+        _erased,
+    ),
+    Mutant(
+        "a key index forgets deletions before their erasure",
+        KeyIndex,
+        "may_have_deleted",
+        _deletions_forgotten,
+        10,
+        _erased,
     ),
 )
