@@ -133,11 +133,11 @@ class BackupService:
             )
         (extent,) = decode_extents(request.extent)
         try:
-            name = reading.name_of(GroupId(request.group), catalog, request.number, extent)
+            found = await reading.find(GroupId(request.group), catalog, request.number, extent)
             if request.check:
-                head, crc = await reading.check(name, extent)
+                head, crc = await reading.check(found)
                 return pb.ReadObjectResponse(head=head, crc=crc, object_storage=reading.location)
-            blocks, is_last = await reading.blocks_from(name, extent, request.block)
+            blocks, is_last = await reading.blocks_from(found, request.block)
         except UNREADABLE as error:
             return pb.ReadObjectResponse(failure=str(error))
         return pb.ReadObjectResponse(

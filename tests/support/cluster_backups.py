@@ -6,6 +6,7 @@ import inspect
 import random
 from dataclasses import replace
 
+from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.batch import Kind
 from quorumlog.log.config import LogConfig
@@ -26,10 +27,10 @@ TIMEOUT_S = 3.0
 
 
 class Site:
-    """A cluster, a client and a bucket."""
+    """A cluster, a client and a bucket for backups. ``objects`` is that of the nodes, or None."""
 
-    def __init__(self, cluster, client):
-        self.cluster, self.client = cluster, client
+    def __init__(self, cluster, client, objects):
+        self.cluster, self.client, self.objects = cluster, client, objects
         self.rng = random.Random(0)
         self.bucket = SimBucket(self.rng)
         self.archive = Archive(self.bucket, "bucket", TIMEOUT_S)
@@ -40,8 +41,8 @@ class Site:
     async def back_up(self, **options):
         return await back_up_cluster(self.calls(), self.archive, Options(**options), self.rng)
 
-    async def restore_topic(self, name, new_name, time_ms=None, keys=None):
-        point = await Point.find(self.archive, keys, time_ms=time_ms)
+    async def restore_topic(self, name, new_name, time_ms=None, keys=None, **options):
+        point = await Point.find(self.archive, keys, time_ms=time_ms, **options)
         return await restore_topic(self.client, self.calls(), point, name, new_name)
 
     async def moment(self):
@@ -85,24 +86,27 @@ async def stored_values(archive, topic, **options):
     return [record.value for record in await stored_records(archive, topic, **options)]
 
 
-async def restore_node(archive, plan=None, keys=None):
+async def restore_node(archive, plan=None, keys=None, **options):
     """Return the result, and the disk with the directory ``data``."""
     plan = plan or Plan((await archive.ids())[-1], 0, 1_800_000_000_000, 1, 1, 1)
     disk = SimDisk(random.Random(0))
-    point = await Point.find(archive, keys, plan.backup, plan.time_ms or None)
+    point = await Point.find(archive, keys, plan.backup, plan.time_ms or None, **options)
     with Destination(disk, "data", replaces=False) as destination:
         return await restore_cluster(point, plan, disk, destination, keys), disk
 
 
-def at_a_site(test=None, *, keys=None):
-    """Make a test of a coroutine function whose first parameter is a :class:`Site`."""
+def at_a_site(test=None, *, keys=None, has_bucket=False):
+    """Make a test of a coroutine function whose first parameter is a :class:`Site`. With
+    ``has_bucket``, the nodes have object storage, with small objects and pages."""
     if test is None:
-        return functools.partial(at_a_site, keys=keys)
+        return functools.partial(at_a_site, keys=keys, has_bucket=has_bucket)
 
     @functools.wraps(test)
     def run(**fixtures):
         settings = replace(SETTINGS, log=LogConfig(segment_bytes=1024, keys=keys))
-        cluster, process = MovingCluster(3, settings), Process("client")
+        objects = SimBucket(random.Random(0)) if has_bucket else None
+        tiering = TieringConfig(objects, keys, object_bytes=1000, block_bytes=400, page_objects=2)
+        cluster, process = MovingCluster(3, settings, tiering), Process("client")
         # The checkers expect every log to begin with the election of a leader, in clear text.
         cluster.loop.after_turn = lambda ran: None
         for node in cluster.nodes.values():
@@ -113,7 +117,7 @@ def at_a_site(test=None, *, keys=None):
             nodes, servers = cluster.nodes.values(), cluster.machines.servers
             await cluster.until(lambda: all(len(each.metadata.nodes()) == 3 for each in nodes))
             async with cluster.fabric.new_client(servers, process, random.Random(0), 10) as client:
-                await test(Site(cluster, client), **fixtures)
+                await test(Site(cluster, client, objects), **fixtures)
 
         async def scenario(_):
             await cluster.loop.create_task(as_client(), context=process.context())

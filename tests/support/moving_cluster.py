@@ -17,6 +17,7 @@ from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig
 from quorumlog.broker.reconcilers.retention import RetentionConfig
+from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.config import LogConfig
@@ -84,7 +85,9 @@ class MovingCluster:
     """The nodes ``n1``, ``n2`` and so on. The first three form the cluster, and the others join
     it."""
 
-    def __init__(self, size: int, settings: NodeSettings = SETTINGS) -> None:
+    def __init__(
+        self, size: int, settings: NodeSettings = SETTINGS, tiering: TieringConfig | None = None
+    ) -> None:
         self.loop = loop = SimLoop(end_s=LIMIT_S)
         self.trace = Trace(loop.time)
         self.network = SimNetwork(loop, random.Random("network"), self.trace, LinkQuality())
@@ -100,6 +103,7 @@ class MovingCluster:
             settings=settings,
             roster=self.roster,
             voters=Members(tuple(self.names[:3])),
+            tiering=tiering,
         )
         self.machines = Machines(world, seed=0)
         self.nodes = self.machines.nodes

@@ -9,7 +9,7 @@ import pytest
 from examples.local_cluster import LocalCluster, NodeProcess, free_address
 from quorumlog import Client
 from quorumlog.errors import QuorumlogError
-from support.command_line import run, succeed
+from support.command_line import succeed
 from support.s3_server import running_s3
 from support.small_disks import mounted
 from support.waiting import wait_for
@@ -119,25 +119,7 @@ def test_a_job_in_a_bucket_that_is_away_does_not_block_the_others(tmp_path):
                 job.accept()
 
 
-def test_a_restored_topic_shares_no_objects_with_its_original(tmp_path):
-    (bucket := tmp_path / "bucket").mkdir()
-    settings = {"QUORUMLOG_OBJECT_STORAGE": str(bucket), "QUORUMLOG_RETENTION_INTERVAL_MS": "100"}
-    with LocalCluster(tmp_path, 1, settings) as cluster, Client(*cluster.servers) as client:
-        client.create_topic("t", 1, config={"local_retention_ms": 200})
-        with client.producer("t") as producer:
-            producer.send(b"old")
-            wait_for("the upload", lambda: client.list_topics(usage=True)[0].object_bytes)
-            client.alter_topic("t", config={"local_retention_ms": 3_600_000})
-            producer.send(b"new")
-        succeed(cluster.servers, "cluster", "backup", backup := str(tmp_path / "backup"))
-        done = run(cluster.servers, "topic", "restore", "t", backup, "--as", "copy")
-        assert "t/0: left out the offsets [0, 1)" in done.stdout + done.stderr
-        with client.consumer("copy", follow=False) as consumer:
-            assert [(each.offset, each.value) for each in consumer] == [(1, b"new")]
-
-
-@pytest.mark.parametrize("command", [(), ("cluster",)], ids=["node", "cluster"])
-def test_a_restored_cluster_reads_the_old_objects_and_leaves_them(tmp_path, command):
+def test_a_restored_cluster_reads_the_old_objects_and_leaves_them(tmp_path):
     (bucket := tmp_path / "bucket").mkdir()
     settings = {"QUORUMLOG_OBJECT_STORAGE": str(bucket), "QUORUMLOG_RETENTION_INTERVAL_MS": "100"}
 
@@ -154,17 +136,13 @@ def test_a_restored_cluster_reads_the_old_objects_and_leaves_them(tmp_path, comm
         client.create_topic("t", 1, config={"local_retention_ms": 200, "key_index": True})
         append(client, [b"0", b"1"])
         append(client, [b"2"])
-        source = () if command else (str(old.nodes[0].data),)
-        succeed(old.servers, *command, "backup", *source, backup := str(tmp_path / "backup"))
-        if command:
-            refused = run(old.servers, "topic", "restore", "t", backup, "--as", "copy")
-            assert "its keys would be incomplete" in refused.stderr
+        succeed(old.servers, "backup", str(old.nodes[0].data), backup := str(tmp_path / "backup"))
         append(client, [b"lost"])
         of_old = objects()
         stored = sum(each.stat().st_size for each in of_old)
         wait_for("the size", lambda: client.list_topics(usage=True)[0].object_bytes == stored)
         assert "in bucket" in succeed(old.servers, "topic", "list")
-    succeed([], *command, "restore", backup, str(tmp_path / "new/data"))
+    succeed([], "restore", backup, str(tmp_path / "new/data"))
     node = NodeProcess(
         "new", tmp_path / "new", listen=free_address(), gossip=free_address(), environment=settings
     )

@@ -6,11 +6,12 @@ import random
 import re
 import shlex
 import sys
-from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import asdict, replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
@@ -39,6 +40,7 @@ from quorumlog.errors import (
     NotFound,
     PermissionDenied,
     QuorumlogError,
+    StorageError,
     WrongCluster,
 )
 from quorumlog.ports import BucketRefused
@@ -47,9 +49,11 @@ if TYPE_CHECKING:
     from quorumlog.log.key_ring import KeyRing
     from quorumlog.node.backup.cluster.archive import Archive
     from quorumlog.node.backup.cluster.manifest import Manifest
+    from quorumlog.node.backup.cluster.partition import PartitionAtPoint
     from quorumlog.node.backup.cluster.plan import Plan
     from quorumlog.node.backup.cluster.point import Point
     from quorumlog.node.backup.cluster.taking import Options
+    from quorumlog.ports import Bucket
 
 _UNITS_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _MAX_DURATION_S: Final = 3650 * 86_400
@@ -93,6 +97,51 @@ _keys_option = click.option(
     multiple=True,
     help="Read encrypted backups with this key file (repeatable).",
 )
+_allow_missing_option = click.option(
+    "--allow-missing",
+    is_flag=True,
+    help="Restore even if records that were in object storage are in neither the backup nor the "
+    "bucket.",
+)
+
+
+def _object_storage_option(text: str) -> "Callable[[Callable[..., Any]], Callable[..., Any]]":
+    return click.option(
+        "--object-storage",
+        metavar="BUCKET",
+        envvar="QUORUMLOG_OBJECT_STORAGE",
+        help=f"{text} [default: $QUORUMLOG_OBJECT_STORAGE]",
+    )
+
+
+@contextmanager
+def _buckets() -> "Iterator[Callable[[str], Bucket]]":
+    """A function that opens the bucket of nodes at a location, once."""
+    from quorumlog.net.buckets.locations import open_bucket
+    from quorumlog.runtime.system import SystemDisk, ThreadWorker
+
+    with closing(ThreadWorker(_THREADS)) as worker:
+        yield cache(lambda it: open_bucket("--object-storage", it, SystemDisk(), worker))
+
+
+@contextmanager
+def _given_bucket(location: str | None, timeout_s: float) -> "Iterator[Bucket | None]":
+    from quorumlog.node.backup.cluster.repeating import RepeatingBucket
+
+    with _buckets() as open_bucket:
+        yield RepeatingBucket(open_bucket(location), timeout_s) if location else None
+
+
+def _resolved_bucket(location: str | None) -> str | None:
+    """As the nodes need it, whatever their working directory is."""
+    from quorumlog.net.buckets.locations import is_cloud, resolved_location
+
+    if not location:
+        return None
+    location = resolved_location("--object-storage", location)
+    if not is_cloud(location) and not os.path.isdir(location):
+        raise ConfigError(f"{location} is not a folder: check the path, or create or mount it")
+    return location
 
 
 @contextmanager
@@ -156,6 +205,11 @@ def _document(manifest: "Manifest") -> dict[str, Any]:
     help="Encrypt the backup with the active key of this file. Required if the nodes encrypt.",
 )
 @click.option("--full", is_flag=True, help="Copy everything again, once.")
+@click.option(
+    "--allow-missing",
+    is_flag=True,
+    help="Count the backup as a success even if no node can read some records in object storage.",
+)
 @record_options
 @pass_context
 def cluster_backup(
@@ -166,27 +220,29 @@ def cluster_backup(
     max_age_s: int | None,
     keys: str | None,
     full: bool,
-) -> None:
+    allow_missing: bool,
+) -> int:
     """Back up the whole cluster to LOCATION: a folder, s3://BUCKET/FOLDER, gs://… or az://….
 
     The backup has everything that was acknowledged before it started, and appears when it is
     complete. It copies only what LOCATION lacks. --timeout limits each wait for a partition or for
-    LOCATION, and not the backup.
+    LOCATION, and not the backup. If no node can read some records in object storage, the backup has
+    all others, and the command exits with 1.
     """
     from quorumlog.node.backup.cluster.taking import Options
 
     if max_age_s is None:
         max_age_s = 3 * every_s if every_s else _DEFAULT_MAX_AGE_S
-    options = Options(_active_keys(keys), full, keep_s, max_age_s)
+    ring = _active_keys(keys)
 
-    async def main() -> None:
-        with _opened(location, context.timeout_s, creates=True) as archive:
-            if every_s is None:
-                await _back_up(context, archive, options)
-            else:
+    async def main() -> bool:
+        with _opened(location, context.timeout_s, creates=True) as archive, _buckets() as buckets:
+            options = Options(ring, full, keep_s, max_age_s, buckets, allow_missing)
+            if every_s is not None:
                 await _back_up_every(every_s, context, archive, options)
+            return await _back_up(context, archive, options)
 
-    run_async(main())
+    return 0 if run_async(main()) else 1
 
 
 def _active_keys(path: str | None) -> "KeyRing | None":
@@ -202,7 +258,7 @@ def _active_keys(path: str | None) -> "KeyRing | None":
 
 async def _back_up_every(
     every_s: int, context: CliContext, archive: "Archive", options: "Options"
-) -> None:
+) -> NoReturn:
     """An error that needs another command line ends it. After others, it tries again."""
     loop = asyncio.get_running_loop()
     while True:
@@ -218,7 +274,8 @@ async def _back_up_every(
         await asyncio.sleep(next_s - loop.time())
 
 
-async def _back_up(context: CliContext, archive: "Archive", options: "Options") -> None:
+async def _back_up(context: CliContext, archive: "Archive", options: "Options") -> bool:
+    """Return whether the backup counts as a success."""
     from quorumlog.node.backup.cluster.calls import ClusterCalls
     from quorumlog.node.backup.cluster.taking import back_up_cluster
 
@@ -228,7 +285,8 @@ async def _back_up(context: CliContext, archive: "Archive", options: "Options") 
         taken = await back_up_cluster(calls, archive, options, random.Random())
     manifest = taken.manifest
     if context.json:
-        print_json(_document(manifest) | {"dropped": taken.dropped, "notes": taken.notes})
+        more = {"dropped": taken.dropped, "notes": taken.notes, "lacking": taken.lacking}
+        print_json(_document(manifest) | more)
     else:
         dropped = f", {plural(len(taken.dropped), 'old backup')} dropped" if taken.dropped else ""
         print(
@@ -236,9 +294,18 @@ async def _back_up(context: CliContext, archive: "Archive", options: "Options") 
             f"{byte_size(manifest.copied_bytes)} of {byte_size(manifest.size_bytes)} "
             f"copied{dropped}"
         )
-        for note in taken.notes:
+        for note in (*taken.lacking, *taken.notes):
             print_note(note, as_json=False)
     sys.stdout.flush()
+    if not taken.lacking or options.allow_missing:
+        return True
+    message = (
+        f"backup {manifest.id} lacks records of {plural(len(taken.lacking), 'partition')}. The "
+        "next backup copies them if a node can read them by then. If they are lost, add "
+        "--allow-missing, or delete all records up to them with `quorumlog topic trim`"
+    )
+    print_error(message, StorageError.reason, {}, context.json)
+    return False
 
 
 @click.command("backups")
@@ -246,49 +313,88 @@ async def _back_up(context: CliContext, archive: "Archive", options: "Options") 
 @click.option(
     "--verify", is_flag=True, help="Read all objects, and check their checksums. It needs no key."
 )
+@click.option(
+    "--keys",
+    metavar="FILE",
+    multiple=True,
+    help="Find out with this key file what encrypted backups of release 0.3 lack (repeatable).",
+)
 @json_option
 @pass_context
-def cluster_backups(context: CliContext, location: str, verify: bool) -> int:
-    """List the complete backups in LOCATION, and exit with 1 if one is damaged.
+def cluster_backups(context: CliContext, location: str, verify: bool, keys: tuple[str, ...]) -> int:
+    """List the backups in LOCATION, and exit with 1 if one is damaged or lacks records.
 
     This needs no cluster. SIZE includes what a backup shares with others. The next backup replaces
     the objects that --verify finds damaged.
     """
-    from quorumlog.node.backup.cluster.damage import DamageSearch
+    from quorumlog.embedded.options import key_files
+
+    ring = key_files(keys)
 
     async def main() -> list[dict[str, Any]]:
-        found: list[dict[str, Any]] = []
         with _opened(location, context.timeout_s) as archive:
-            search = await DamageSearch.begin(archive)
-            for backup in await archive.ids():
-                try:
-                    with suppress(NotFound):  # it has just been dropped
-                        manifest = await archive.load(backup)
-                        if verify:
-                            await search.verify(manifest)
-                        damage = list(search.known_damage(manifest).values())
-                        found.append(_document(manifest) | {"damage": damage})
-                except Corrupt as error:
-                    found.append({"backup": backup, "damage": [error.damage]})
-        if search.unmarked:
-            advice = "If the newest backup is damaged, take one with --full"
-            print_note(f"the result was not stored: {search.unmarked}. {advice}", context.json)
-        return found
+            return await _examine(context, archive, ring, verify)
 
     backups = run_async(main())
-    damage = dict.fromkeys(line for each in backups for line in each["damage"])
     if context.json:
         print_json({"backups": backups})
     else:
         headers = ["BACKUP", "TIME", "TOPICS", "SIZE", "COPIED", "KEY", "STATE"]
         print_table(headers, [_row(each, verify) for each in backups])
-        for line in damage:
+        lines = (
+            line for it in backups for line in (*it["damage"], *it["lacking"], it["unchecked"])
+        )
+        for line in filter(None, dict.fromkeys(lines)):
             print(line)
-    return 1 if damage else 0
+    return int(any(it["damage"] or it["lacking"] or (verify and it["unchecked"]) for it in backups))
+
+
+async def _examine(
+    context: CliContext, archive: "Archive", keys: "KeyRing | None", verify: bool
+) -> list[dict[str, Any]]:
+    """A document for each backup, the oldest first."""
+    from quorumlog.node.backup.cluster.damage import DamageSearch
+    from quorumlog.node.backup.cluster.lacking import LackingSearch
+
+    found: list[dict[str, Any]] = []
+    damage_search, lacking_search = await DamageSearch.begin(archive), LackingSearch(archive, keys)
+    manifest = None
+    for backup in reversed(await archive.ids()):
+        document: dict[str, Any] = {
+            "backup": backup,
+            "damage": [],
+            "lacking": [],
+            "unchecked": None,
+        }
+        try:
+            neighbour, manifest = manifest, await archive.load(backup)
+            document |= _document(manifest)
+            if verify or damage_search.has_marks:
+                manifest = await archive.with_copies(manifest, neighbour, skips_damage=True)
+            if verify:
+                await damage_search.verify(manifest)
+            document["damage"] = list(damage_search.known_damage(manifest).values())
+            lacking = await lacking_search.of(manifest)
+            document |= {"lacking": lacking.lines, "unchecked": lacking.unchecked or None}
+        except NotFound:
+            continue  # it has just been dropped
+        except Corrupt as error:
+            document["damage"] = document["damage"] or [error.damage]
+        found.append(document)
+    if damage_search.unmarked:
+        advice = "If the newest backup is damaged, take one with --full"
+        print_note(f"the result was not stored: {damage_search.unmarked}. {advice}", context.json)
+    return found[::-1]
 
 
 def _row(backup: dict[str, Any], is_verified: bool) -> list[object]:
-    state = "damaged" if backup["damage"] else "verified" if is_verified else "complete"
+    state = "verified" if is_verified else "complete"
+    if backup["damage"]:
+        state = "damaged"
+    elif backup["lacking"]:
+        state = "lacks records"
+    elif backup["unchecked"]:
+        state = "unchecked"
     if "time_ms" not in backup:
         return [backup["backup"], *[None] * 5, state]
     sizes = byte_size(backup["size_bytes"]), byte_size(backup["copied_bytes"])
@@ -308,6 +414,10 @@ def _row(backup: dict[str, Any], is_verified: bool) -> list[object]:
 @_at_option
 @_backup_option
 @_keys_option
+@_object_storage_option(
+    "Copy the records that were in object storage to this bucket, which the new nodes will use."
+)
+@_allow_missing_option
 @json_option
 @pass_context
 def cluster_restore(
@@ -319,11 +429,13 @@ def cluster_restore(
     time_ms: int | None,
     backup_id: str,
     keys: tuple[str, ...],
+    object_storage: str | None,
+    allow_missing: bool,
 ) -> None:
     """Create DIR as the data directory of a node of a new cluster, from the backups in LOCATION.
 
     LOCATION is not changed. Start the node with `quorumlog serve --data-dir DIR`, and with the last
-    key file if there is one.
+    key file and the bucket if there are any.
     """
     from quorumlog.embedded.directory import typed_errors
     from quorumlog.embedded.options import key_files
@@ -339,16 +451,26 @@ def cluster_restore(
     if given is not None:
         backup_id, time_ms = given.backup, given.time_ms or None
     disk, path, ring = SystemDisk(), real_path("DIR", target), key_files(keys)
+    object_storage = _resolved_bucket(object_storage)
+    bucket_flags = ["--object-storage", object_storage] if object_storage else []
+    command = ["quorumlog", "cluster", "restore", location, target, *bucket_flags]
+    command += (word for each in keys for word in ("--keys", each))
+    command += ["--allow-missing"] if allow_missing else []
     print_warnings()
 
     async def main(destination: Destination) -> None:
-        with _opened(location, context.timeout_s) as archive:
-            point = await Point.find(archive, ring, backup_id, time_ms)
+        with (
+            _opened(location, context.timeout_s) as archive,
+            _given_bucket(object_storage, context.timeout_s) as bucket,
+        ):
+            point = await Point.find(
+                archive, ring, backup_id, time_ms, bucket=bucket, allow_missing=allow_missing
+            )
             now_ms, rng = SystemClock().wall_ms(), random.SystemRandom()
             plan = given or Plan.new(point.last.id, time_ms or 0, now_ms, int(nodes or 1), rng)
             others = [] if given else plan.of_all_nodes[1:]
-            _print_plans(context, others, [location, target], keys)
-            restored = await restore_cluster(point, plan, disk, destination, ring)
+            on_start = partial(_print_start, context, command, plan, others)
+            restored = await restore_cluster(point, plan, disk, destination, ring, on_start)
         if context.json:
             more = {"plans": [*map(str, others)], **asdict(restored)}
             print_json({"directory": target, **_point_document(point), **more})
@@ -358,7 +480,7 @@ def cluster_restore(
             f"{target}, node {plan.number} of {plan.nodes} of the new cluster {restored.cluster_id}"
         )
         print_findings(restored)
-        flags = ["--data-dir", target, *(["--keys", keys[-1]] if keys else [])]
+        flags = ["--data-dir", target, *(["--keys", keys[-1]] if keys else []), *bucket_flags]
         join = " and the other nodes in `--join`" if plan.nodes > 1 else ""
         print(f"start the node with `quorumlog serve {shlex.join(flags)}`{join}")
 
@@ -366,18 +488,27 @@ def cluster_restore(
         run_async(main(destination))
 
 
-def _print_plans(
-    context: CliContext, plans: "list[Plan]", arguments: list[str], keys: tuple[str, ...]
+def _print_start(
+    context: CliContext,
+    command: list[str],
+    plan: "Plan",
+    others: "list[Plan]",
+    partitions: "Sequence[PartitionAtPoint]",
 ) -> None:
-    """At once, so that all nodes can restore at the same time."""
-    arguments = [*arguments, *(word for each in keys for word in ("--keys", each))]
-    for plan in plans:
-        command = f"quorumlog cluster restore {shlex.join(arguments)} --plan {plan}"
-        line = f"run on node {plan.number}: {command}"
+    """Before the download, so that all nodes can restore at the same time."""
+    lines = [f"run on node {it.number}: {shlex.join(command)} --plan {it}" for it in others]
+    if any(each.pieces for each in partitions):
+        lines.append(
+            "copying records to object storage. If that is interrupted, continue with "
+            f"`{shlex.join(command)} --plan {plan}`"
+        )
+    for line in lines:
         if context.json:
             print_note(line, as_json=True)
         else:
             print(line, flush=True)
+    for line in (line for each in partitions for line in each.lacking):
+        print_note(line, context.json)
 
 
 def _point_document(point: "Point") -> dict[str, Any]:
@@ -397,6 +528,8 @@ def _point_document(point: "Point") -> dict[str, Any]:
 @_at_option
 @_backup_option
 @_keys_option
+@_object_storage_option("Look in this bucket of the old cluster for records that the backup lacks.")
+@_allow_missing_option
 @record_options
 @pass_context
 def topic_restore(
@@ -408,6 +541,8 @@ def topic_restore(
     time_ms: int | None,
     backup_id: str,
     keys: tuple[str, ...],
+    object_storage: str | None,
+    allow_missing: bool,
 ) -> None:
     """Create the topic NAME from the backups of a cluster in LOCATION.
 
@@ -422,8 +557,13 @@ def topic_restore(
     ring, topic = key_files(keys), new_name or name
 
     async def main() -> None:
-        with _opened(location, context.timeout_s) as archive:
-            point = await Point.find(archive, ring, backup_id, time_ms)
+        with (
+            _opened(location, context.timeout_s) as archive,
+            _given_bucket(object_storage, context.timeout_s) as bucket,
+        ):
+            point = await Point.find(
+                archive, ring, backup_id, time_ms, bucket=bucket, allow_missing=allow_missing
+            )
             async with new_client(context) as client:
                 calls = ClusterCalls(client, context.timeout_s)
                 restored = await restore_topic(client, calls, point, name, topic, replicas or 0)

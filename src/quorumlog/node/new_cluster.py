@@ -49,7 +49,8 @@ class NewCluster:
         Without them, there is one node."""
         self.node_id = node_id or NodeId(random_id())
         self.cluster_id = random_id()
-        """With several nodes, :meth:`finish` replaces it."""
+        """If ``nodes`` are given, :meth:`finish` replaces it."""
+        self._is_planned = bool(nodes)
         self._nodes = tuple(nodes) or (self.node_id,)
         self._agreed = sha256()
         self._disk = disk
@@ -67,7 +68,7 @@ class NewCluster:
         return tuple(nodes[(group + at) % len(nodes)] for at in range(count))
 
     def agree_on(self, data: Buffer) -> None:
-        """The id of a cluster of several nodes depends on ``data``. So nodes that have written
+        """The id of a cluster with given nodes depends on ``data``. So nodes that have written
         different batches refuse each other, instead of serving different records."""
         self._agreed.update(data)
 
@@ -112,7 +113,7 @@ class NewCluster:
         )
         configuration = Members(self._nodes).encode()
         state = metadata_snapshot.encode(contents)
-        if len(self._nodes) > 1:
+        if self._is_planned:
             self.agree_on(configuration + state)
             self.cluster_id = self._agreed.hexdigest()[:32]
         save_snapshot(

@@ -95,6 +95,7 @@ class SimBucket:
 async def damage_of(archive: Archive, manifest: Manifest) -> list[str]:
     """What ``--verify`` finds in one backup."""
     search = await DamageSearch.begin(archive)
+    manifest = await archive.with_copies(manifest, skips_damage=True)
     await search.verify(manifest)
     return list(search.known_damage(manifest).values())
 

@@ -1,7 +1,7 @@
 """Reads the objects of a partition from the bucket, for a backup.
 
 The client names the catalog, because a deleted topic has no open replica that would know it. The
-reads bypass the cache, so that a backup does not evict the blocks of consumers.
+blocks bypass the cache, so that a backup does not evict those of consumers.
 """
 
 from collections.abc import Callable
@@ -15,7 +15,7 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.uploaded import catalog_of
 from quorumlog.broker.tiering.catalog import Catalog, partition_folder
 from quorumlog.broker.tiering.objects import Block, Extent, decode_blocks, decode_head
-from quorumlog.broker.tiering.reader import BucketReader
+from quorumlog.broker.tiering.reader import BucketReader, ListedObject
 from quorumlog.errors import ConfigError, InvalidArgument, StorageError
 from quorumlog.replication.host import GroupHost
 from quorumlog.types import GroupId
@@ -46,24 +46,29 @@ class ObjectReading:
         self._check_folders(group, catalog)
         return [each.extent for each in await self._reader.objects_in(catalog, page)]
 
-    def name_of(self, group: GroupId, catalog: Catalog, number: int, extent: Extent) -> str:
+    async def find(
+        self, group: GroupId, catalog: Catalog, number: int, extent: Extent
+    ) -> ListedObject:
         self._check_folders(group, catalog)
-        return catalog.object_name(number, extent)
+        name = catalog.object_name(number, extent)
+        return await self._reader.located(ListedObject(number, name, extent))
 
-    async def check(self, name: str, extent: Extent) -> tuple[bytes, int]:
+    async def check(self, found: ListedObject) -> tuple[bytes, int]:
         """Read a whole object. Return its head as it is stored, and the checksum of all bytes."""
+        name, extent = found.name, found.extent
         stored = await self._storage.get(name)
 
         def check() -> tuple[bytes, int]:
             raw = stored[: extent.head_bytes]
             head = decode_head(raw, name, self._storage.config.keys, extent.crc)
             decode_blocks(stored[extent.head_bytes :], name, head.cipher, head.extents)
-            return raw, crc32c(stored[: extent.size_bytes])
+            return raw, crc32c(stored)
 
         return await self._host.worker.run(check)
 
-    async def blocks_from(self, name: str, extent: Extent, first: int) -> tuple[list[Block], bool]:
+    async def blocks_from(self, found: ListedObject, first: int) -> tuple[list[Block], bool]:
         """Some blocks from number ``first`` on, and whether the object ends with them."""
+        name, extent = found.name, found.extent
         raw = await self._storage.get(name, 0, extent.head_bytes)
         head = decode_head(raw, name, self._storage.config.keys, extent.crc)
         if first >= len(head.extents):

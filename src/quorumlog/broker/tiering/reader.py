@@ -156,6 +156,11 @@ class BucketReader:
             if batch.header.next_index > index
         )
 
+    async def located(self, listed: ListedObject) -> ListedObject:
+        """The object, or what erasure has put in its place. It reads only the head."""
+        found = await self._open(listed.name, listed.extent)
+        return ListedObject(listed.number, found.name, found.extent)
+
     async def batches_of(self, listed: ListedObject) -> list[Batch]:
         """All batches of an object. They do not pass through the cache."""
         found = await self._open(listed.name, listed.extent)

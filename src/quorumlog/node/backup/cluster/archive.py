@@ -12,26 +12,28 @@ A backup uses only objects of the one before it, and newer ones. So the oldest b
 tells which older objects are needed. Objects with other names are never changed.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
-from quorumlog.client.routing.retry import gave_up
-from quorumlog.errors import Conflict, Corrupt, NotFound, Unavailable
+from quorumlog.errors import Conflict, Corrupt, NotFound
 from quorumlog.node.backup.cluster.manifest import (
     ANOTHER_BACKUP,
     DAMAGED,
     Manifest,
+    ObjectCopy,
+    ObjectList,
     Position,
     Stored,
     backup_of,
+    decode_list,
     is_id,
     marked_by,
     time_of,
 )
+from quorumlog.node.backup.cluster.repeating import repeated
 from quorumlog.ports import Bucket
-from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.tasks import for_each
 
 T = TypeVar("T")
@@ -66,6 +68,37 @@ class Archive:
         except FileNotFoundError:
             raise NotFound(f"{self.location} has no backup {backup}") from None
         return Manifest.decode(data, f"{self.location}/{name}")
+
+    async def with_copies(
+        self, manifest: Manifest, earlier: Manifest | None = None, *, skips_damage: bool = False
+    ) -> Manifest:
+        """Read the lists of a backup, so that ``objects()`` has the copies from object storage.
+
+        Args:
+            earlier: a result of this method, whose lists need not be read again.
+            skips_damage: a damaged list stays empty, instead of raising Corrupt.
+        """
+        known = (each for log in earlier.logs.values() for each in log.lists) if earlier else ()
+        copies = {each.stored: each.copies for each in known if each.copies}
+
+        async def read(listed: ObjectList) -> None:
+            try:
+                copies[listed.stored] = await self.copies_in(listed)
+            except Corrupt:
+                if not skips_damage:
+                    raise
+
+        lists = (each for log in manifest.logs.values() for each in log.lists)
+        await for_each([each for each in lists if each.stored not in copies], read)
+        logs = {
+            group: log.with_lists(it._replace(copies=copies.get(it.stored, ())) for it in log.lists)
+            for group, log in manifest.logs.items()
+        }
+        return replace(manifest, logs=logs)
+
+    async def copies_in(self, listed: ObjectList) -> tuple[ObjectCopy, ...]:
+        """Raises Corrupt."""
+        return decode_list(await self.get(listed.stored), f"{self.location}/{listed.stored.name}")
 
     async def save_progress(self, manifest: Manifest) -> None:
         """One attempt."""
@@ -106,6 +139,10 @@ class Archive:
     async def put(self, name: str, data: bytes, end: Position) -> Stored:
         await self.write(name, data)
         return Stored.of(name, data, end)
+
+    async def copy_from(self, source: Bucket, source_name: str, name: str) -> bool:
+        """Copy an object inside the store. False: the store cannot do that."""
+        return await self._retry(partial(self._bucket.copy_from, source, source_name, name))
 
     async def get(self, stored: Stored) -> bytes:
         """Raises Corrupt if the part is missing or has changed."""
@@ -170,7 +207,8 @@ class Archive:
         The last two backups always stay, so a wrong clock cannot leave only a new one.
 
         Raises:
-            Corrupt: the manifest of the oldest backup to keep is damaged. Nothing was deleted.
+            Corrupt: the manifest or a list of the oldest backup to keep is damaged. Nothing was
+                deleted.
         """
         # A restore to a time begins with a backup that had ended by then. An id has its start.
         old = [each for each in backups[:-1] if time_of(each) <= time_ms] or backups[:1]
@@ -178,13 +216,13 @@ class Archive:
         if oldest.created_ms > time_ms and len(old) > 1:
             oldest = await self.load(old[-2])
         dropped = [each for each in backups if each < oldest.id]
-        needed = {each.name for each in oldest.objects()}
+        needed = {each.name for each in (await self.with_copies(oldest)).objects()}
         # One that has overlapped the oldest does not continue it, and may use other objects.
         for later in backups[len(dropped) + 1 :]:
             manifest = await self.load(later)
             if manifest.previous >= oldest.id:
                 break
-            needed.update(each.name for each in manifest.objects())
+            needed.update(each.name for each in (await self.with_copies(manifest)).objects())
         # The manifests first, so that every backup that can be listed is complete.
         await self._delete(_name_of(COMPLETE, each) for each in dropped)
 
@@ -199,15 +237,7 @@ class Archive:
         await for_each(names, lambda name: self._retry(partial(self._bucket.delete, name)))
 
     async def _retry(self, request: Callable[[], Awaitable[T]]) -> T:
-        loop, backoff = asyncio.get_running_loop(), Backoff(0.1, 5.0)
-        deadline_s = loop.time() + self._timeout_s
-        while True:
-            try:
-                return await request()
-            except Unavailable as error:
-                if loop.time() + backoff.delay_s >= deadline_s:
-                    raise gave_up(error, self._timeout_s) from error
-            await asyncio.sleep(backoff.next_s())
+        return await repeated(request, self._timeout_s)
 
 
 def _name_of(folder: str, backup: str) -> str:

@@ -2,21 +2,34 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
+from functools import partial
+from typing import Final, TypeVar
 
 from google.protobuf.message import Message
 
+from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.routing.retry import can_retry, gave_up
 from quorumlog.client.transport import BACKUPS_SERVICE, MessageT
-from quorumlog.errors import NotFound, NotLeader, QuorumlogError, Unavailable, WrongCluster
+from quorumlog.errors import (
+    NodeTooOld,
+    NotFound,
+    NotLeader,
+    QuorumlogError,
+    StorageError,
+    Unavailable,
+    WrongCluster,
+)
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
 
 _FIRST_ATTEMPT_S: Final = 5.0
 """Each further attempt gets this much more, for slow networks."""
+
+_BucketResponse = TypeVar("_BucketResponse", pb.ListObjectsResponse, pb.ReadObjectResponse)
 
 Read = Callable[[int, bool], Awaitable[pb.ReadLogResponse]]
 """Reads one log. It takes an index, and whether to return the state instead of batches."""
@@ -105,16 +118,92 @@ class ClusterCalls:
     async def write(self, node: NodeId, request: pb.WriteLogRequest) -> None:
         """Raises NotFound if the staged topic was purged."""
 
-        def addresses() -> list[str]:
-            if not self.metadata.is_kept(GroupId(request.group)):
-                raise NotFound(
-                    "the unfinished topic was purged, by an operator or because a disk is full"
-                )
-            return [self._address_of(node)]
-
+        addresses = partial(self._of_staged, GroupId(request.group), [node])
         known = self.metadata.node(node)
         what = f"the replica on {known.name if known else node}"
         await self._at_one_of(addresses, "WriteLog", request, pb.Done, what)
+
+    async def write_object(
+        self, partition: PartitionInfo, catalog: Catalog | None, batches: bytes
+    ) -> Catalog:
+        """Add an object to the ``catalog`` of a staged partition. Raises as :meth:`write`."""
+        request = pb.WriteObjectRequest(
+            cluster_id=self.cluster_id,
+            group=partition.group,
+            catalog=b"" if catalog is None else catalog.encode(),
+            batches=batches,
+        )
+        addresses = partial(self._of_staged, partition.group, partition.replicas)
+        _, found = await self._at_one_of(
+            addresses, "WriteObject", request, pb.WriteObjectResponse, "the nodes' object storage"
+        )
+        return Catalog.decode(found.catalog)
+
+    async def list_objects(self, request: pb.ListObjectsRequest) -> pb.ListObjectsResponse:
+        """Raises as :meth:`read_object`."""
+        group = GroupId(request.group)
+        return await self._from_bucket("ListObjects", group, request, pb.ListObjectsResponse)
+
+    async def read_object(self, request: pb.ReadObjectRequest) -> pb.ReadObjectResponse:
+        """At any node of the partition that can read the object.
+
+        Raises:
+            StorageError: none of those that respond can.
+            NotFound: the topic was purged.
+        """
+        group = GroupId(request.group)
+        return await self._from_bucket("ReadObject", group, request, pb.ReadObjectResponse)
+
+    async def _from_bucket(
+        self,
+        method: str,
+        group: GroupId,
+        request: pb.ListObjectsRequest | pb.ReadObjectRequest,
+        kind: type[_BucketResponse],
+    ) -> _BucketResponse:
+        request.cluster_id = self.cluster_id
+        what = f"the object storage of {name_of(self.metadata, group)}"
+        failures: dict[str, str] = {}
+        """By address. A node may have another bucket or other keys than the others."""
+
+        def addresses() -> list[str]:
+            known = [self._leaders.get(group), *map(self._nodes.address_of, self._holders(group))]
+            return [each for each in known if each and each not in failures]
+
+        while not failures or addresses():
+            try:
+                # After a failure, a node that is down must not delay the backup of each object.
+                address, found = await self._at_one_of(
+                    addresses, method, request, kind, what, is_once=bool(failures)
+                )
+            except NodeTooOld as error:
+                raise StorageError(str(error)) from error
+            except Unavailable:
+                if not failures:
+                    raise
+                break
+            if not found.failure:
+                return found
+            failures[address] = found.failure
+        raise StorageError(next(iter(failures.values())))
+
+    def _holders(self, group: GroupId) -> Sequence[NodeId]:
+        """Of a partition or a deleted one. Raises NotFound."""
+        partition = self.metadata.group(group)
+        if partition is not None:
+            return list(partition.holders)
+        for deleted in self.metadata.deleted_topics():
+            for each in deleted.topic.partitions:
+                if each.group == group:
+                    return list(each.holders)
+        raise NotFound(f"the topic of group {group} was purged")
+
+    def _of_staged(self, group: GroupId, nodes: Sequence[NodeId]) -> list[str]:
+        if not self.metadata.is_kept(group):
+            raise NotFound(
+                "the unfinished topic was purged, by an operator or because a disk is full"
+            )
+        return [self._address_of(node) for node in nodes]
 
     def _address_of(self, node: NodeId) -> str:
         if not (address := self._nodes.address_of(node)):
@@ -128,25 +217,35 @@ class ClusterCalls:
         request: Message,
         kind: type[MessageT],
         what: str,
+        *,
+        is_once: bool = False,
     ) -> tuple[str, MessageT]:
-        """Try the addresses and the leaders that they name, in rounds with new metadata."""
+        """Try the addresses and the leaders that they name, in rounds with new metadata. A node of
+        an earlier release is passed over if another one responds."""
         loop, backoff, limit_s = asyncio.get_running_loop(), Backoff(0.05, 1.0), 0.0
         deadline_s = loop.time() + self._timeout_s
         failure: QuorumlogError = Unavailable("none of its nodes is in the cluster")
         while True:
             left, limit_s = list(dict.fromkeys(addresses())), limit_s + _FIRST_ATTEMPT_S
+            too_old: list[NodeTooOld] = []
             for address in left:
                 try:
                     call = self._nodes.call_once(
                         address, BACKUPS_SERVICE + method, request, kind, limit_s
                     )
                     return address, await call
+                except NodeTooOld as error:
+                    too_old.append(error)
                 except QuorumlogError as error:
                     if not is_transient(error):
                         raise
                     failure = error
                     if isinstance(error, NotLeader) and error.leader and error.leader not in left:
                         left.append(error.leader)
+            if too_old:
+                raise too_old[0]
+            if is_once:
+                raise Unavailable(f"{what} is not available: {failure}") from failure
             if loop.time() >= deadline_s:
                 unavailable = Unavailable(f"{what} is not available: {failure}")
                 raise gave_up(unavailable, self._timeout_s) from failure

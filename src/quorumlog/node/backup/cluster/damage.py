@@ -40,6 +40,10 @@ class DamageSearch:
     async def begin(archive: Archive) -> "DamageSearch":
         return DamageSearch(archive, await archive.damage_marks())
 
+    @property
+    def has_marks(self) -> bool:
+        return bool(self._marks)
+
     def known_damage(self, manifest: Manifest) -> dict[Stored, str]:
         """What this search or an earlier one has found in a backup. It makes no request."""
         found = {}
@@ -52,8 +56,8 @@ class DamageSearch:
         return found
 
     async def verify(self, manifest: Manifest) -> None:
-        """Read all objects of a backup. Call this for the oldest backup first: an object is read
-        only once as long as consecutive backups use it."""
+        """Read all objects of a backup. Call this for the backups in their order: an object is
+        read only once as long as consecutive backups use it."""
         used = list(manifest.objects())
         self._results = {each: self._results[each] for each in used if each in self._results}
         unread = _by_object(each for each in used if each not in self._results)

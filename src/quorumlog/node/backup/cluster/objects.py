@@ -5,6 +5,7 @@ So an object is encrypted as a segment is. A state is stored as the bodies of CO
 
 from collections.abc import Iterable, Iterator, Sequence
 
+from quorumlog.broker.tiering.objects import decode_head
 from quorumlog.errors import KeyMissing, ProtocolError, WrongKey
 from quorumlog.log.batch import (
     MAX_BODY_BYTES,
@@ -19,6 +20,7 @@ from quorumlog.log.batch import (
 from quorumlog.log.cipher import SegmentCipher
 from quorumlog.log.key_ring import KeyRing
 from quorumlog.log.segment_header import HEADER_BYTES, SegmentHeader, decode_segment_header
+from quorumlog.log.state_snapshot import StateSnapshot, decode_snapshot
 from quorumlog.node.backup.cluster.manifest import Position
 from quorumlog.types import Index, Offset, Term
 
@@ -43,6 +45,22 @@ def batches_of_state(state: bytes) -> list[Batch]:
         Draft.of(state[at : at + MAX_BODY_BYTES], kind=Kind.COMMAND).stamp(at, 0, 0, 0)
         for at in range(0, len(state), MAX_BODY_BYTES)
     ]
+
+
+def state_in(batches: Iterable[Batch], name: str) -> StateSnapshot:
+    """The inverse of :func:`batches_of_state`. Raises StorageError."""
+    return decode_snapshot(b"".join(batch.body for batch in batches), name)
+
+
+def has_active_key(head: bytes, keys: KeyRing | None) -> bool:
+    """Whether an object of the bucket with this ``head`` is encrypted as ``keys`` would do it."""
+    name = "" if keys is None else keys.active
+    key = keys.key(name) if keys is not None and name else None
+    try:
+        cipher = decode_head(head, "", None if key is None else KeyRing(name, {name: key})).cipher
+    except (KeyMissing, WrongKey):
+        return False
+    return (cipher is None) == (key is None)
 
 
 def new_key_check(keys: KeyRing | None) -> str:

@@ -6,17 +6,18 @@ the original batches. Either way it is a log that the partition has had.
 """
 
 from bisect import bisect_right
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import takewhile
 
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
 from quorumlog.errors import KeyMissing, NotFound, ProtocolError
-from quorumlog.log.batch import Batch, Kind
+from quorumlog.log.batch import Batch, Kind, gap_batch
 from quorumlog.log.key_ring import KeyRing
-from quorumlog.log.state_snapshot import StateSnapshot, decode_snapshot
+from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.node.backup.cluster.archive import Archive
 from quorumlog.node.backup.cluster.manifest import LogEntry, Manifest, Position, Stored, time_of
 from quorumlog.node.backup.cluster.objects import (
@@ -25,8 +26,11 @@ from quorumlog.node.backup.cluster.objects import (
     decode_object,
     is_compacted,
     key_of,
+    state_in,
 )
-from quorumlog.types import METADATA_GROUP, GroupId
+from quorumlog.node.backup.cluster.pieces import UploadedPart
+from quorumlog.ports import Bucket
+from quorumlog.types import METADATA_GROUP, GroupId, Index
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +40,8 @@ class Point:
         earlier: the last backup that had ended at ``time_ms``, or None.
         later: the next ones, until one has everything from before ``time_ms``. Empty: the point is
             that of ``earlier``.
+        storage: the bucket that the restore is given, with ``keys``.
+        allow_missing: the operator accepts a result that lacks records from object storage.
     """
 
     archive: Archive
@@ -43,10 +49,18 @@ class Point:
     time_ms: int
     earlier: Manifest | None
     later: Sequence[Manifest]
+    storage: ObjectStorage | None = None
+    allow_missing: bool = False
 
     @staticmethod
     async def find(
-        archive: Archive, keys: KeyRing | None, backup: str = "", time_ms: int | None = None
+        archive: Archive,
+        keys: KeyRing | None,
+        backup: str = "",
+        time_ms: int | None = None,
+        *,
+        bucket: Bucket | None = None,
+        allow_missing: bool = False,
     ) -> "Point":
         """Use no backup after the one with the id ``backup``. Without ``time_ms``, use the last.
 
@@ -81,7 +95,8 @@ class Point:
                 )
         if time_ms is None or not later:
             time_ms = found[-1].point_ms
-        return Point(archive, keys, time_ms, earlier, later)
+        storage = None if bucket is None else ObjectStorage(TieringConfig(bucket, keys))
+        return Point(archive, keys, time_ms, earlier, later, storage, allow_missing)
 
     @property
     def last(self) -> Manifest:
@@ -90,6 +105,11 @@ class Point:
 
     def has(self, group: GroupId) -> bool:
         return any(each is not None and group in each.logs for each in (self.earlier, *self.later))
+
+    def knows_uploads(self, group: GroupId, entry: LogEntry) -> bool:
+        """Whether the backup that has ``entry`` tells of all records in object storage."""
+        used = (each for each in (self.earlier, *self.later) if each is not None)
+        return all(each.knows_uploads for each in used if each.logs.get(group) == entry)
 
     async def metadata(self) -> "tuple[MetadataState, LogAtPoint]":
         """The metadata at this point, and its log, which has been read."""
@@ -126,46 +146,68 @@ class LogAtPoint:
 
     Attributes:
         reached_ms: the log has everything from before this time.
-        notes: say so if that is before the point.
+        notes: say so if that is before the point, because records were removed.
+        lacking: says so if it is because the backups lack records from object storage.
+        lost_index: that of the last gap in the place of commands that no object has, or 0.
+        base: the copy with which the log begins, and ``is_base_later`` than the point.
     """
 
-    def __init__(self, point: Point, group: GroupId, name: str) -> None:
+    def __init__(
+        self,
+        point: Point,
+        group: GroupId,
+        name: str,
+        uploads: Mapping[LogEntry, UploadedPart] | None = None,
+    ) -> None:
+        """``uploads`` has the batches that moved to object storage between two backups."""
+        self._uploads = uploads or {}
         self._point = point
         self._name = name
-        self._base = point.earlier.logs.get(group) if point.earlier else None
-        self._earlier_next_index = self._base.end.next_index if self._base else 0
-        self._is_base_later = False
+        self.base = point.earlier.logs.get(group) if point.earlier else None
+        self._earlier_next_index = self.base.end.next_index if self.base else 0
+        self.is_base_later = False
         self._rest: list[LogEntry | None] = []
         for entry in (each.logs.get(group) for each in point.later):
             if entry is not None and entry.exact_ms <= point.time_ms:
-                self._base, self._is_base_later, self._rest = entry, True, []
+                self.base, self.is_base_later, self._rest = entry, True, []
             else:
                 self._rest.append(entry)
-        self.start = self.end = self._base.start if self._base else Position()
+        self.start = self.end = self.base.start if self.base else Position()
         self.reached_ms = point.time_ms
         self.notes: list[str] = []
+        self.lacking: list[str] = []
+        self.lost_index = 0
+
+    @property
+    def entries(self) -> list[LogEntry]:
+        """The copies that it uses, the oldest first."""
+        return [each for each in (self.base, *self._rest) if each is not None]
+
+    def begin_at(self, start: Position) -> None:
+        """Leave out the batches before ``start``, which is a place in the log."""
+        self.start = self.end = start
 
     async def parts(self) -> AsyncIterator[list[Batch]]:
         """Raises NotFound if no backup from before the point could replace what is gone."""
-        for chunk in self._base.chunks if self._base else ():
+        for chunk in self.base.chunks if self.base else ():
+            if chunk.end.next_index <= self.end.next_index:
+                continue
             batches = list(continuing(self.end, await self._point.read(chunk)))
-            taken = list(takewhile(self._is_in_time, batches)) if self._is_base_later else batches
+            taken = list(takewhile(self._is_in_time, batches)) if self.is_base_later else batches
             yield self._passed(taken)
             if len(taken) < len(batches):
                 return
-        chunks = (chunk for entry in self._rest if entry is not None for chunk in entry.chunks)
-        for chunk in chunks:
-            if chunk.end.next_index <= self.end.next_index:
-                continue
+        async for found, has_uploads in self._later_parts():
+            start = self._after_lost_commands(found) if has_uploads else self.end
             try:
-                batches = list(continuing(self.end, await self._point.read(chunk)))
+                batches = list(continuing(start, found))
             except ProtocolError:  # the batches in between were deleted
                 self._fall_short()
                 return
             taken = list(
                 takewhile(lambda it: self._is_in_time(it) and not is_compacted(it), batches)
             )
-            yield self._passed(taken)
+            yield self._passed(self._with_gap_before(taken))
             if len(taken) < len(batches):
                 first = batches[len(taken)]
                 # A gap has the time of the last batch that it replaces.
@@ -177,11 +219,51 @@ class LogAtPoint:
 
     async def state(self) -> StateSnapshot | None:
         """None: the log can only be replayed."""
-        stored = self._base.state if self._base else None
+        stored = self.base.state if self.base else None
         if stored is None or stored.end.next_index > self.end.next_index:
             return None
-        encoded = b"".join(batch.body for batch in await self._point.read(stored))
-        return decode_snapshot(encoded, stored.name)
+        if self.base and self.base.start < self.start and stored.end < self.start:
+            return None
+        return state_in(await self._point.read(stored), stored.name)
+
+    async def first_state(self) -> StateSnapshot | None:
+        """The state, if it is known to be from before the point while the parts are unread."""
+        base = self.base
+        # Only a copy that has the first batch is used although its state may be after the point.
+        if base is None or base.state is None or (self.is_base_later and base.start == Position()):
+            return None
+        return state_in(await self._point.read(base.state), base.state.name)
+
+    async def _later_parts(self) -> AsyncIterator[tuple[list[Batch], bool]]:
+        """The objects and chunks of the later copies that end after the log so far, and for each
+        whether its copy has objects."""
+        for entry in filter(None, self._rest):
+            uploaded = self._uploads.get(entry)
+            pieces = uploaded.pieces if uploaded else ()
+            for piece in pieces:
+                is_next = piece.base_offset <= self.end.next_offset
+                if is_next and self.end.next_index < min(piece.end, entry.start).next_index:
+                    yield await piece.batches(), True
+            for chunk in entry.chunks:
+                if chunk.end.next_index > self.end.next_index:
+                    yield await self._point.read(chunk), bool(pieces)
+
+    def _after_lost_commands(self, batches: Sequence[Batch]) -> Position:
+        """Where ``batches`` continue the log. Objects have all records, but they may lack commands
+        before and between them. The next command that moves the start repeats their effect."""
+        first = batches[0].header
+        if first.base_offset == self.end.next_offset and first.index > self.end.next_index:
+            return self.end._replace(next_index=first.index)
+        return self.end
+
+    def _with_gap_before(self, batches: list[Batch]) -> list[Batch]:
+        if not batches or batches[0].header.index == self.end.next_index:
+            return batches
+        first, index = batches[0].header, Index(self.end.next_index)
+        if first.base_offset:  # before the first record, there is nothing for a command to note
+            self.lost_index = index
+        count, time_ms = first.index - index, first.timestamp_ms
+        return [gap_batch(index, count, first.base_offset, 0, first.term, time_ms), *batches]
 
     def _is_in_time(self, batch: Batch) -> bool:
         # What the earlier backup has is from before the point, whatever its leader's clock said.
@@ -196,6 +278,10 @@ class LogAtPoint:
 
     def _fall_short(self) -> None:
         point, cause = self._point, "was compacted, trimmed or deleted before the next backup"
+        notes, offset = self.notes, self.end.next_offset
+        if any(each.lacks(offset) for each in self._uploads.values()):
+            notes = self.lacking
+            cause = f"had offset {offset} in object storage, and the next backup lacks it"
         if point.earlier is None:
             raise NotFound(
                 f"{self._name} {cause}, and {point.archive.location} has none from before "
@@ -203,9 +289,7 @@ class LogAtPoint:
                 "or later"
             )
         self.reached_ms = min(max(point.earlier.point_ms, self.end.timestamp_ms), point.time_ms)
-        self.notes.append(
-            f"{self._name}: goes back to {time_text(self.reached_ms)}, because it {cause}"
-        )
+        notes.append(f"{self._name}: goes back to {time_text(self.reached_ms)}, because it {cause}")
 
 
 def time_text(time_ms: int) -> str:

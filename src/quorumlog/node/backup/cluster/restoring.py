@@ -2,87 +2,184 @@
 
 Every node downloads all logs, and computes the same cut and the same further batches from them and
 from the plan. So the nodes start with equal replicas, and copy nothing from each other.
+Records that were in object storage go to the bucket of the new cluster, and not to the disks.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from quorumlog.broker.metadata.deleted import is_staged
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
+from quorumlog.broker.metadata.deleted import DeletedTopic, is_staged
+from quorumlog.broker.metadata.model import PartitionInfo
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.machine import PartitionMachine
+from quorumlog.broker.partition.producers import ProducerMemory
+from quorumlog.broker.reconcilers.producer_memory import remembered_batches
+from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.errors import ConfigError
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles
 from quorumlog.log.backup.log_building import extend_log
 from quorumlog.log.config import LogConfig
-from quorumlog.log.state_snapshot import save_snapshot
+from quorumlog.log.log import Log
+from quorumlog.log.state_snapshot import load_newest, save_snapshot
 from quorumlog.node.backup.cluster.calls import name_of
+from quorumlog.node.backup.cluster.catalogs import last_command
+from quorumlog.node.backup.cluster.new_objects import fingerprint_of, write_objects
+from quorumlog.node.backup.cluster.partition import PartitionAtPoint, check_complete
 from quorumlog.node.backup.cluster.plan import Plan
 from quorumlog.node.backup.cluster.point import LogAtPoint, Point
 from quorumlog.node.backup.restore import RestoredNode, restore_copies
 from quorumlog.node.backup.selection import Backups
 from quorumlog.node.new_cluster import GROUPS, NewCluster
 from quorumlog.ports import Clock, Disk
-from quorumlog.protocol.topic_config import UNSET
+from quorumlog.protocol.topic_config import UNSET, TopicConfig
 from quorumlog.runtime.tasks import for_each
-from quorumlog.types import METADATA_GROUP, GroupId
+from quorumlog.types import METADATA_GROUP, GroupId, Index
 
 _DOWNLOAD: Final = "download"
 
 
 async def restore_cluster(
-    point: Point, plan: Plan, disk: Disk, destination: Destination, keys: KeyFiles | None
+    point: Point,
+    plan: Plan,
+    disk: Disk,
+    destination: Destination,
+    keys: KeyFiles | None,
+    on_start: Callable[[Sequence[PartitionAtPoint]], None] = lambda partitions: None,
 ) -> RestoredNode:
     """Write the data directory of a node to ``destination``, and finish that. Disk work blocks.
 
+    Args:
+        on_start: is called when nothing can refuse the restore any more, before the first write.
+
     Raises:
-        NotFound: the backups do not reach back to the point.
+        NotFound: the backups do not reach back to the point, or lack records.
+        ConfigError: they have records from object storage, and ``point`` has no bucket.
         Corrupt, Unavailable, StorageError, OSError
     """
     clock, download = _StoppedClock(plan.restore_ms), f"{destination.path}/{_DOWNLOAD}"
     metadata, metadata_log = await point.metadata()
-    logs, notes = {METADATA_GROUP: metadata_log}, []
-    kept = []
+    kept, notes = _deleted_topics(point, metadata)
+    topics = [*metadata.topics(), *(each.topic for each in kept)]
+    # A partition that is newer than the only backup has no copy, and the restore says so.
+    settings = {
+        each.group: topic.config
+        for topic in topics
+        for each in topic.partitions
+        if point.later or point.has(each.group)
+    }
+    partitions = {it: PartitionAtPoint(point, it, name_of(metadata, it)) for it in sorted(settings)}
+    await for_each(partitions.values(), PartitionAtPoint.survey)
+    check_complete(point, partitions.values())
+    await _check_bucket(point, partitions.values())
+    on_start(list(partitions.values()))
+
+    async def copy(group: GroupId) -> None:
+        directory, config = f"{download}/{GROUPS}/{group}", _log_config(settings[group], keys)
+        await _download(partitions[group], disk, directory, config, clock)
+
+    disk.make_directory(f"{download}/{GROUPS}")
+    await for_each(partitions, copy)
+
+    nodes = [each.node_id for each in plan.of_all_nodes]
+    cluster = NewCluster(disk, clock, LogConfig(keys=keys), destination.path, nodes, plan.node_id)
+    with_uploads = {group: each for group, each in partitions.items() if each.has_uploads}
+    for group, partition in with_uploads.items():
+        history = group, partition.first_offset, partition.log.start, partition.pieces
+        cluster.agree_on(repr(history).encode() + fingerprint_of(keys))
+    logs = {METADATA_GROUP: metadata_log} | {it: each.log for it, each in partitions.items()}
+    backups, end = _Downloaded(disk, download, point, logs), metadata_log.end.origin
+    restored = restore_copies(disk, backups, cluster, clock, keys, (metadata, end), kept)
+    disk.remove_directory(download)
+
+    # The objects come last, because their folder has the id of the new cluster.
+    for group, partition in with_uploads.items():
+        if disk.exists(cluster.path_of(group)):
+            catalog = None
+            if partition.pieces and point.storage is not None:
+                catalog = await write_objects(point.storage, cluster.cluster_id, group, partition)
+            _add_catalog(disk, cluster.path_of(group), settings[group], keys, clock, catalog)
+    disk.sync_directory(destination.path)
+    destination.finish()
+    notes += metadata_log.notes + [note for each in partitions.values() for note in each.notes]
+    is_whole = not any(each.lacking for each in partitions.values())
+    return replace(
+        restored,
+        notes=(*sorted(notes), *restored.notes),
+        is_consistent=restored.is_consistent and is_whole,
+    )
+
+
+def _deleted_topics(point: Point, metadata: MetadataState) -> tuple[list[DeletedTopic], list[str]]:
+    """Those that can be brought back after the restore, and notes on the others."""
+    kept, notes = [], []
     for deleted in (each for each in metadata.deleted_topics() if not is_staged(each.topic)):
         if all(point.has(each.group) for each in deleted.topic.partitions):
             kept.append(deleted)
             notes += point.notes_on_deleted(deleted.topic)
         else:
             notes.append(f"{deleted.topic.name}: this deleted topic is not in the backup")
+    return kept, notes
 
-    async def copy(item: tuple[Topic, PartitionInfo]) -> None:
-        segment_bytes, group = item[0].config.segment_bytes, item[1].group
-        log = logs[group] = LogAtPoint(point, group, name_of(metadata, group))
-        config = LogConfig(keys=keys)
-        if segment_bytes != UNSET:
-            config = replace(config, segment_bytes=segment_bytes)
-        await _download(log, disk, f"{download}/{GROUPS}/{group}", config, clock)
 
-    disk.make_directory(f"{download}/{GROUPS}")
-    topics = [*metadata.topics(), *(each.topic for each in kept)]
-    # A partition that is newer than the only backup has no copy, and the restore says so.
-    wanted = [(topic, each) for topic in topics for each in topic.partitions]
-    await for_each((each for each in wanted if point.later or point.has(each[1].group)), copy)
+async def _check_bucket(point: Point, partitions: Iterable[PartitionAtPoint]) -> None:
+    names = [each.name for each in partitions if each.pieces]
+    if not names:
+        return
+    if point.storage is None:
+        raise ConfigError(
+            f"nothing was restored, because {names[0]}{' and others' if names[1:] else ''} had "
+            "records in object storage: add --object-storage with the bucket of the new cluster. "
+            "It can be a folder that all its nodes share"
+        )
+    # Wrong credentials should not show only after the download of all logs.
+    await point.storage.names_in(f"{point.last.cluster_id}/nodes")
 
-    nodes = [each.node_id for each in plan.of_all_nodes]
-    cluster = NewCluster(disk, clock, LogConfig(keys=keys), destination.path, nodes, plan.node_id)
-    backups, end = _Downloaded(disk, download, point, logs), metadata_log.end.origin
-    restored = restore_copies(disk, backups, cluster, clock, keys, (metadata, end), kept)
-    disk.remove_directory(download)
-    disk.sync_directory(destination.path)
-    destination.finish()
-    notes += (note for log in logs.values() for note in log.notes)
-    return replace(restored, notes=(*sorted(notes), *restored.notes))
+
+def _log_config(settings: TopicConfig, keys: KeyFiles | None) -> LogConfig:
+    if settings.segment_bytes == UNSET:
+        return LogConfig(keys=keys)
+    return LogConfig(keys=keys, segment_bytes=settings.segment_bytes)
 
 
 async def _download(
-    log: LogAtPoint, disk: Disk, directory: str, config: LogConfig, clock: Clock
+    partition: PartitionAtPoint, disk: Disk, directory: str, config: LogConfig, clock: Clock
 ) -> None:
-    async for batches in log.parts():
-        extend_log(disk, directory, config, clock, log.start.origin, batches)
+    origin = partition.log.start.origin
+    async for batches in partition.parts():
+        extend_log(disk, directory, config, clock, origin, batches)
     if not disk.exists(directory):
-        extend_log(disk, directory, config, clock, log.start.origin, [])
-    if (state := await log.state()) is not None:
+        extend_log(disk, directory, config, clock, origin, [])
+    if (state := await partition.state()) is not None:
         save_snapshot(disk, directory, state)
+
+
+def _add_catalog(
+    disk: Disk,
+    directory: str,
+    settings: TopicConfig,
+    keys: KeyFiles | None,
+    clock: Clock,
+    catalog: Catalog | None,
+) -> None:
+    """Append the command that tells what became of the records before the log."""
+    config = _log_config(settings, keys)
+    max_batches = remembered_batches(settings, config.segment_bytes, is_disk_full=False)
+    machine = PartitionMachine(producer_memory=lambda: ProducerMemory(0, max_batches))
+    with closing(Log.open(disk, directory, config, clock, is_complete=True)) as log:
+        index = log.start_index
+        state = load_newest(disk, directory, log.last_index).snapshot
+        if state is not None and state.index + 1 >= index:
+            machine.restore(state.state)
+            index = Index(state.index + 1)
+        for batch in log.batches(index):
+            machine.apply(batch)
+        draft = last_command(machine, catalog, log.start_offset)
+        time_ms = log.last_timestamp_ms
+        log.append([draft.stamp(log.next_index, log.last_term, log.end_offset, time_ms)])
+        log.advance_commit_floor(log.last_index)
 
 
 class _Downloaded(Backups):

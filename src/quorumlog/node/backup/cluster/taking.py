@@ -28,7 +28,7 @@ from quorumlog.errors import (
 from quorumlog.log.batch import Batch
 from quorumlog.log.key_ring import KeyRing
 from quorumlog.node.backup.cluster.archive import COMPLETE, UNFINISHED, Archive
-from quorumlog.node.backup.cluster.calls import ClusterCalls, is_transient, name_of
+from quorumlog.node.backup.cluster.calls import ClusterCalls, Read, is_transient, name_of
 from quorumlog.node.backup.cluster.damage import DamageSearch
 from quorumlog.node.backup.cluster.log_copy import SMALL_BYTES, LogCopy
 from quorumlog.node.backup.cluster.manifest import (
@@ -36,10 +36,12 @@ from quorumlog.node.backup.cluster.manifest import (
     Manifest,
     Position,
     Stored,
+    lacking_text,
     new_id,
     object_name,
     pack_name,
 )
+from quorumlog.node.backup.cluster.object_copy import Copying, ObjectCopies, OpenBucket
 from quorumlog.node.backup.cluster.objects import can_decrypt, encode_object, key_of, new_key_check
 from quorumlog.node.backup.cluster.packs import Packer, repack
 from quorumlog.node.backup.copying import MAX_PASSES, SHORT_PASS_S
@@ -63,21 +65,30 @@ class Options:
         is_full: use nothing of earlier backups.
         keep_s: drop the backups that no restore to this long ago needs. None: drop none.
         max_age_s: the cluster reports a problem if no further backup follows in this time.
+        open_bucket: lets the store copy objects from the nodes' bucket. None: nodes read them.
+        allow_missing: a backup that lacks records counts for ``max_age_s`` too.
     """
 
     keys: KeyRing | None = None
     is_full: bool = False
     keep_s: int | None = None
     max_age_s: int = 0
+    open_bucket: OpenBucket | None = None
+    allow_missing: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """``notes`` tell what the backup lacks, and what has failed after it was complete."""
+    """
+    Attributes:
+        notes: what the backup may lack, and what has failed after it was complete.
+        lacking: the records in object storage that it could not copy, and why.
+    """
 
     manifest: Manifest
     dropped: Sequence[str]
     notes: Sequence[str]
+    lacking: Sequence[str]
 
 
 async def back_up_cluster(
@@ -94,7 +105,7 @@ async def back_up_cluster(
     await calls.describe()
     known, unfinished = await archive.ids(), await archive.ids(UNFINISHED)
     sizes = await archive.sizes()
-    backup = _Backup(calls, archive, options.keys, known[-1] if known else "", rng)
+    backup = _Backup(calls, archive, options, known[-1] if known else "", rng)
     base = await _find_base(archive, calls.cluster_id, known, unfinished)
     if base is not None and not options.is_full:
         await backup.continue_from(base, sizes)
@@ -102,8 +113,11 @@ async def back_up_cluster(
     await archive.publish(manifest, known)
 
     notes, dropped = [*backup.notes.values(), *backup.findings], []
+    lacking = backup.lacking(manifest)
     try:
-        if not calls.metadata.has_level(LEVEL_0_3):
+        if lacking and not options.allow_missing:
+            notes.append("this backup does not count for the age that the cluster reports")
+        elif not calls.metadata.has_level(LEVEL_0_3):
             notes.append("the cluster reports the age of its backups only at feature level 0.3")
         else:
             note = pb.NoteBackupRequest(
@@ -114,12 +128,15 @@ async def back_up_cluster(
         notes.append(f"the cluster has not stored the time of this backup: {error}")
     try:
         await archive.forget_progress([*unfinished, *backup.saved])
+    except QuorumlogError as error:
+        notes.append(f"the progress of unfinished backups was not deleted: {error}")
+    try:
         if options.keep_s is not None:
             time_ms = manifest.started_ms - 1000 * options.keep_s
             dropped = await archive.drop_before(time_ms, [*known, manifest.id], sizes)
     except QuorumlogError as error:
         notes.append(f"old objects were not deleted: {error}")
-    return Taken(manifest, dropped, notes)
+    return Taken(manifest, dropped, notes, lacking)
 
 
 async def _find_base(
@@ -160,7 +177,7 @@ class _Backup:
         self,
         calls: ClusterCalls,
         archive: Archive,
-        keys: KeyRing | None,
+        options: Options,
         previous: str,
         rng: Random,
     ) -> None:
@@ -169,16 +186,34 @@ class _Backup:
         self.saved: set[str] = set()
         self._calls = calls
         self._archive = archive
-        self._keys = keys
-        self._key_name = "" if keys is None else keys.active
+        self._keys = options.keys
+        self._key_name = "" if options.keys is None else options.keys.active
         self._previous = previous
         self._id = new_id(calls.time_ms, previous, rng)
         self._started_ms = self._point_ms = calls.time_ms
         self._copies: dict[GroupId, LogCopy] = {}
         self._numbers = count()
         self._packer = Packer(archive, lambda: pack_name(self._id, next(self._numbers)))
-        self._copied_bytes = 0
+        self._stored_bytes = 0
+        self._copying = Copying(
+            calls, archive, options.keys, self._new_name, self._store_part, options.open_bucket
+        )
+        self._objects: dict[GroupId, ObjectCopies] = {}
         self._check_encryption()
+
+    @property
+    def _copied_bytes(self) -> int:
+        return self._stored_bytes + self._copying.copied_bytes
+
+    def lacking(self, manifest: Manifest) -> list[str]:
+        """Name the records in object storage that ``manifest``, the result, does not have."""
+        lines = []
+        for group, entry in manifest.logs.items():
+            if entry.uploaded is not None and entry.uploaded.lacking:
+                failure = self._objects[group].failure or "the bucket has no object with them"
+                name = name_of(self._calls.metadata, group)
+                lines.append(f"{lacking_text(name, entry.uploaded.lacking)}: {failure}")
+        return lines
 
     async def continue_from(self, base: Manifest, sizes: dict[str, int]) -> None:
         """Use the copies in ``base`` as far as they are intact, unless the key has changed."""
@@ -189,6 +224,7 @@ class _Backup:
             )
         if key_of(base.key_check) != self._key_name or not can_decrypt(base.key_check, self._keys):
             return
+        base = await self._archive.with_copies(base, skips_damage=True)
         search = await DamageSearch.begin(self._archive)
         try:
             await search.check_share(base, sizes, self._started_ms)
@@ -201,11 +237,16 @@ class _Backup:
                 f"use any more: {next(iter(damage.values()))}"
             )
         logs = {group: entry.without(damage.__contains__) for group, entry in base.logs.items()}
-        used = [each for entry in logs.values() for each in entry.objects]
+        used = [each for entry in logs.values() for each in entry.parts]
         places = await repack(self._archive, self._packer, used, sizes, self._started_ms)
-        self._copied_bytes += sum(each.size_bytes for each in places)
+        self._stored_bytes += sum(each.size_bytes for each in places)
         for group, entry in logs.items():
-            self._copies[group] = LogCopy(entry.moved(places), partial(self._store, group))
+            moved = entry.moved(places)
+            if moved.uploaded is not None:
+                self._objects_of(group).continue_from(moved.uploaded, damage.__contains__)
+            if moved.start.next_offset and not base.knows_uploads:
+                moved = replace(moved, kept_until_ms=0)
+            self._copies[group] = LogCopy(moved, partial(self._store, group))
 
     async def copy(self) -> Manifest:
         saving = asyncio.create_task(self._keep_saving())
@@ -232,6 +273,7 @@ class _Backup:
             if loop.time() - begin_s < SHORT_PASS_S:
                 break
         await self._calls.describe()
+        await self._save_lists()
         await self._packer.flush()
         manifest = self._manifest()
         reached = {group: entry.end.next_index - 1 for group, entry in earlier.items()}
@@ -247,6 +289,7 @@ class _Backup:
         groups = [each.group for topic in (*kept, *metadata.topics()) for each in topic.partitions]
         for group in self._copies.keys() - {METADATA_GROUP, *groups}:
             del self._copies[group]
+            self._objects.pop(group, None)
             self.notes.pop(group, None)
         await for_each(groups, self._update)
         await self._update(METADATA_GROUP)
@@ -260,7 +303,7 @@ class _Backup:
             name = name_of(calls.metadata, group)
             if group == METADATA_GROUP or calls.metadata.group(group) is not None:
                 with suppress(NotFound):
-                    return await copy.update(partial(calls.read, group), name)
+                    return await self._update_with(partial(calls.read, group), group, name)
             elif not calls.metadata.is_kept(group):
                 del self._copies[group]
                 return None
@@ -274,6 +317,20 @@ class _Backup:
                 await asyncio.sleep(_DELETED_PAUSE_S)
                 await calls.describe()
 
+    async def _update_with(
+        self, read: Read, group: GroupId, name: str, *, is_deleted: bool = False
+    ) -> None:
+        """The log first: what leaves it later stays in the bucket until it is deleted."""
+        copy = self._copies[group]
+        await copy.update(read, name, is_deleted=is_deleted)
+        if group != METADATA_GROUP and copy.entry is not None:
+            await self._objects_of(group).update(read, copy.entry.start.next_offset)
+
+    def _objects_of(self, group: GroupId) -> ObjectCopies:
+        if group not in self._objects:
+            self._objects[group] = ObjectCopies(self._copying, group)
+        return self._objects[group]
+
     async def _update_deleted(self, group: GroupId, copy: LogCopy, name: str) -> bool:
         """Copy the newest replica that responds. Return whether it has all committed batches."""
         until_ms, partition = next(
@@ -283,7 +340,8 @@ class _Backup:
             if each.group == group
         )
         before = copy.entry
-        if before is not None and before.kept_until_ms == until_ms:
+        was_copied = before is not None and before.kept_until_ms == until_ms
+        if before and was_copied and not self._objects_of(group).lacking(before.start.next_offset):
             return True
         ends = await self._ends_of(partition)
         is_complete = all(
@@ -294,7 +352,8 @@ class _Backup:
         if node is None or (before and ends[node] < (before.end.term, before.end.next_index - 1)):
             return False
         try:
-            await copy.update(partial(self._calls.read_deleted, node, group), name, is_deleted=True)
+            read = partial(self._calls.read_deleted, node, group)
+            await self._update_with(read, group, name, is_deleted=True)
         except QuorumlogError as error:
             if not is_transient(error):
                 raise
@@ -321,15 +380,26 @@ class _Backup:
         self, group: GroupId, start: Position, batches: Sequence[Batch], end: Position
     ) -> Stored:
         self._check_encryption()
-        data = encode_object(start, batches, self._keys)
+        return await self._store_part(group, encode_object(start, batches, self._keys), end)
+
+    async def _store_part(self, group: GroupId, data: bytes, end: Position) -> Stored:
         # A cluster that can still go back to release 0.3 gets backups which that release reads.
         if len(data) < SMALL_BYTES and self._calls.metadata.has_level(LEVEL_0_4):
             stored = await self._packer.add(data, end)
         else:
-            name = object_name(self._id, group, next(self._numbers))
-            stored = await self._archive.put(name, data, end)
-        self._copied_bytes += stored.size_bytes
+            stored = await self._archive.put(self._new_name(group), data, end)
+        self._stored_bytes += stored.size_bytes
         return stored
+
+    def _new_name(self, group: GroupId) -> str:
+        self._check_encryption()
+        return object_name(self._id, group, next(self._numbers))
+
+    async def _save_lists(self) -> None:
+        for group, objects in list(self._objects.items()):
+            copy = self._copies.get(group)
+            if copy is not None and copy.entry is not None:
+                await objects.save(copy.entry.start.next_offset)
 
     def _check_encryption(self) -> None:
         if self._calls.is_encrypted and not self._key_name:
@@ -346,14 +416,17 @@ class _Backup:
     async def _save_progress(self) -> None:
         if self._copied_bytes:
             self.saved.add(self._id)
-            manifest = self._manifest()
             with suppress(Unavailable):
+                await self._save_lists()
+                manifest = self._manifest()
                 await self._packer.flush()
                 await self._archive.save_progress(manifest)
 
     def _manifest(self) -> Manifest:
         logs: dict[GroupId, LogEntry] = {
-            group: copy.entry for group, copy in sorted(self._copies.items()) if copy.entry
+            group: replace(copy.entry, uploaded=self._objects_of(group).saved)
+            for group, copy in sorted(self._copies.items())
+            if copy.entry
         }
         return Manifest(
             id=self._id,

@@ -14,19 +14,20 @@ from quorumlog.api.backup_service import origin_message
 from quorumlog.broker.metadata.growth import count_machines, with_target
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.partition.client_state_commands import is_client_state_command
+from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.producers import ProducerTable
 from quorumlog.broker.partition.snapshot import PartitionState
-from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.tiering.catalog import Catalog
+from quorumlog.broker.tiering.objects import Block
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import InvalidArgument, NotFound, QuorumlogError
-from quorumlog.log.batch import Batch, Draft, Kind, join_batches
-from quorumlog.log.key_index.truncation import truncation_of
+from quorumlog.log.batch import Batch, Draft, Kind, iterate_batches, join_batches
 from quorumlog.log.state_snapshot import StateSnapshot, encode_snapshot
 from quorumlog.node.backup.cluster.calls import ClusterCalls
+from quorumlog.node.backup.cluster.catalogs import last_command, start_command_in, with_command
 from quorumlog.node.backup.cluster.fencing import TokenLimit
-from quorumlog.node.backup.cluster.point import LogAtPoint, Point, time_text
+from quorumlog.node.backup.cluster.partition import PartitionAtPoint, check_complete
+from quorumlog.node.backup.cluster.point import Point, time_text
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.protocol.topic_id import text_of, topic_id_of
 from quorumlog.replication.core.members import Members
@@ -34,6 +35,9 @@ from quorumlog.runtime.tasks import for_each
 
 WRITE_BYTES: Final = 2 * 1024 * 1024
 """A request ends with the batch that reaches this size."""
+
+OBJECT_BYTES: Final = 8 * 1024 * 1024
+"""The same for an object. With its last batch, it has to fit into one request."""
 
 _PURGE_S: Final = 10.0
 
@@ -59,11 +63,17 @@ async def restore_topic(
         replicas: 0: as many as it had.
 
     Raises:
-        NotFound: the backup does not have the topic.
+        NotFound: the backup does not have the topic, or lacks some of its records.
+        ConfigError: it had records in object storage, and the nodes have none.
         TopicExists, InvalidArgument, Unavailable, Corrupt
     """
     metadata, _ = await point.metadata()
     topic = with_target(_find(metadata, name, point), count_machines(metadata.nodes()))
+    sources = [
+        PartitionAtPoint(point, it.group, f"{name}/{it.partition}") for it in topic.partitions
+    ]
+    await for_each(sources, PartitionAtPoint.survey)
+    check_complete(point, sources)
     await calls.describe()
     request = pb.StageTopicRequest(
         name=new_name,
@@ -78,12 +88,11 @@ async def restore_topic(
     if not kept:
         raise NotFound("the unfinished topic was purged at once: check that no disk is full")
     staged = kept[0].topic
-    logs = [LogAtPoint(point, each.group, f"{name}/{each.partition}") for each in topic.partitions]
     tokens = TokenLimit(point.last.cluster_id, calls.metadata)
     try:
         await for_each(
             staged.partitions,
-            lambda each: _upload(calls, logs[each.partition], each, topic, tokens),
+            lambda each: _upload(calls, sources[each.partition], each, tokens),
         )
         activation = pb.ActivateTopicRequest(name=new_name, first_group=first_group)
         await calls.call("ActivateTopic", activation, pb.Done)
@@ -94,10 +103,10 @@ async def restore_topic(
             async with asyncio.timeout(_PURGE_S):
                 await client.purge_topic(staged.name, topic_id=topic_id)
         raise
-    notes = [note for log in logs for note in log.notes] + tokens.notes
+    notes = [note for each in sources for note in each.notes] + tokens.notes
     if not metadata.has_topic(name):
         notes += point.notes_on_deleted(topic)
-    return RestoredTopic([log.end.next_offset for log in logs], notes)
+    return RestoredTopic([each.log.end.next_offset for each in sources], notes)
 
 
 def _find(metadata: MetadataState, name: str, point: Point) -> Topic:
@@ -121,34 +130,36 @@ def _find(metadata: MetadataState, name: str, point: Point) -> Topic:
 
 
 async def _upload(
-    calls: ClusterCalls, log: LogAtPoint, partition: PartitionInfo, topic: Topic, tokens: TokenLimit
+    calls: ClusterCalls, source: PartitionAtPoint, staged: PartitionInfo, tokens: TokenLimit
 ) -> None:
+    log = source.log
+
     async def write(batches: Sequence[Batch], state: bytes = b"", *, is_last: bool = False) -> None:
         request = pb.WriteLogRequest(
             cluster_id=calls.cluster_id,
-            group=partition.group,
+            group=staged.group,
             origin=origin_message(log.start.origin),
             batches=join_batches(batches),
             state=state,
             is_last=is_last,
         )
-        await for_each(partition.replicas, lambda node: calls.write(node, request))
+        await for_each(staged.replicas, lambda node: calls.write(node, request))
 
-    catalog: Catalog | None = None
-    async for part in log.parts():
-        for command in filter(None, map(_start_command, part)):
-            catalog = command.catalog.merged(catalog) if command.catalog else catalog
-        for batches in _in_requests(part):
-            await write([tokens.of_batch(_without_producer(batch)) for batch in batches])
-    state = await log.state()
-    if state and (saved := PartitionState.decode(state.state).catalog):
-        catalog = saved.merged(catalog)
-    if catalog is not None and catalog.has_records:
-        _leave_out(catalog, log, f"{topic.name}/{partition.partition}", topic.config.key_index)
+    catalog = await _upload_objects(calls, source, staged)
+    machine = PartitionMachine()
+    async for part in source.parts():
+        batches = [tokens.of_batch(_without_producer(batch)) for batch in part]
+        for batch in batches if source.has_uploads else ():
+            machine.apply(batch)
+        for each in _in_requests(batches, WRITE_BYTES):
+            await write(each)
+    state = await source.state()
     index, offset, term, timestamp_ms = log.end
-    members = Draft.of(Members(partition.replicas).encode(), kind=Kind.CONFIG)
+    drafts = [Draft.of(Members(staged.replicas).encode(), kind=Kind.CONFIG)]
+    if source.has_uploads:
+        drafts.append(last_command(machine, catalog, log.start.next_offset))
     await write(
-        [members.stamp(index, term + 1, offset, timestamp_ms)],
+        [it.stamp(at, term + 1, offset, timestamp_ms) for at, it in enumerate(drafts, index)],
         encode_snapshot(tokens.of_snapshot(_without_producers(state)), "the state")
         if state
         else b"",
@@ -156,48 +167,42 @@ async def _upload(
     )
 
 
-def _leave_out(catalog: Catalog, log: LogAtPoint, name: str, has_keys: bool) -> None:
-    """The objects in the bucket belong to the original, whose deletion removes them."""
-    offsets = f"offsets [{catalog.start_offset}, {catalog.recent[-1].next_offset})"
-    if has_keys:
-        raise InvalidArgument(
-            f"{name} has the {offsets} in object storage, and its keys would be incomplete "
-            "without them: restore the cluster elsewhere, with the same object_storage"
-        )
-    log.notes.append(f"{name}: left out the {offsets}, which are in object storage")
+async def _upload_objects(
+    calls: ClusterCalls, source: PartitionAtPoint, staged: PartitionInfo
+) -> Catalog | None:
+    """Through a node, which has the bucket and the keys of the running cluster."""
+    catalog = None
+    for each in source.history():
+        blocks = [each] if isinstance(each, Block) else await each.blocks()
+        stored = (it.batches for it in source.within_history(blocks))
+        batches = [batch for data in stored for batch in iterate_batches(data)]
+        for part in _in_requests(batches, OBJECT_BYTES):
+            catalog = await calls.write_object(staged, catalog, join_batches(part))
+    return catalog and catalog.starting_at(source.first_offset)
 
 
-def _start_command(batch: Batch) -> StartCommand | None:
-    body = batch.body
-    if batch.header.kind is not Kind.COMMAND or is_client_state_command(body):
-        return None
-    return None if truncation_of(body) else StartCommand.decode(body)
-
-
-def _in_requests(batches: Sequence[Batch]) -> Iterator[Sequence[Batch]]:
+def _in_requests(batches: Sequence[Batch], limit_bytes: int) -> Iterator[Sequence[Batch]]:
     first = size_bytes = 0
     for end, batch in enumerate(batches, start=1):
         size_bytes += batch.size_bytes
-        if size_bytes >= WRITE_BYTES or end == len(batches):
+        if size_bytes >= limit_bytes or end == len(batches):
             yield batches[first:end]
             first, size_bytes = end, 0
 
 
 def _without_producer(batch: Batch) -> Batch:
     """A producer of the running cluster may have the same id. Its first batches for the new topic
-    would count as duplicates. The catalog of the original is dropped too."""
+    would count as duplicates."""
     header, body = batch.header, batch.body
     if header.producer_id:
         header = replace(header, producer_id=0, producer_epoch=0, sequence=0)
         return Batch(header, header.encode(), body)
-    if (command := _start_command(batch)) is None:
+    if (command := start_command_in(batch)) is None:
         return batch
-    command = replace(command, forgotten_through=0, catalog=None, producers={})
-    draft = Draft.of(command.encode(), kind=Kind.COMMAND)
-    return draft.stamp(header.index, header.term, header.base_offset, header.timestamp_ms)
+    return with_command(batch, replace(command, forgotten_through=0, producers={}))
 
 
 def _without_producers(snapshot: StateSnapshot) -> StateSnapshot:
     state = PartitionState.decode(snapshot.state)
-    state = replace(state, forgotten_through=0, producers=ProducerTable().snapshot(), catalog=None)
+    state = replace(state, forgotten_through=0, producers=ProducerTable().snapshot())
     return replace(snapshot, state=state.encode())

@@ -1,0 +1,51 @@
+"""Repeats the requests to a bucket that fails for a while."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TypeVar
+
+from quorumlog.client.routing.retry import gave_up
+from quorumlog.errors import Unavailable
+from quorumlog.ports import Bucket, StoredObject
+from quorumlog.runtime.backoff import Backoff
+
+T = TypeVar("T")
+
+
+async def repeated(request: Callable[[], Awaitable[T]], timeout_s: float) -> T:
+    """Repeat a request that raises Unavailable. It is never interrupted."""
+    loop, backoff = asyncio.get_running_loop(), Backoff(0.1, 5.0)
+    deadline_s = loop.time() + timeout_s
+    while True:
+        try:
+            return await request()
+        except Unavailable as error:
+            if loop.time() + backoff.delay_s >= deadline_s:
+                raise gave_up(error, timeout_s) from error
+        await asyncio.sleep(backoff.next_s())
+
+
+class RepeatingBucket:
+    """Implements :class:`~quorumlog.ports.Bucket`. It repeats each request for ``timeout_s``."""
+
+    def __init__(self, bucket: Bucket, timeout_s: float) -> None:
+        self._bucket = bucket
+        self._timeout_s = timeout_s
+
+    async def put(self, name: str, data: bytes) -> None:
+        await repeated(partial(self._bucket.put, name, data), self._timeout_s)
+
+    async def get(self, name: str, position: int = 0, size_bytes: int | None = None) -> bytes:
+        request = partial(self._bucket.get, name, position, size_bytes)
+        return await repeated(request, self._timeout_s)
+
+    async def copy_from(self, source: Bucket, source_name: str, name: str) -> bool:
+        request = partial(self._bucket.copy_from, source, source_name, name)
+        return await repeated(request, self._timeout_s)
+
+    async def list(self, folder: str) -> Sequence[StoredObject]:
+        return await repeated(partial(self._bucket.list, folder), self._timeout_s)
+
+    async def delete(self, name: str) -> None:
+        await repeated(partial(self._bucket.delete, name), self._timeout_s)
