@@ -7,6 +7,8 @@ from dataclasses import replace
 import pytest
 
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.partition.client_state_commands import RaiseFence, client_state_draft
 from quorumlog.errors import (
     ConfigError,
     Corrupt,
@@ -17,8 +19,10 @@ from quorumlog.errors import (
 )
 from quorumlog.log.batch import Draft, join_batches
 from quorumlog.log.state_snapshot import load_newest
+from quorumlog.node.backup.cluster.fencing import TokenLimit
 from quorumlog.node.backup.cluster.plan import Plan
 from quorumlog.protocol._pb import backup_pb2 as pb
+from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.tables.commands import TOKENS_PER_TABLE
 from quorumlog.types import RecordData
 from support.cluster_backups import at_a_site, restore_node, stored_values
@@ -258,6 +262,14 @@ async def test_a_topic_that_is_restored_into_its_own_cluster_refuses_stale_holde
     with pytest.raises(StaleFencingToken):
         await site.client.fence("copy", 0, stale)
     await write_under_the_lock(site.client, "copy")
+
+
+def test_a_cluster_that_was_restored_from_the_backed_up_one_keeps_the_tokens():
+    fence = client_state_draft(RaiseFence(900 * TOKENS_PER_TABLE)).stamp(1, 1, 0, 0)
+    target = MetadataState()
+    target.cluster_id, target.restored = "new", RestoreInfo("origin", 0, 0)
+    assert TokenLimit("origin", target).of_batch(fence) is fence
+    assert TokenLimit("stranger", target).of_batch(fence).body != fence.body
 
 
 @at_a_site
