@@ -42,6 +42,7 @@ def test_a_kept_topic_comes_back_with_the_command_that_is_printed(keeping):
     (kept,) = keeping.metadata.deleted_topics()
     assert first == "topic t is deleted"
     assert f"until {local_time(kept.kept_until_ms)}" in note
+    assert "a disk that fills up may purge it earlier" in note
     assert follow(keeping, note).code == 0
     assert "t" in keeping.topics
 
@@ -90,6 +91,18 @@ def test_a_full_disk_of_the_topic_is_named_and_nothing_is_promised(keeping):
     document = delete(keeping, "t")
     assert document["is_kept"] is None
     assert "may be purged at once, because the disk of node2 is full" in document["note"]
+
+
+def test_a_full_disk_does_not_threaten_a_topic_with_object_storage(keeping):
+    keeping.add_topic("tiered", local_retention_bytes=1 << 20)
+    keeping.node("node2:7400").host.space.reserve.is_low = True
+    document = delete(keeping, "tiered")
+    assert (document["is_kept"], "disk" in document["note"]) == (True, False)
+
+
+def test_a_name_that_is_not_text_is_refused(keeping):
+    outcome = invoke(keeping, "topic", "delete", "t\udcff", "--json")
+    assert json.loads(outcome.err)["error"] == "INVALID_ARGUMENT"
 
 
 def test_nothing_is_promised_after_a_lost_response(keeping):

@@ -38,6 +38,7 @@ from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.protocol.topic_id import TopicId, parse_topic_id
+from quorumlog.runtime import checks
 
 T = TypeVar("T")
 
@@ -220,6 +221,7 @@ class AdminClient:
 
     async def _delete_topic(self, name: str, *, force: bool) -> pb.DeleteTopicResponse:
         """The result is empty if the node's response was lost."""
+        checks.text("name", name)  # `checks_arguments` covers only public methods
 
         async def work(topic_id: TopicId, doubt: Doubt) -> pb.DeleteTopicResponse:
             try:

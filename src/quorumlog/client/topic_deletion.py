@@ -31,7 +31,8 @@ class TopicDeletion:
                 f"it may be purged at once, because the disk of {', '.join(response.full_nodes)} "
                 f"is full. Otherwise {undelete} brings it back until {until}"
             )
-        return f"{undelete} brings it back until {until}, unless a full disk purges it earlier"
+        caveat = f", but {response.reason}" if response.reason else ""
+        return f"{undelete} brings it back until {until}{caveat}"
 
     def document(self, time_text: Callable[[int], str]) -> Document:
         """``is_kept`` is None if that is not known, or if a full disk may end it at once."""

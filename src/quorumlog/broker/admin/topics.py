@@ -44,7 +44,8 @@ class Deletion:
     """Whether a deleted topic can be brought back.
 
     Attributes:
-        kept_until_ms: 0: it is not kept, for the ``reason``.
+        kept_until_ms: 0: it is not kept.
+        reason: why it is not kept, or what can end that earlier.
         full_nodes: the names of those of its nodes that may purge it at once to free their disks.
     """
 
@@ -176,8 +177,12 @@ class TopicAdmin:
                 reason="keep_deleted_s is 0. To keep the topics that are deleted later, run "
                 "`quorumlog cluster settings --keep-deleted-s 86400`"
             )
-        full_nodes = await self._full_nodes(metadata.topic(name))
-        return Deletion(self._broker.cluster_time_ms() + 1000 * keep_s, full_nodes=full_nodes)
+        kept_until_ms = self._broker.cluster_time_ms() + 1000 * keep_s
+        topic = metadata.topic(name)
+        if topic.config._is_tiered:
+            return Deletion(kept_until_ms)  # a full disk never purges it
+        reason = "a disk that fills up may purge it earlier"
+        return Deletion(kept_until_ms, reason, await self._full_nodes(topic))
 
     async def _full_nodes(self, topic: Topic) -> list[str]:
         """The names of the nodes of ``topic`` that report a full disk in time."""
