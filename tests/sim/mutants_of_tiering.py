@@ -98,7 +98,7 @@ TIERING_MUTANTS: Final = (
         KeyIndex,
         "may_have_deleted",
         _deletions_forgotten,
-        10,
+        25,
         _erased,
     ),
 )

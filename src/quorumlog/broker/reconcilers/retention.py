@@ -23,7 +23,7 @@ from quorumlog.errors import (
 from quorumlog.log.cleaning.record_ages import IsOlder, RecordAges
 from quorumlog.log.cleaning.retention import Deletable, SegmentExtent, find_deletable
 from quorumlog.log.log import SegmentInfo
-from quorumlog.ports import Clock
+from quorumlog.ports import MAX_TRANSFER_S, Clock
 from quorumlog.protocol.retention import Retention
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.log_trimming import free_index_of
@@ -61,7 +61,7 @@ class RetentionConfig:
     producer_memory_s: float = 24 * 3600.0
     """A partition recognises a repeated batch for this time, even if its records were deleted or
     uploaded. A longer time makes the commands larger that delete and upload records."""
-    late_upload_s: float = 1900.0
+    late_upload_s: float = MAX_TRANSFER_S + 60.0
     """An upload of a deposed leader may reach the bucket this much later. An erasure is complete
     only after this time, which is longer than any transfer."""
     min_upload_bytes: int = 1024 * 1024
