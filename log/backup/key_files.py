@@ -37,6 +37,11 @@ class KeyFiles(KeyRing):
     def __str__(self) -> str:
         return " or ".join(self._files)
 
+    @property
+    def last(self) -> KeyRing:
+        """The keys of the last file, which are all that a restored node gets."""
+        return self._last
+
     def adopt(self, disk: Disk, directory: str) -> None:
         """Encrypt the segments with the active key that only the earlier files can read.
 

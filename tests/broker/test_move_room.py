@@ -12,8 +12,13 @@ from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.reconcilers.key_indexes import SqliteKeyStores
 from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.room import Shortage, find_shortages
-from quorumlog.errors import InvalidArgument, UnsafeChange
+from quorumlog.errors import InvalidArgument, UnsafeChange, UnusableDirectory
+from quorumlog.node.backup.copying import copy_node
+from quorumlog.node.backup.restore import restore
+from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.ports import Space
+from quorumlog.runtime.system import SystemClock
+from sim.restore.backups import DATA
 from support.small_moves import MIB, PARTITION_BYTES, SmallDisks
 
 DISK_BYTES, MARGIN_BYTES = 800 * MIB, 100 * MIB
@@ -162,6 +167,27 @@ def test_the_moves_of_a_drain_are_cancelled_after_its_undo_and_leave_no_partial_
         assert cluster.has_all_records(group)
 
     SmallDisks(3).run(scenario)
+
+
+def test_the_backup_of_a_node_that_is_still_copying_is_not_taken_for_the_whole_partition():
+    disks = []
+
+    async def scenario(cluster):
+        await cluster.start("n2")
+        (group,) = await cluster.fill("n1")
+        await cluster.assign(group, "n2")
+        await cluster.until(lambda: cluster.copied_bytes("n2", group) > PARTITION_BYTES // 4)
+        disks.append(cluster.nodes["n2"].disk.copy())
+
+    SmallDisks(3).run(scenario)
+    disk, clock = disks[0], SystemClock()
+    IdentityFile(disk, DATA).save(Identity("n2", "cluster"))
+    copy_node(disk, DATA, "/backup", clock)
+    with pytest.raises(UnusableDirectory, match="big/0 had not finished moving"):
+        restore(disk, ["/backup"], "/new", clock)
+    restored = restore(disk, ["/backup"], "/new", clock, allow_missing=True)
+    assert not restored.is_consistent
+    assert restored.notes == ("big/0: may be far behind, because it was being copied",)
 
 
 def test_a_restart_with_the_former_workers_takes_back_the_moves_of_fewer_workers():

@@ -17,6 +17,7 @@ import quorumlog
 from quorumlog.eventstore import NewEvent
 from quorumlog.protocol.shared_directory import signature
 from quorumlog.runtime.memory_disk import MemoryDisk
+from support.waiting import wait_for
 
 OWNER = 54321
 
@@ -58,6 +59,37 @@ def reader_of(path):
             return process.stdout.readline().strip()
 
         yield evaluate
+
+
+@pytest.mark.slow
+def test_a_reader_reads_records_in_object_storage_and_does_not_change_the_bucket(path, tmp_path):
+    original, bucket = tmp_path / "original", tmp_path / "bucket"
+
+    def objects():
+        return {each: each.stat().st_mtime_ns for each in bucket.rglob("*")}
+
+    def is_uploaded():
+        with quorumlog.follow(original / "groups/1") as log:
+            return log.start_offset == 1
+
+    original.mkdir()
+    bucket.mkdir()
+    settings = f'object_storage = "{bucket}"\nretention_interval_ms = 100\n'
+    (original / "quorumlog.toml").write_text(settings)
+    with quorumlog.connect(f"file:{original}") as client:
+        client.create_topic("old", config={"local_retention_ms": 100})
+        with client.producer("old") as producer:
+            producer.send(b"uploaded")
+        wait_for("the upload", is_uploaded)
+    shutil.copytree(original, path, dirs_exist_ok=True)
+    for each in path.rglob("*"):
+        os.chown(each, OWNER, OWNER)
+    before = objects()
+    with reader_of(path) as reader:
+        assert (
+            reader("[it.value for it in client.consumer('old', follow=False)]") == "[b'uploaded']"
+        )
+    assert objects() == before
 
 
 def write(client, number):

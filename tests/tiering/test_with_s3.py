@@ -136,13 +136,19 @@ def test_a_restored_cluster_reads_the_old_objects_and_leaves_them(tmp_path):
         client.create_topic("t", 1, config={"local_retention_ms": 200, "key_index": True})
         append(client, [b"0", b"1"])
         append(client, [b"2"])
-        succeed(old.servers, "backup", str(old.nodes[0].data), backup := str(tmp_path / "backup"))
+        succeed(
+            old.servers,
+            "backup",
+            str(old.nodes[0].data),
+            "--allow-missing",
+            backup := str(tmp_path / "backup"),
+        )
         append(client, [b"lost"])
         of_old = objects()
         stored = sum(each.stat().st_size for each in of_old)
         wait_for("the size", lambda: client.list_topics(usage=True)[0].object_bytes == stored)
         assert "in bucket" in succeed(old.servers, "topic", "list")
-    succeed([], "restore", backup, str(tmp_path / "new/data"))
+    succeed([], "restore", backup, str(tmp_path / "new/data"), "--object-storage", str(bucket))
     node = NodeProcess(
         "new", tmp_path / "new", listen=free_address(), gossip=free_address(), environment=settings
     )

@@ -1,17 +1,23 @@
 """``quorumlog backup`` and ``quorumlog restore``."""
 
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from quorumlog.cli.connect import CliContext, pass_context
-from quorumlog.cli.log_commands import json_option
-from quorumlog.cli.output import plural, print_json
+from quorumlog.cli.log_commands import json_option, ring_of
+from quorumlog.cli.output import plural, print_json, print_note
+from quorumlog.errors import UnusableDirectory
 
 if TYPE_CHECKING:
     from quorumlog.log.backup.log_copy import CopiedLog
     from quorumlog.node.backup import NodeBackup, RestoredNode
+    from quorumlog.node.backup.uploads import LeftOut
+
+INCOMPLETE: Final = 1
+"""The exit code if the result exists, but lacks records or is not consistent."""
 
 _MIB = 1024 * 1024
 
@@ -19,44 +25,87 @@ _MIB = 1024 * 1024
 @click.command()
 @click.argument("source", metavar="DIR")
 @click.argument("target", metavar="BACKUP")
+@click.option(
+    "--keys",
+    metavar="FILE",
+    help="Use this key file to find out which records of an encrypted node are in object storage.",
+)
+@click.option(
+    "--allow-missing",
+    is_flag=True,
+    help="Exit with 0 even if the backup lacks records in object storage, or partitions that the "
+    "node is recovering.",
+)
 @json_option
 @pass_context
-def backup(context: CliContext, source: str, target: str) -> None:
+def backup(
+    context: CliContext, source: str, target: str, keys: str | None, allow_missing: bool
+) -> int:
     """Copy the log or the node in DIR to the directory BACKUP, while it is in use.
 
     DIR is the directory of a log, or the data directory of a node. BACKUP contains every record
     that was acknowledged before the command started. It appears when it is complete, checked and
     durable. An earlier backup of the same log or node is replaced, and unchanged files are not
     copied again. `quorumlog cluster backup` copies all nodes over the network.
+
+    Records in object storage are not copied. The command then names them, and exits with 1.
     """
     from quorumlog.node.backup import is_node
     from quorumlog.runtime.system import SystemDisk, absolute_path
 
-    if is_node(SystemDisk(), absolute_path("DIR", source)):
-        from quorumlog.node.backup import back_up_node
+    print_warnings()
+    path = absolute_path("DIR", source)
+    back_up = _back_up_node if is_node(SystemDisk(), path) else _back_up_log
+    is_complete = back_up(context, path, target, keys)
+    if is_complete or allow_missing:
+        return 0
+    print_note(
+        "the backup is incomplete: use `quorumlog cluster backup`, which copies all records, or "
+        "accept this with --allow-missing",
+        context.json,
+    )
+    return INCOMPLETE
 
-        _print_backup(context, target, back_up_node(source, target))
-        return
+
+def _back_up_node(context: CliContext, source: str, target: str, keys: str | None) -> bool:
+    """Print the result, and return whether the backup is complete."""
+    from quorumlog.node.backup import back_up_node
+
+    copied = back_up_node(source, target, keys=keys)
+    is_complete = not copied.left_out and not copied.skipped
+    if context.json:
+        print_json({"backup": target, **asdict(copied), "complete": is_complete})
+        return is_complete
+    what = f"the metadata and {plural(copied.partitions, 'partition')}"
+    if copied.skipped:
+        groups = ", ".join(map(str, copied.skipped))
+        what += f" (without groups {groups}, which this node is recovering)"
+    print(f"backed up {what} to {target}: {_sizes_of(copied)}")
+    print_left_out(copied.left_out)
+    return is_complete
+
+
+def _back_up_log(context: CliContext, source: str, target: str, keys: str | None) -> bool:
+    """As :func:`_back_up_node`. The log may be one replica of a node."""
+    from quorumlog.cli.uploaded_records import uploaded_records
     from quorumlog.embedded.backup import backup as back_up
 
-    _print_backup(context, target, back_up(source, target))
-
-
-def _print_backup(context: CliContext, target: str, copied: "CopiedLog | NodeBackup") -> None:
-    from quorumlog.log.backup.log_copy import CopiedLog
-
+    ring = ring_of(keys)
+    copied = back_up(source, target)
+    left_out = uploaded_records(source, copied.start_offset, ring)
     if context.json:
-        print_json({"backup": target, **asdict(copied)})
-        return
-    if isinstance(copied, CopiedLog):
-        what = f"offsets [{copied.start_offset}, {copied.end_offset})"
+        lacks = {"left_out": [*map(asdict, left_out)], "complete": not left_out}
+        print_json({"backup": target, **asdict(copied), **lacks})
     else:
-        what = f"the metadata and {plural(copied.partitions, 'partition')}"
-        if copied.skipped:
-            groups = ", ".join(map(str, copied.skipped))
-            what += f" (without groups {groups}, which this node is recovering)"
+        what = f"offsets [{copied.start_offset}, {copied.end_offset})"
+        print(f"backed up {what} to {target}: {_sizes_of(copied)}")
+        print_left_out(left_out)
+    return not left_out
+
+
+def _sizes_of(copied: "CopiedLog | NodeBackup") -> str:
     reused = f", {copied.reused_bytes / _MIB:.1f} MiB reused" if copied.reused_bytes else ""
-    print(f"backed up {what} to {target}: {copied.copied_bytes / _MIB:.1f} MiB copied{reused}")
+    return f"{copied.copied_bytes / _MIB:.1f} MiB copied{reused}"
 
 
 @click.command()
@@ -77,8 +126,15 @@ def _print_backup(context: CliContext, target: str, copied: "CopiedLog | NodeBac
 @click.option(
     "--allow-missing",
     is_flag=True,
-    help="Create partitions that are missing in all backups as empty ones, and keep older "
-    "segments whose key is missing.",
+    help="Create partitions that are missing in all backups as empty ones, keep older "
+    "segments whose key is missing, and restore even if other records are missing.",
+)
+@click.option(
+    "--object-storage",
+    metavar="BUCKET",
+    envvar="QUORUMLOG_OBJECT_STORAGE",
+    help="Check the records in this bucket of the old cluster, which the new one needs too. With "
+    "--partition, copy them into the log. [default: $QUORUMLOG_OBJECT_STORAGE]",
 )
 @click.option(
     "--keep-all",
@@ -95,8 +151,9 @@ def restore(
     partition: str | None,
     keys: tuple[str, ...],
     allow_missing: bool,
+    object_storage: str | None,
     keep_all: bool,
-) -> None:
+) -> int:
     """Create the directory DIR from BACKUP, which is not changed.
 
     BACKUP is a directory that `quorumlog backup` created. From the backup of a log, DIR becomes the
@@ -105,36 +162,79 @@ def restore(
     `quorumlog serve --data-dir DIR`. For the backups of `quorumlog cluster backup`, use `quorumlog
     cluster restore`.
     """
+    from quorumlog.embedded.backup import restore as restore_log
     from quorumlog.log.backup.destination import read_manifest
+    from quorumlog.node.backup import restore_node, restore_partition
     from quorumlog.runtime.system import SystemDisk, absolute_path
 
     manifest = read_manifest(SystemDisk(), absolute_path("BACKUP", sources[0]))
-    if manifest.get("kind") == "log" or partition is not None:
-        if len(sources) > 1:
-            raise click.UsageError("only complete node backups can be restored together")
-        from quorumlog.embedded.backup import restore as restore_log
-        from quorumlog.node.backup import restore_partition
-
-        if partition is None:
-            copied = restore_log(sources[0], target)
-        else:
-            copied = restore_partition(sources[0], partition, target, keys=keys)
-        if context.json:
-            print_json({"directory": target, **asdict(copied)})
-        else:
-            print(f"restored offsets [{copied.start_offset}, {copied.end_offset}) to {target}")
-        return
-    from quorumlog.node.backup import restore_node
-
+    is_one_log = manifest.get("kind") == "log" or partition is not None
+    if is_one_log and len(sources) > 1:
+        raise click.UsageError("only complete node backups can be restored together")
     print_warnings()
+    if partition is not None:
+        copied = restore_partition(
+            sources[0],
+            partition,
+            target,
+            keys=keys,
+            object_storage=object_storage,
+            allow_missing=allow_missing,
+        )
+        _print_restored_log(context, target, copied, copied.left_out)
+        return 0
+    if is_one_log:
+        left_out = _left_out_of_log(sources[0], manifest, keys)
+        if left_out and not allow_missing:
+            raise UnusableDirectory(
+                f"nothing was restored, because records would be missing: {left_out[0]}. Restore "
+                "the partition from a backup of its node, or the other records with --allow-missing"
+            )
+        _print_restored_log(context, target, restore_log(sources[0], target), left_out)
+        return 0
     restored = restore_node(
-        sources, target, keys=keys, allow_missing=allow_missing, keep_all=keep_all
+        sources,
+        target,
+        keys=keys,
+        allow_missing=allow_missing,
+        keep_all=keep_all,
+        object_storage=object_storage,
     )
     if context.json:
-        print_json({"directory": target, **asdict(restored)})
-        return
-    _print_restored_node(target, restored)
-    print_next_steps(target, keys)
+        print_json({"directory": target, **asdict(restored), "complete": has_everything(restored)})
+    else:
+        _print_restored_node(target, restored)
+        print_next_steps(target, keys, object_storage if restored.needed_folders else None)
+    return 0 if restored.is_consistent or allow_missing or keep_all else INCOMPLETE
+
+
+def _left_out_of_log(
+    backup: str, manifest: "Mapping[str, Any]", keys: tuple[str, ...]
+) -> "list[LeftOut]":
+    """What the backup of a log lacks, if that log was one replica of a node."""
+    from quorumlog.cli.uploaded_records import node_of
+    from quorumlog.embedded.options import key_files
+    from quorumlog.node.backup.uploads import find_uploads
+    from quorumlog.runtime.system import SystemDisk, absolute_path
+
+    if node_of(manifest["source"]) is None:
+        return []
+    uploads = find_uploads(SystemDisk(), absolute_path("BACKUP", backup), key_files(keys))
+    return uploads.listed(backup)
+
+
+def has_everything(restored: "RestoredNode") -> bool:
+    return restored.is_consistent and not restored.missing and not restored.left_out
+
+
+def _print_restored_log(
+    context: CliContext, target: str, copied: "CopiedLog", left_out: "Sequence[LeftOut]"
+) -> None:
+    if context.json:
+        print_json({"directory": target, **asdict(copied), "complete": not left_out})
+    else:
+        print(f"restored offsets [{copied.start_offset}, {copied.end_offset}) to {target}")
+        print_left_out(left_out)
 
 
 def _print_restored_node(target: str, restored: "RestoredNode") -> None:
@@ -144,6 +244,21 @@ def _print_restored_node(target: str, restored: "RestoredNode") -> None:
         f"cluster {restored.cluster_id}"
     )
     print_findings(restored)
+    print_left_out(restored.left_out)
+    for folder in restored.needed_folders:
+        print(dependence_on(folder))
+
+
+def print_left_out(left_out: "Sequence[LeftOut]") -> None:
+    for each in left_out:
+        print(f"left out: {each}")
+
+
+def dependence_on(folder: str) -> str:
+    return (
+        f"the new cluster depends on the folder {folder} in object storage: keep it, and do not "
+        "run the old cluster, which removes objects there"
+    )
 
 
 def print_findings(restored: "RestoredNode") -> None:
@@ -171,9 +286,13 @@ def print_warnings() -> None:
     click.get_current_context().call_on_close(lambda: logger.removeHandler(handler))
 
 
-def print_next_steps(data_dir: str, keys: tuple[str, ...]) -> None:
+def print_next_steps(
+    data_dir: str, keys: tuple[str, ...], object_storage: str | None = None
+) -> None:
     """Print how to continue with ``data_dir``, the first node of a new cluster."""
     flags = f"--data-dir {data_dir}" + (f" --keys {keys[-1]}" if keys else "")
+    if object_storage:
+        flags += f" --object-storage {object_storage}"
     print(
         f"start the node with `quorumlog serve {flags}`, then further nodes with `--join`: the "
         "topics get their replicas by themselves"

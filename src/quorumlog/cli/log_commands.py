@@ -2,13 +2,14 @@
 
 import sys
 import time
+from dataclasses import asdict
 from io import TextIOWrapper
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from quorumlog.cli.connect import CliContext, pass_context
-from quorumlog.cli.output import plural, print_json, print_table
+from quorumlog.cli.output import plural, print_json, print_note, print_table
 from quorumlog.runtime.system import expand_home
 
 if TYPE_CHECKING:
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from quorumlog.log.inspection.log_report import LogReport
     from quorumlog.log.inspection.repair import RepairReport
     from quorumlog.log.key_ring import KeyRing
+    from quorumlog.node.backup.uploads import LeftOut
 
 PROGRESS_INTERVAL_S: Final = 0.2
 DAMAGED: Final = 1
@@ -60,19 +62,31 @@ def verify(context: CliContext, directory: str, keys: str | None, fast: bool) ->
     """Check all data in DIR for damage, without changing anything.
 
     DIR is a log, or a directory that contains logs, such as the data directory of a node. A log
-    that is in use is checked up to its last sync. The exit code is 1 if there is damage.
+    that is in use is checked up to its last sync. The exit code is 1 if there is damage. Records
+    in object storage are named, and not checked.
     """
+    from quorumlog.cli.uploaded_records import uploaded_records
     from quorumlog.log.inspection.verify import verify as verify_logs
     from quorumlog.runtime.system import SystemDisk
 
+    ring = ring_of(keys)
     with Meter() as meter:
         reports = verify_logs(
-            SystemDisk(), directory, ring=ring_of(keys), with_records=not fast, progress=meter.add
+            SystemDisk(), directory, ring=ring, with_records=not fast, progress=meter.add
         )
+    unchecked = [
+        records
+        for report in reports
+        for records in uploaded_records(report.directory, report.start_offset, ring)
+    ]
     if context.json:
-        print_json({"clean": all(each.is_clean for each in reports), "logs": _documents(reports)})
+        is_clean = all(each.is_clean for each in reports)
+        not_checked = [asdict(each) for each in unchecked]
+        print_json({"clean": is_clean, "logs": _documents(reports), "not_checked": not_checked})
     else:
         _print_reports(reports)
+        for each in unchecked:
+            print(f"not checked: {each}")
     return 0 if all(each.is_clean for each in reports) else DAMAGED
 
 
@@ -101,13 +115,18 @@ def dump(
 ) -> int:
     """Print the batches or the records of the log in DIR, including those after damaged parts."""
     from quorumlog.cli.dump_lines import print_dump
+    from quorumlog.cli.uploaded_records import listed_records
     from quorumlog.log.inspection.dump import dump as dump_log
     from quorumlog.runtime.system import SystemDisk
 
-    items = dump_log(SystemDisk(), directory, start_offset, ring_of(keys))
+    ring = ring_of(keys)
+    items = dump_log(SystemDisk(), directory, start_offset, ring)
     is_intact = print_dump(
         items, start_offset, count, with_records=not batches, as_json=context.json
     )
+    for each in listed_records(directory, ring):
+        if start_offset < each.end_offset:
+            print(f"not shown: {each}", file=sys.stderr)
     return 0 if is_intact else DAMAGED
 
 
@@ -127,6 +146,7 @@ def repair(context: CliContext, directory: str, yes: bool, keys: str | None) -> 
     0 if there is no damage, or none is left.
     """
     from quorumlog.cli.repair_lines import document_of, print_repair
+    from quorumlog.cli.uploaded_records import unlisted_records
     from quorumlog.errors import StorageError
     from quorumlog.log.inspection.find_logs import find_logs
     from quorumlog.log.inspection.repair import RepairReport, plan
@@ -136,8 +156,13 @@ def repair(context: CliContext, directory: str, yes: bool, keys: str | None) -> 
     disk, clock, ring = SystemDisk(), SystemClock(), ring_of(keys)
     reports = []
     paths = find_logs(disk, directory)
+    unlisted: list[LeftOut] = []
     for path in paths:
         try:
+            found = unlisted_records(path, ring)
+            for each in found:
+                print_note(f"{each}. Without these commands, a node cannot read them", context.json)
+            unlisted += found
             if yes:
                 report = repair_log(disk, path, clock, ring)
             else:
@@ -152,10 +177,13 @@ def repair(context: CliContext, directory: str, yes: bool, keys: str | None) -> 
         if not context.json:
             print_repair(report, is_done=yes)
     if context.json:
-        print_json({"done": yes, "logs": [document_of(each) for each in reports]})
+        logs = [document_of(each) for each in reports]
+        print_json({"done": yes, "logs": logs, "left_out": [asdict(each) for each in unlisted]})
     elif not yes and any(each.actions for each in reports):
         print("nothing was changed: run the command again with --yes to carry out the repair")
-    return 0 if all(is_repaired(each) for each in reports) else DAMAGED
+    damaged = {report.directory for report in reports if report.actions}
+    has_lost_objects = any(each.partition in damaged for each in unlisted)
+    return 0 if all(map(is_repaired, reports)) and not has_lost_objects else DAMAGED
 
 
 def is_repaired(report: "RepairReport") -> bool:

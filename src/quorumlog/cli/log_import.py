@@ -4,7 +4,7 @@ from dataclasses import asdict
 
 import click
 
-from quorumlog.cli.backup import print_next_steps, print_warnings
+from quorumlog.cli.backup import print_left_out, print_next_steps, print_warnings
 from quorumlog.cli.connect import CliContext, pass_context
 from quorumlog.cli.log_commands import json_option
 from quorumlog.cli.output import print_json
@@ -67,6 +67,7 @@ def import_(
     for topic in imported.topics:
         records = f"offsets [{topic.start_offset}, {topic.end_offset})"
         print(f"imported {records} as topic {topic.name}")
+    print_left_out(imported.left_out)
     for name in imported.tables:
         print(f"imported table {name}")
     print_next_steps(data_dir, keys)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from quorumlog.cli.backup import print_warnings
+from quorumlog.cli.backup import dependence_on, has_everything, print_warnings
 from quorumlog.cli.connect import CliContext, json_option, pass_context
 from quorumlog.cli.output import local_time, plural, print_json
 from quorumlog.runtime.system import require_posix
@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 )
 @click.option("--keys", metavar="FILE", help="Read encrypted logs with the keys in FILE.")
 @click.option(
+    "--object-storage", metavar="BUCKET", help="Check the records in this bucket of the node."
+)
+@click.option(
     "--assume-lost",
     metavar="NODE",
     multiple=True,
@@ -43,6 +46,7 @@ def recover(
     config_file: str | None,
     data_dir: str | None,
     keys: str | None,
+    object_storage: str | None,
     assume_lost: tuple[str, ...],
     yes: bool,
 ) -> int:
@@ -65,7 +69,8 @@ def recover(
         return click.confirm(question, abort=True, err=True) if asks else yes
 
     print_warnings()
-    config = load_config({"data_dir": data_dir, "keys": keys}, os.environ, config_file)
+    flags = {"data_dir": data_dir, "keys": keys, "object_storage": object_storage}
+    config = load_config(flags, os.environ, config_file)
     directory = os.fspath(config.data_dir)
     outcome = recover_node(config, confirm, assume_lost)
     unused = unused_path(directory, outcome.identity)
@@ -74,6 +79,8 @@ def recover(
 
 
 def _lines(plan: "Plan") -> Iterator[str]:
+    from quorumlog.node.backup.uploads import ONLY_UPLOADED
+
     result = plan.result
     nodes = ", ".join(f"{each.name} ({each.address})" for each in plan.lost_nodes)
     yield f"these nodes do not respond, and can never return after a recovery: {nodes}"
@@ -87,6 +94,11 @@ def _lines(plan: "Plan") -> Iterator[str]:
     )
     for name in result.missing:
         yield f"lost: all of {name}, of which this node has no replica"
+    for each in result.left_out:
+        yield f"left out: {each}"
+    if any(each.reason == ONLY_UPLOADED for each in result.left_out):
+        yield "to check that the bucket has these records, run the command with --object-storage"
+    yield from map(dependence_on, result.needed_folders)
     yield from result.notes
     yield "programs must be restarted, because topics get new ids and later offsets are used again"
 
@@ -96,7 +108,7 @@ def _print_outcome(
 ) -> None:
     identity, plan, is_done = outcome
     if context.json:
-        details = {} if plan is None else asdict(plan)
+        details = {} if plan is None else asdict(plan) | {"complete": has_everything(plan.result)}
         print_json(
             details.pop("result", {})
             | details
@@ -106,6 +118,8 @@ def _print_outcome(
     elif not is_done:
         print("the node is not recovered: run the command again with --yes to recover it")
     else:
+        if plan is not None and (plan.result.missing or plan.result.left_out):
+            print("recovered without the records that are named above as lost or left out")
         if unused:
             print(f"{unused} has damaged or deleted replicas: remove it if you do not need them")
         print(

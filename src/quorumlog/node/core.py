@@ -1,6 +1,7 @@
 """The parts of a node that need no network: its replicas, its controller and its broker."""
 
 import gc
+import os
 import random
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -18,8 +19,9 @@ from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.config import LogConfig
 from quorumlog.net.buckets.locations import open_bucket
+from quorumlog.net.buckets.read_only import ReadOnlyBucket
 from quorumlog.node.config import NodeConfig
-from quorumlog.node.storage import DataDirectory
+from quorumlog.node.storage import DataDirectory, mark_bucket_used
 from quorumlog.ports import Bucket, Clock, Disk, Membership, PeerTransport, Worker
 from quorumlog.protocol.releases import Level
 from quorumlog.protocol.topic_config import UNSET, TopicConfig
@@ -29,7 +31,7 @@ from quorumlog.replication.core.ready import Event
 from quorumlog.replication.host import HARD_STATE_THREADS, GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import error_text, get_logger
-from quorumlog.runtime.system import ThreadWorker, has_free_descriptor
+from quorumlog.runtime.system import SystemDisk, ThreadWorker, has_free_descriptor
 
 if TYPE_CHECKING:
     from quorumlog.log.key_ring import KeyRing
@@ -90,7 +92,7 @@ class NodeCore:
     ) -> None:
         self._config, self._machine, self._keys = config, machine, keys
         node_id, workers = data.identity.node_id, machine.workers
-        bucket = _open_bucket(stack, config, machine.disk)
+        bucket = _open_bucket(stack, config, machine.disk, is_read_only=replication.is_read_only)
         self.host = GroupHost(
             node_id=node_id,
             directory=data.groups,
@@ -161,12 +163,19 @@ class NodeCore:
         )
 
 
-def _open_bucket(stack: AsyncExitStack, config: NodeConfig, disk: Disk) -> Bucket | None:
+def _open_bucket(
+    stack: AsyncExitStack, config: NodeConfig, disk: Disk, *, is_read_only: bool
+) -> Bucket | None:
     if not config.object_storage:
         return None
     # A network mount that hangs must neither take the threads that flush, nor prevent a stop.
     worker = ThreadWorker(_FOLDER_THREADS)
     stack.callback(worker.abandon)
+    if is_read_only:
+        # The disk of such a node is a copy of its directory in memory, and has no other folder.
+        bucket = open_bucket("object_storage", config.object_storage, SystemDisk(), worker)
+        return ReadOnlyBucket(bucket)
+    mark_bucket_used(disk, os.fspath(config.data_dir))
     return open_bucket("object_storage", config.object_storage, disk, worker)
 
 

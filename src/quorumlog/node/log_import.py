@@ -14,7 +14,7 @@ of further directories get greater numbers.
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from os import PathLike
 from typing import TYPE_CHECKING, Final
 
@@ -29,15 +29,16 @@ from quorumlog.errors import ConfigError, InvalidArgument, LogLocked, OwnedByNod
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
 from quorumlog.log.backup.log_copy import LogCopy
-from quorumlog.log.batch import MAX_GAP, Batch, BatchHeader, Draft, Kind, gap_batch
+from quorumlog.log.batch import BatchHeader, Draft, Kind
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
-from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.log.log import Log
 from quorumlog.log.mark import MarkPages
 from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.paths import KEY_INDEX_NAME, LOCK_NAME, first_indexes_of, segment_name
 from quorumlog.log.state_snapshot import LogOrigin
+from quorumlog.node.backup.rewriting import EMBEDDED_TERM, Rewriter
+from quorumlog.node.backup.uploads import LeftOut, find_uploads, warn_of
 from quorumlog.node.new_cluster import NewCluster
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.names import LOCKS_TABLE, check_topic_name
@@ -45,14 +46,13 @@ from quorumlog.protocol.topic_config import TopicConfig
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.tables.commands import TOKENS_PER_TABLE
 from quorumlog.tables.numbers import numbers_of, renumber
-from quorumlog.types import Buffer, GroupId, Index, NodeId, Offset, Term
+from quorumlog.types import GroupId, Index, NodeId, Offset
 
 if TYPE_CHECKING:
     from quorumlog.log.key_ring import KeyRing
 
 _SCRATCH: Final = "copy"
 _READ_BYTES: Final = 64 * 1024
-_TERM: Final = Term(1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,12 +67,14 @@ class ImportedTopic:
 
 @dataclass(frozen=True, slots=True)
 class ImportedLogs:
-    """The result of an import. ``tables`` has the names of the tables."""
+    """The result of an import. ``tables`` has the names of the tables. ``left_out`` are the
+    records that were in object storage when a log was copied from a node."""
 
     node_id: NodeId
     cluster_id: str
     topics: tuple[ImportedTopic, ...]
     tables: tuple[str, ...] = field(default=(), kw_only=True)
+    left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
 
 
 def import_logs(
@@ -132,6 +134,7 @@ class _Import:
         self._cluster = NewCluster(disk, clock, self._config, data_dir)
         self._topics: dict[str, Topic] = {}
         self._last_group = 0
+        self._left_out: list[LeftOut] = []
 
     def run(self, logs: Mapping[str, str], tables: Sequence[str]) -> ImportedLogs:
         for directory in tables:
@@ -150,10 +153,16 @@ class _Import:
             topics=tuple(self._topics[name] for name in sorted(self._topics)),
         )
         # The snapshot takes the place of batch 1.
-        begin = LogOrigin(Index(2), Offset(0), _TERM, self._clock.wall_ms(), Offset(0))
+        begin = LogOrigin(Index(2), Offset(0), EMBEDDED_TERM, self._clock.wall_ms(), Offset(0))
         cluster = self._cluster
         cluster.finish(metadata, begin)
-        return ImportedLogs(cluster.node_id, cluster.cluster_id, imported, tables=table_names)
+        return ImportedLogs(
+            cluster.node_id,
+            cluster.cluster_id,
+            imported,
+            tables=table_names,
+            left_out=tuple(self._left_out),
+        )
 
     def _import_log(self, name: str, source: str) -> ImportedTopic:
         with suppress(OSError):  # the copy reports it
@@ -214,6 +223,13 @@ class _Import:
                 # Backups of a log do not contain its index.
                 has_index = has_file or _has_versions(log)
                 compaction = _compaction_of(log) if is_table else NOT_COMPACTED
+            if copied.start_offset:
+                uploads = find_uploads(disk, path, self._keys)
+                # The new cluster must not refer to the objects of another one.
+                is_foreign = is_foreign or uploads.catalog is not None
+                left_out = uploads.listed(f"{name}/0")
+                warn_of(left_out)
+                self._left_out += left_out
             # On a full disk, SQLite leaves a part of a closed index in its write-ahead log.
             is_whole = has_file and not disk.exists(f"{source}/{KEY_INDEX_NAME}-wal")
             if is_whole and not is_foreign and _is_closed(disk, source):
@@ -225,11 +241,11 @@ class _Import:
             disk.rename(path, scratch)
             disk.make_directory(path)
             with closing(self._open(scratch)) as old, closing(self._open(path)) as log:
-                _write_records(old, log)
+                Rewriter(log).finish_with(old)
             disk.remove_directory(scratch)
         with closing(self._open(path)) as log:
             _prepare_for_replication(log, copied.start_offset, compaction)
-        self._cluster.save_term(group, _TERM)
+        self._cluster.save_term(group, EMBEDDED_TERM)
         config = TopicConfig()._as_table() if is_table else TopicConfig(key_index=has_index)
         self._topics[name] = Topic(name, 1, config, (PartitionInfo(0, group, ()),))
         return ImportedTopic(name, copied.start_offset, copied.end_offset, has_index)
@@ -241,7 +257,9 @@ class _Import:
 def _is_of_a_cluster(header: BatchHeader) -> bool:
     """Whether an embedded log cannot have written this batch."""
     return (
-        header.term != _TERM or header.producer_id != 0 or header.kind in (Kind.NOOP, Kind.CONFIG)
+        header.term != EMBEDDED_TERM
+        or header.producer_id != 0
+        or header.kind in (Kind.NOOP, Kind.CONFIG)
     )
 
 
@@ -271,43 +289,10 @@ def _prepare_for_replication(log: Log, start_offset: Offset, compaction: Compact
             start_offset, Index(log.start_index - 1), forgotten_through=0, compaction=compaction
         )
         draft = Draft.of(command.encode(), kind=Kind.COMMAND)
-        log.append([draft.stamp(log.next_index, _TERM, log.end_offset, log.last_timestamp_ms)])
+        log.append(
+            [draft.stamp(log.next_index, EMBEDDED_TERM, log.end_offset, log.last_timestamp_ms)]
+        )
     log.advance_commit_floor(log.last_index)
-
-
-def _write_records(source: Log, log: Log) -> None:
-    """Write the records and truncations of ``source`` to the empty ``log``, with the same offsets,
-    times and bodies."""
-    for batches in source.stream(source.start_index):
-        for batch in batches:
-            header = batch.header
-            is_truncation = header.kind is Kind.COMMAND and truncation_of(batch.body) is not None
-            if header.kind is Kind.RECORDS or is_truncation:
-                _fill(log, header.base_offset, header.timestamp_ms)
-                _append(log, header, batch.body)
-        log.flush()
-    _fill(log, source.end_offset, source.last_timestamp_ms)
-
-
-def _fill(log: Log, end_offset: int, timestamp_ms: int) -> None:
-    """Append gaps up to ``end_offset``."""
-    while log.end_offset < end_offset:
-        count = min(end_offset - log.end_offset, MAX_GAP)
-        log.append([gap_batch(log.next_index, 1, log.end_offset, count, _TERM, timestamp_ms)])
-
-
-def _append(log: Log, header: BatchHeader, body: Buffer) -> None:
-    """Append a batch with the next index. Its producer is unknown in the new cluster, which assigns
-    the same ids to others."""
-    header = replace(
-        header,
-        index=log.next_index,
-        term=_TERM,
-        producer_id=0,
-        sequence=0,
-        producer_epoch=0,
-    )
-    log.append([Batch(header, header.encode(), body)])
 
 
 @contextmanager

@@ -4,6 +4,7 @@
 - ``node.json``: the identity
 - ``groups/<group>/``: the logs
 - ``groups.list``: all groups that the node has ever had
+- ``has-used-object-storage``: an empty file, since the first start with a bucket
 - ``workers/<number>/``: the same for each further worker
 """
 
@@ -34,6 +35,21 @@ _INNER_LOCK = "lock"
 """The file in the directory ``node.lock``. It is locked too, because a network file system does not
 show the lock of a directory to other machines."""
 _NO_DIRECTORY = (FileExistsError, NotADirectoryError)
+_BUCKET_MARKER = "has-used-object-storage"
+
+
+def has_used_bucket(disk: Disk, path: str) -> bool:
+    """Whether the node in ``path`` has ever run with object storage, in release 0.4 or later.
+    Without keys, nothing else tells whether old records were uploaded or deleted."""
+    return disk.exists(f"{path}/{_BUCKET_MARKER}")
+
+
+def mark_bucket_used(disk: Disk, path: str) -> None:
+    """See :func:`has_used_bucket`. If the disk is full, the next start tries again."""
+    if not has_used_bucket(disk, path):
+        with suppress(OSError):
+            disk.open(f"{path}/{_BUCKET_MARKER}", create=True).close()
+            disk.sync_directory(path)
 
 
 class DataDirectory:

@@ -17,7 +17,8 @@ if TYPE_CHECKING:
 _log = get_logger(__name__)
 
 NOT_CONFIGURED: Final = (
-    "this node has no object storage: start all nodes with the same --object-storage"
+    "this node has no object storage: start all nodes with the same --object-storage, or for "
+    "a file: address, set object_storage in the quorumlog.toml of its directory"
 )
 
 _MAX_DOWNLOADS: Final = 16

@@ -1,8 +1,10 @@
 """Reads what the backup of a node contains: its manifest, its metadata and its snapshots."""
 
+from collections.abc import Mapping
 from contextlib import closing, suppress
 from typing import Any, Final
 
+from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import (
     UnusableDirectory,
@@ -20,6 +22,7 @@ from quorumlog.log.state_snapshot import (
 from quorumlog.node.new_cluster import GROUPS
 from quorumlog.node.workers.directories import directory_of
 from quorumlog.ports import Clock, Disk
+from quorumlog.protocol.releases import release_of
 from quorumlog.types import METADATA_GROUP, Offset
 
 KIND: Final = "node"
@@ -32,6 +35,12 @@ def manifest_of(disk: Disk, backup: str) -> dict[str, Any]:
     if manifest.get("kind") != KIND:
         raise UnusableDirectory(f"{backup} is not the backup of a node")
     return manifest
+
+
+def had_bucket(manifest: Mapping[str, Any]) -> bool:
+    """Whether the node may have used object storage. Release 0.3 did not record that."""
+    is_of_0_3 = release_of(manifest.get("release", "")) == LEVEL_0_3
+    return bool(manifest.get("has_used_object_storage", is_of_0_3))
 
 
 def with_workers(disk: Disk, backup: str) -> list[str]:

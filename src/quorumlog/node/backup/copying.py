@@ -10,11 +10,12 @@ it. The backup of each further worker is in ``workers/<number>``, as its data is
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Any, Final
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Final
 
 import quorumlog
 from quorumlog.embedded.directory import typed_errors
+from quorumlog.embedded.options import key_ring
 from quorumlog.errors import (
     KeyMissing,
     UnusableDirectory,
@@ -33,8 +34,10 @@ from quorumlog.log.state_snapshot import (
     load_newest,
 )
 from quorumlog.node.backup.contents import KIND, SCRATCH, copy_states, names_in
+from quorumlog.node.backup.uploads import LeftOut, find_uploads, warn_of
 from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.node.new_cluster import GROUPS
+from quorumlog.node.storage import has_used_bucket
 from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
@@ -43,6 +46,9 @@ from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import groups_in
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+
+if TYPE_CHECKING:
+    from quorumlog.log.key_ring import KeyRing
 
 _MAX_ATTEMPTS: Final = 20
 
@@ -60,6 +66,7 @@ class NodeBackup:
         skipped: the groups of partitions that are missing, because this node is recovering them.
         copied_bytes: size of the data that was copied.
         reused_bytes: size of the data that was taken from the previous backup.
+        left_out: the records in object storage, which the backup does not have.
     """
 
     node_id: NodeId
@@ -68,6 +75,7 @@ class NodeBackup:
     skipped: tuple[GroupId, ...]
     copied_bytes: int
     reused_bytes: int
+    left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
 
 
 def is_node(disk: Disk, directory: str) -> bool:
@@ -75,19 +83,30 @@ def is_node(disk: Disk, directory: str) -> bool:
     return disk.exists(f"{directory}/{IDENTITY_NAME}")
 
 
-def back_up_node(data_dir: PathArgument, target: PathArgument) -> NodeBackup:
+def back_up_node(
+    data_dir: PathArgument, target: PathArgument, *, keys: "KeyRing | PathArgument | None" = None
+) -> NodeBackup:
     """Copy the metadata and all partitions of the node in ``data_dir``. The node may be running.
 
     A node has only the partitions that it replicates, and followers may be slightly behind. So back
     up all nodes of a cluster: :func:`restore_node` uses the newest copy of each partition.
     Otherwise this works like :func:`quorumlog.backup`.
+
+    Records in object storage are not copied. The function logs a warning for each partition that
+    has some, and returns them as ``left_out``. ``quorumlog cluster backup`` copies them.
+
+    Args:
+        keys: the keys of an encrypted node, or the path of their file. They only serve to tell
+            records in object storage from deleted ones.
     """
     source, path = real_path("data_dir", data_dir), real_path("target", target)
     with typed_errors(path):
-        return copy_node(SystemDisk(), source, path, SystemClock())
+        return copy_node(SystemDisk(), source, path, SystemClock(), key_ring(keys))
 
 
-def copy_node(disk: Disk, source: str, target: str, clock: Clock) -> NodeBackup:
+def copy_node(
+    disk: Disk, source: str, target: str, clock: Clock, keys: "KeyRing | None" = None
+) -> NodeBackup:
     """Implement :func:`back_up_node` with the given disk and clock."""
     identity = identity_in(disk, source)
     with Destination(disk, target) as destination:
@@ -116,6 +135,11 @@ def copy_node(disk: Disk, source: str, target: str, clock: Clock) -> NodeBackup:
                 path = directory_of(destination.path, number)
                 write_manifest(disk, path, {"format": FORMAT, **manifest})
             disk.sync_directory(f"{destination.path}/{WORKERS}")
+        found = (each for copies in workers.values() for each in copies.left_out(keys, clock))
+        # Two workers have a partition while it moves between them.
+        left_out = tuple(dict.fromkeys(found))
+        # Before the earlier backup is replaced, which may have these records.
+        warn_of(left_out)
         destination.finish(first)
         logs = [each for copies in workers.values() for each in copies.logs.items()]
         copied_groups = {group for group, _ in logs}
@@ -127,6 +151,7 @@ def copy_node(disk: Disk, source: str, target: str, clock: Clock) -> NodeBackup:
             tuple(sorted(recovering - copied_groups)),
             sum(copied.copied_bytes for _, copied in logs),
             sum(copied.reused_bytes for _, copied in logs),
+            left_out=left_out,
         )
 
 
@@ -139,12 +164,14 @@ def joined_workers_in(disk: Disk, data_dir: str) -> list[int]:
     ]
 
 
-def _names_in(disk: Disk, backup: str, clock: Clock) -> dict[str, int]:
+def _names_in(
+    disk: Disk, backup: str, clock: Clock, keys: "KeyRing | None" = None
+) -> dict[str, int]:
     """Return the group of each partition in the backup, by name. Empty if the metadata is
-    encrypted."""
+    encrypted, and ``keys`` lacks its key."""
     scratch = f"{backup}/{SCRATCH}"
     try:
-        return names_in(disk, backup, scratch, LogConfig(), clock)
+        return names_in(disk, backup, scratch, LogConfig(keys=keys), clock)
     except KeyMissing:
         disk.remove_directory(scratch)
         return {}
@@ -183,6 +210,7 @@ class _Copies:
         """``previous`` may have an earlier backup."""
         self._identity = identity_in(disk, source)
         self._directories = source, target
+        self._had_bucket = has_used_bucket(disk, source)
         self.logs: dict[GroupId, CopiedLog] = {}
         self.skipped: set[GroupId] = set()
         self._disk = disk
@@ -220,6 +248,28 @@ class _Copies:
         except FileNotFoundError:
             return True  # its topic was deleted meanwhile
 
+    def left_out(self, keys: "KeyRing | None", clock: Clock) -> list[LeftOut]:
+        """The records that the copies lack, because they are in object storage."""
+        found: dict[GroupId, list[LeftOut]] = {}
+        for group, copied in sorted(self.logs.items()):
+            if group == METADATA_GROUP or not (copied.start_offset or self._had_bucket):
+                continue
+            uploads = find_uploads(self._disk, f"{self._target}/{group}", keys, copied.last_index)
+            name, log_start = f"group {group}", copied.start_offset
+            found[group] = uploads.left_out(name, log_start, had_bucket=self._had_bucket)
+        if not any(found.values()):
+            return []
+        _, target = self._directories
+        names = _names_in(self._disk, target, clock, keys)
+        if not names:
+            return [each for records in found.values() for each in records]
+        # A group without a name belongs to a deleted topic, which no restore brings back.
+        return [
+            replace(each, partition=name)
+            for name, group in names.items()
+            for each in found.get(GroupId(group), ())
+        ]
+
     def manifest(self, earlier: Mapping[GroupId, CopiedLog], clock: Clock) -> dict[str, Any]:
         """Sync the copies, and describe them. ``earlier`` are those before the last pass."""
         source, target = self._directories
@@ -236,6 +286,7 @@ class _Copies:
             "cluster_id": self._identity.cluster_id,
             "release": quorumlog.__version__,
             "partitions": _names_in(self._disk, target, clock),
+            "has_used_object_storage": self._had_bucket,
             "skipped": sorted(self.skipped),
             "logs": {
                 str(group): describe(copied)

@@ -31,13 +31,14 @@ from quorumlog.log.paths import first_indexes_of
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.node.backup.contents import read_metadata
 from quorumlog.node.backup.copying import identity_in, is_node, joined_workers_in
+from quorumlog.node.backup.losses import partial_note
 from quorumlog.node.backup.lost_nodes import check_lost
 from quorumlog.node.backup.restore import RestoredNode, restore_survivor
 from quorumlog.node.backup.selection import Backups
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.identity import Identity, IdentityFile, Seat
 from quorumlog.node.new_cluster import GROUPS
-from quorumlog.node.storage import LOCK_NAME
+from quorumlog.node.storage import LOCK_NAME, has_used_bucket
 from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
@@ -87,6 +88,7 @@ class _Worker(NamedTuple):
 class _End(NamedTuple):
     last_term: int
     last_index: int
+    start_offset: int
     end_offset: int
     time_ms: int
 
@@ -106,7 +108,8 @@ def recover_node(
     with typed_errors(path):
         _check_can_replace_files(path)
         keys = key_files(config.keys or None)
-        return Recovery(SystemDisk(), SystemClock(), path, keys).run(check, confirm)
+        recovery = Recovery(SystemDisk(), SystemClock(), path, keys, config.object_storage)
+        return recovery.run(check, confirm)
 
 
 def _check_can_replace_files(path: str) -> None:
@@ -126,11 +129,19 @@ def _check_can_replace_files(path: str) -> None:
 class Recovery:
     """Implements :func:`recover_node` with the given disk and clock."""
 
-    def __init__(self, disk: Disk, clock: Clock, path: str, key_file: KeyFiles | None) -> None:
+    def __init__(
+        self,
+        disk: Disk,
+        clock: Clock,
+        path: str,
+        key_file: KeyFiles | None,
+        object_storage: str = "",
+    ) -> None:
         self._disk = disk
         self._clock = clock
         self._path = path
         self._key_file = key_file
+        self._object_storage = object_storage
         self._config = LogConfig(keys=key_file)
         self._file = IdentityFile(disk, path)
         self._groups = f"{path}/{GROUPS}"
@@ -237,7 +248,13 @@ class Recovery:
         with closing(self._open(worker, group)) as log:
             if group != METADATA_GROUP:
                 log.roll()
-            return _End(log.last_term, log.last_index, log.end_offset, log.last_timestamp_ms)
+            return _End(
+                log.last_term,
+                log.last_index,
+                log.start_offset,
+                log.end_offset,
+                log.last_timestamp_ms,
+            )
 
     def _prepare(
         self,
@@ -267,7 +284,7 @@ class Recovery:
                         is_recovering(disk, worker.path_of(group))
                         or worker.node_id not in each.replicas
                     ):
-                        notes.append(f"{name}: may be far behind, because it was being copied")
+                        notes.append(partial_note(name))
         last_write_ms = max(end.time_ms for logs in ends.values() for end in logs.values())
         manifests = {
             worker.path: {
@@ -275,18 +292,21 @@ class Recovery:
                 "cluster_id": old.cluster_id,
                 "started_ms": last_write_ms,
                 "created_ms": last_write_ms,
+                "has_used_object_storage": has_used_bucket(disk, worker.path),
                 "logs": {str(group): end._asdict() for group, end in logs.items()},
             }
             for worker, logs in ends.items()
         }
         survivor = Backups(disk, list(manifests), lambda _, path: manifests[path])
         lost = [each.node_id for each in others]
-        result = restore_survivor(disk, survivor, self._scratch, self._clock, self._key_file, lost)
+        result = restore_survivor(
+            disk, survivor, self._scratch, self._clock, self._key_file, lost, self._object_storage
+        )
         new = IdentityFile(disk, self._scratch).load()
         disk.rename(f"{self._scratch}/{GROUPS}", self._recovered)
         disk.remove_directory(self._scratch)
         disk.sync_directory(self._path)
-        result = replace(result, notes=(*notes, *result.notes))
+        result = replace(result, notes=tuple(dict.fromkeys([*notes, *result.notes])))
         return Plan(old.cluster_id, others, last_write_ms, offsets, result), new
 
     # -- after the commit point ----------------------------------------------------------------

@@ -10,7 +10,7 @@ import os
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cache, partial
 from itertools import chain
 from typing import TYPE_CHECKING
 
@@ -23,12 +23,11 @@ from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
 from quorumlog.errors import (
     ConfigError,
-    NotFound,
     UnusableDirectory,
 )
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
-from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
+from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
@@ -36,15 +35,15 @@ from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.node.backup.contents import (
     SCRATCH,
     copy_states,
-    manifest_of,
-    names_in,
     read_metadata,
     remove_states_after,
     with_workers,
 )
+from quorumlog.node.backup.losses import find_losses
 from quorumlog.node.backup.repair import Repair
 from quorumlog.node.backup.selection import Backups
-from quorumlog.node.new_cluster import GROUPS, NewCluster
+from quorumlog.node.backup.uploads import LeftOut
+from quorumlog.node.new_cluster import NewCluster
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.replication.core.members import Members
@@ -68,6 +67,10 @@ class RestoredNode:
         is_consistent: whether groups, queues and transactions are in a state that the cluster
             could have had. Otherwise ``missing`` and ``notes`` tell why not.
         notes: what the restore has left out, moved back or found incomplete, one line each.
+        left_out: the records in object storage that the new cluster cannot read, or that were not
+            checked.
+        needed_folders: the folders of the bucket that have records of the new cluster. The cluster
+            that has written them removes objects there for as long as it runs.
     """
 
     node_id: NodeId
@@ -77,6 +80,8 @@ class RestoredNode:
     missing: tuple[str, ...]
     is_consistent: bool = field(default=True, kw_only=True)
     notes: tuple[str, ...] = field(default=(), kw_only=True)
+    left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
+    needed_folders: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 def restore_node(
@@ -86,6 +91,7 @@ def restore_node(
     keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
     allow_missing: bool = False,
     keep_all: bool = False,
+    object_storage: str | None = None,
 ) -> RestoredNode:
     """Create the new directory ``data_dir`` for the first node of a new cluster.
 
@@ -97,14 +103,17 @@ def restore_node(
     Args:
         keys: encryption keys, or the path of their file. Required if the logs are encrypted. If
             the nodes had different ones, pass a list. The new node needs only the last of them.
-        allow_missing: create partitions that are missing in all backups as empty ones, and keep
-            older segments whose key is missing.
+        allow_missing: create partitions that are missing in all backups as empty ones, keep
+            older segments whose key is missing, and restore even if records in object storage
+            cannot be read or a partition has only a partial copy.
         keep_all: leave out no record and move no checkpoint back, even if the result is then not
             consistent.
+        object_storage: the bucket of the old cluster, with which the new one has to run. The
+            restore checks that it has the records that are not in the backups.
 
     Raises:
         UnusableDirectory: a directory is not the backup of a node, the backups are of different
-            clusters, a partition is missing, or ``data_dir`` is not empty.
+            clusters, a partition or records are missing, or ``data_dir`` is not empty.
         Corrupt, KeyMissing, WrongKey, DiskFull, StorageError
     """
     if not backups or isinstance(backups, str | bytes | os.PathLike):
@@ -120,53 +129,8 @@ def restore_node(
             keys=ring,
             allow_missing=allow_missing,
             keep_all=keep_all,
+            object_storage=object_storage,
         )
-
-
-def restore_partition(
-    backup: PathArgument,
-    partition: str,
-    target: PathArgument,
-    *,
-    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
-) -> CopiedLog:
-    """Create the new directory ``target`` as a log with the records of one partition.
-
-    :func:`quorumlog.open` opens the log, with the keys of the node if it is encrypted. The offsets
-    are those of the partition.
-
-    Args:
-        backup: the backup of a node that had the partition.
-        partition: ``TOPIC/NUMBER``, or the number of its group.
-        keys: as in :func:`restore_node`. Without them, the partitions of an encrypted node have
-            only numbers.
-
-    Raises:
-        NotFound: the backup does not contain the partition.
-        UnusableDirectory, Corrupt, KeyMissing, WrongKey, DiskFull, StorageError
-    """
-    disk, path = SystemDisk(), real_path("backup", backup)
-    workers = with_workers(disk, path)
-    directory, ring = real_path("target", target), key_files(keys)
-    with typed_errors(directory), Destination(disk, directory, replaces=False) as destination:
-        names: dict[str, int] = {}
-        for each in workers:
-            names |= manifest_of(disk, each).get("partitions", {})
-            if ring is not None:
-                check_keys(disk, f"{each}/{GROUPS}/{METADATA_GROUP}", ring)
-                scratch = f"{destination.path}/{SCRATCH}"
-                names |= names_in(disk, each, scratch, LogConfig(keys=ring), SystemClock())
-        copies = Backups(disk, workers).newest.items()
-        sources = {str(group): copy.path for group, copy in copies if group != METADATA_GROUP}
-        if (source := sources.get(str(names.get(partition, partition)))) is None:
-            known = ", ".join(names) or "none by name: if the node is encrypted, add --keys"
-            raise NotFound(f"{path} has no partition {partition!r}; it has {known}")
-        copied = LogCopy(disk, source, destination.path).run()
-        if ring is not None:
-            check_keys(disk, source, ring)
-            ring.adopt(disk, destination.path)
-        destination.finish()
-        return copied
 
 
 def restore(
@@ -178,11 +142,12 @@ def restore(
     keys: KeyFiles | None = None,
     allow_missing: bool = False,
     keep_all: bool = False,
+    object_storage: str | None = None,
 ) -> RestoredNode:
     """Implement :func:`restore_node` with the given disk and clock."""
     paths = [path for each in backups for path in with_workers(disk, each)]
     return _Restore(disk, clock, Backups(disk, paths), keys, allow_missing=allow_missing).run(
-        data_dir, keep_all=keep_all
+        data_dir, object_storage, keep_all=keep_all
     )
 
 
@@ -193,13 +158,14 @@ def restore_survivor(
     clock: Clock,
     key_file: KeyFiles | None,
     lost_nodes: Sequence[NodeId],
+    object_storage: str | None,
 ) -> RestoredNode:
     """Restore all records of a stopped node, with hard links to its sealed segments.
 
     The links are safe because these files are changed only by a cut, or with several key files.
     """
     return _Restore(disk, clock, survivor, key_file, allow_missing=True, links=True).run(
-        data_dir, keep_all=True, removed=lost_nodes
+        data_dir, object_storage, keep_all=True, removed=lost_nodes
     )
 
 
@@ -243,17 +209,45 @@ class _Restore:
         self._backups = backups
         self._newest = {group: copy.path for group, copy in self._backups.newest.items()}
 
-    def run(self, data_dir: str, *, keep_all: bool, removed: Sequence[NodeId] = ()) -> RestoredNode:
+    def run(
+        self,
+        data_dir: str,
+        object_storage: str | None,
+        *,
+        keep_all: bool,
+        removed: Sequence[NodeId] = (),
+    ) -> RestoredNode:
         disk = self._disk
         for source in self._newest.values():
             check_keys(disk, source, self._keys, only_last=self._allow_missing)
         with Destination(disk, data_dir, replaces=False) as destination:
             path = destination.path
             cluster = NewCluster(disk, self._clock, self._config, path)
-            source = self._newest[METADATA_GROUP]
-            found = read_metadata(disk, source, f"{path}/{SCRATCH}", self._config, self._clock)
-            restored, went_back = self.write(cluster, *found, keep_all=keep_all, removed=removed)
+            scratch = f"{path}/{SCRATCH}"
+
+            @cache
+            def metadata_in(source: str) -> MetadataState:
+                return read_metadata(disk, source, scratch, self._config, self._clock)[0]
+
+            newest = self._newest[METADATA_GROUP]
+            metadata, end = read_metadata(disk, newest, scratch, self._config, self._clock)
+            losses = find_losses(
+                disk, self._backups, metadata, metadata_in, self._keys, object_storage
+            )
+            if not self._allow_missing:
+                losses.refuse_if_any()
+            losses.warn()
+            restored, went_back = self.write(
+                cluster, metadata, end, keep_all=keep_all, removed=removed
+            )
             destination.finish()
+        restored = replace(
+            restored,
+            is_consistent=restored.is_consistent and not losses.partial,
+            notes=(*losses.notes, *restored.notes),
+            left_out=losses.left_out,
+            needed_folders=losses.needed_folders,
+        )
         if not went_back:
             return restored
         advice = "to keep all records and checkpoints, restore again with --keep-all"

@@ -7,8 +7,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from quorumlog.broker.metadata.model import PartitionInfo
+from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import UnusableDirectory
-from quorumlog.node.backup.contents import manifest_of
+from quorumlog.node.backup.contents import had_bucket, manifest_of
 from quorumlog.node.new_cluster import GROUPS
 from quorumlog.ports import Disk
 from quorumlog.types import METADATA_GROUP, GroupId
@@ -26,6 +27,7 @@ class Copy(NamedTuple):
         point_ms: the backup has all batches that its node had at this time. 0: it is not known.
         point_index: the node had at least the batches through this one at that time.
         created_ms: the end of the backup.
+        had_bucket: whether its node may have used object storage.
     """
 
     last_term: int
@@ -34,6 +36,8 @@ class Copy(NamedTuple):
     created_ms: int
     point_index: int
     path: str
+    start_offset: int
+    had_bucket: bool
 
 
 class Backups:
@@ -52,7 +56,7 @@ class Backups:
         read_manifest: Callable[[Disk, str], Mapping[str, Any]] = manifest_of,
     ) -> None:
         """Raises UnusableDirectory."""
-        manifests = {path: read_manifest(disk, path) for path in paths}
+        manifests = self._manifests = {path: read_manifest(disk, path) for path in paths}
         clusters = {manifest["cluster_id"]: path for path, manifest in manifests.items()}
         if len(clusters) > 1:
             raise UnusableDirectory(
@@ -88,6 +92,8 @@ class Backups:
                     manifest["created_ms"],
                     log.get("point_index", log["last_index"]),
                     f"{path}/{GROUPS}/{name}",
+                    log.get("start_offset", 0),
+                    had_bucket(manifest),
                 )
                 group = GroupId(int(name))
                 self.newest[group] = max(self.newest.get(group, copy), copy)
@@ -104,6 +110,29 @@ class Backups:
         return all(
             self._next_groups.get(node, _NO_LIMIT) <= partition.group for node in partition.holders
         )
+
+    def has_only_partial_copies(
+        self, partition: PartitionInfo, metadata_in: Callable[[str], MetadataState]
+    ) -> bool:
+        """Whether all nodes with a copy of ``partition`` were still receiving it from a move.
+
+        Args:
+            partition: as the newest metadata has it. It must have a copy.
+            metadata_in: reads the copy of the metadata's log in a directory.
+        """
+        is_older_than_move = self.newest[partition.group].last_index < partition.config_index
+        if not partition.pending_replicas and not is_older_than_move:
+            return False
+        for path, manifest in self._manifests.items():
+            if str(partition.group) not in manifest["logs"]:
+                continue
+            # The move may have ended between this backup and the newest one.
+            then: PartitionInfo | None = partition
+            if str(METADATA_GROUP) in manifest["logs"]:
+                then = metadata_in(f"{path}/{GROUPS}/{METADATA_GROUP}").group(partition.group)
+            if then is None or manifest["node_id"] in then.replicas:
+                return False
+        return True
 
     def majority_end(self, partition: PartitionInfo) -> int:
         """No majority of the replicas had the records from this offset on when they were copied.
