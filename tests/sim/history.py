@@ -3,6 +3,7 @@
 from bisect import bisect_left
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from itertools import chain
 from operator import attrgetter
 
 from quorumlog.broker._pb.metadata_pb2 import Command
@@ -10,7 +11,7 @@ from quorumlog.broker.partition.client_state_commands import is_client_state_com
 from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.tiering.catalog import Catalog
-from quorumlog.log.batch import SPARSE, Batch, Kind
+from quorumlog.log.batch import SPARSE, Batch, Kind, gap_batch
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.records import decode_records
 from quorumlog.replication.state_machine import WHOLE_LOG, LogStart
@@ -58,18 +59,30 @@ class GroupHistory:
     _seen: dict[tuple[int, int], tuple[Batch, int]] = field(default_factory=dict)
     """Each appended batch and the term of the one before it, by its index and term."""
     _restored_gaps: dict[int, bytes] = field(default_factory=dict)
+    _restored_runs: dict[int, bytes] = field(default_factory=dict)
     _offset_of: dict[bytes, int] = field(default_factory=dict)
     _after_deletion: dict[bytes, int] = field(default_factory=dict)
     _last_number: dict[bytes, int] = field(default_factory=dict)
 
     def restore(self, batches: Iterable[Batch]) -> None:
         """Begin with the batches that a restore has written, from index 1 on."""
-        for batch in batches:
+        for batch in chain.from_iterable(map(self._one_for_each_index, batches)):
             self.appended("restore", batch, self.committed[-1].header.term if self.committed else 0)
             self.commit("restore", batch.header.term, batch)
             if batch.header.kind is Kind.GAP:
                 self._restored_gaps[batch.header.index] = bytes(batch.head)
                 self.end_offset = batch.header.next_offset
+
+    def _one_for_each_index(self, batch: Batch) -> list[Batch]:
+        """A restore from objects puts one gap in the place of all commands that they lack."""
+        header = batch.header
+        if header.index_count == 1:
+            return [batch]
+        self._restored_runs[header.index] = bytes(batch.head)
+        return [
+            gap_batch(Index(index), 1, header.base_offset, 0, header.term, header.timestamp_ms)
+            for index in range(header.index, header.next_index)
+        ]
 
     def forget_values(self) -> None:
         """Allow the values so far to be appended once more."""
@@ -132,6 +145,8 @@ class GroupHistory:
         if not is_compacted(batch) or self._restored_gaps.get(header.index) == bytes(batch.head):
             return None
         found = self.committed[header.index - 1 : header.last_index]
+        if self._restored_runs.get(header.index) == bytes(batch.head):
+            return found
         if (
             not any(self.compaction)
             or len(found) != header.index_count

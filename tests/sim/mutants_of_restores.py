@@ -8,6 +8,7 @@ from quorumlog.broker.backups.staging import Staging
 from quorumlog.node.backup import repair, restore
 from quorumlog.node.backup.cluster.archive import Archive
 from quorumlog.node.backup.cluster.log_copy import LogCopy
+from quorumlog.node.backup.cluster.object_copy import ObjectCopies
 from quorumlog.node.backup.cluster.point import LogAtPoint
 from quorumlog.node.backup.history import History
 from quorumlog.node.backup.repair import Repair
@@ -44,6 +45,27 @@ def _with(*groups: str, kinds: tuple[str, ...] = ()) -> Callable[[Swarm], Swarm]
 
 def _over_the_network(drawn: Swarm) -> Swarm:
     return replace(_with(kinds=TELLERS)(drawn), backs_up_cluster=True, fault_duration_s=2.0)
+
+
+def _with_bucket(drawn: Swarm) -> Swarm:
+    plain = replace(_over_the_network(drawn), retention_records=-1, retention_ms=-1, trims=False)
+    return replace(plain, tiers=True, fault_duration_s=4.0, records_per_producer=200)
+
+
+def _only_newest_page(copy_pages: Any) -> Any:
+    async def mutant(self: ObjectCopies, catalog: Any, end_offset: int) -> None:
+        first_number = catalog.recent_page * catalog.page_objects
+        await copy_pages(self, catalog._replace(first_number=first_number), end_offset)
+
+    return mutant
+
+
+def _only_chunks(later_parts: Any) -> Any:
+    def mutant(self: LogAtPoint) -> Any:
+        self._uploads = {}
+        return later_parts(self)
+
+    return mutant
 
 
 def _only_once(update: Any) -> Any:
@@ -137,6 +159,18 @@ RESTORE_MUTANTS: Final = (
             ("backup drops objects that it shares", Archive, "drop_before", _drops_shared_objects),
             ("restore ignores its time", LogAtPoint, "_is_in_time", lambda _: lambda *_: True),
             ("restored topic is activated too early", Staging, "write", _last_write_lost),
+        )
+    ),
+    *(
+        Mutant(*bug, _WITHIN, _with_bucket)
+        for bug in (
+            (
+                "backup copies only the newest objects",
+                ObjectCopies,
+                "_copy_pages",
+                _only_newest_page,
+            ),
+            ("restore to a time ignores objects", LogAtPoint, "_later_parts", _only_chunks),
         )
     ),
 )

@@ -42,6 +42,13 @@ def test_a_cluster_and_a_topic_are_restored_from_backups_over_the_network() -> N
         assert counts[name] > 0
 
 
+@pytest.mark.slow
+def test_records_in_object_storage_are_restored_to_a_time_and_into_another_bucket() -> None:
+    counts = run(restore.BUCKET_SEEDS[4]).coordination
+    for name in ("restores to a time", "restores with objects", "restored topics"):
+        assert counts[name] > 0
+
+
 def test_some_seeds_have_a_restore_but_none_that_has_other_clients_or_that_tests_name() -> None:
     seeds = list(filter(has_restore, range(1000)))
     assert 20 < len(seeds) < 60

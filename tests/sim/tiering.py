@@ -15,6 +15,7 @@ from quorumlog.broker.tiering.objects import Extent, decode_block, decode_head, 
 from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.log.batch import Batch, Kind, iterate_batches
+from quorumlog.node.backup.cluster.catalogs import Starts
 from quorumlog.ports import StoredObject
 from sim.history import GroupHistory, Violation, is_compacted
 from sim.loop import SimLoop
@@ -108,6 +109,12 @@ class SimBucket:
             raise Unavailable("the bucket has failed")
 
 
+def _last_catalog(history: GroupHistory) -> Catalog | None:
+    starts = Starts(None)
+    starts.add(history.committed)
+    return starts.catalog
+
+
 class Tiering:
     def __init__(self, swarm: Swarm, loop: SimLoop) -> None:
         rng = rng_for(swarm.seed, "bucket")
@@ -143,6 +150,29 @@ class Tiering:
         if self.settings:
             self._histories.append(history)
             history.on_catalog = partial(self._committed, history)
+
+    def check_restored(self, history: GroupHistory) -> dict[int, tuple[str, int]]:
+        """Check that the bucket has all records before the log that a restore has written. Return
+        the name and the next offset of each object."""
+        catalog, end = _last_catalog(history), history.first_offset
+        found: dict[int, tuple[str, int]] = {}
+        if catalog is None:
+            return found
+        for number, extent in self._listed(catalog).items():
+            name = catalog.object_name(number, extent)
+            if extent.base_offset > end or (found and extent.base_offset < end):
+                raise Violation(f"the restored {name} does not continue at offset {end}")
+            self._check_batches(history, name)
+            found[number], end = (name, extent.next_offset), extent.next_offset
+        if end != history.starts[-1].offset:
+            raise Violation(f"the restored objects end at {end}, not at {history.starts[-1]}")
+        return found
+
+    def watch_restored(self, history: GroupHistory) -> None:
+        self._objects[history.group] = self.check_restored(history)
+        if (catalog := _last_catalog(history)) is not None:
+            self._catalogs[history.group] = catalog
+        self.watch(history)
 
     def _committed(self, history: GroupHistory, catalog: Catalog, local_start: int) -> None:
         """Check that the bucket has what the command takes from the disks."""

@@ -5,9 +5,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import takewhile
 
-from quorumlog.log.batch import Batch
+from quorumlog.log.batch import Batch, Kind
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
+from quorumlog.node.backup.cluster.catalogs import batch_without_catalog
 from quorumlog.ports import Clock
 from quorumlog.tables.rows import Row, decode_rows
 from quorumlog.types import GroupId
@@ -57,28 +58,60 @@ class Promised:
 
 
 def read_restored(
-    disk: SimDisk, clock: Clock, old: GroupHistory, promised: int, *, is_table: bool
+    disk: SimDisk,
+    clock: Clock,
+    old: GroupHistory,
+    promised: int,
+    *,
+    is_table: bool,
+    lacks_catalogs: bool,
 ) -> list[Batch]:
     """Return the batches of a restored partition from index 1 on, with those of ``old`` in place
-    of deleted and compacted ones. Checks that it begins with the first ``promised`` of ``old``."""
+    of deleted and compacted ones. Checks that it begins with the first ``promised`` of ``old``.
+
+    ``lacks_catalogs``: the restore has given it objects of its own.
+    """
     log = Log.open(disk, f"{DATA_DIRECTORY}/{old.group}", LogConfig(), clock, is_complete=True)
     try:
         batches, stored = old.committed[: log.start_index - 1], list(log.batches(log.start_index))
     finally:
         log.close()
-    copied = list(takewhile(lambda batch: is_compacted(batch) or old.has(batch), stored))
+    if lacks_catalogs:
+        batches = [*map(batch_without_catalog, batches)]
+    copied = list(takewhile(lambda batch: is_compacted(batch) or is_copy(old, batch), stored))
     for batch in copied:
-        batches += old.originals("the restored node", batch) or [batch]
+        is_run = lacks_catalogs and _replaces_commands(old, batch)
+        batches += [batch] if is_run else old.originals("the restored node", batch) or [batch]
     batches += stored[len(copied) :]
-    for index, batch in enumerate(old.committed[:promised]):
-        if index >= len(batches) or bytes(batches[index].head) != bytes(batch.head):
-            raise Violation(
-                f"group {old.group}: {batch.header} was committed before the backups, and is not "
-                "restored"
-            )
+    next_index = 1
+    for batch in takewhile(lambda batch: is_copy(old, batch, is_committed=True), batches):
+        next_index = batch.header.next_index
+    for batch in old.committed[next_index - 1 : promised][:1]:
+        raise Violation(
+            f"group {old.group}: {batch.header} was committed before the backups, and is not "
+            "restored"
+        )
     if is_table and (found := _keys_in(stored)) != (expected := _keys_in(batches)):
         raise Violation(f"group {old.group}: the restored table has {found} instead of {expected}")
     return batches
+
+
+def is_copy(old: GroupHistory, batch: Batch, *, is_committed: bool = False) -> bool:
+    """Whether a node has appended ``batch``, or a restore may make it from committed ones."""
+    if old.has(batch) and not is_committed:
+        return True
+    index = batch.header.index
+    for original in old.committed[index - 1 : index]:
+        if bytes(batch.head) in (bytes(original.head), bytes(batch_without_catalog(original).head)):
+            return True
+    return _replaces_commands(old, batch)
+
+
+def _replaces_commands(old: GroupHistory, batch: Batch) -> bool:
+    header = batch.header
+    replaced = old.committed[header.index - 1 : header.last_index]
+    has_records = header.record_count or any(each.header.record_count for each in replaced)
+    return header.kind is Kind.GAP and len(replaced) == header.index_count and not has_records
 
 
 def check_time(
@@ -86,10 +119,12 @@ def check_time(
 ) -> None:
     """Check a restore to ``time_ms``. After the first ``at_most`` batches, it has none from after
     that time. Of the first ``at_least``, it has all from before."""
-    copied = list(takewhile(old.has, batches))
-    if late := [each for each in copied[at_most:] if each.header.timestamp_ms > time_ms]:
+    copied = list(takewhile(lambda batch: is_copy(old, batch), batches))
+    later = (each for each in copied if each.header.index > at_most)
+    if late := [each for each in later if each.header.timestamp_ms > time_ms]:
         raise Violation(f"group {old.group}: {late[0].header} is restored, after {time_ms}")
-    for batch in old.committed[len(copied) : at_least][:1]:
+    last_index = copied[-1].header.last_index if copied else 0
+    for batch in old.committed[last_index:at_least][:1]:
         # Without a note, a cut may remove batches that have no records.
         if batch.header.timestamp_ms <= time_ms and batch.header.record_count:
             raise Violation(f"group {old.group}: {batch.header} is not restored at {time_ms}")

@@ -13,14 +13,16 @@ from unittest.mock import patch
 from quorumlog.client.client import AsyncClient
 from quorumlog.errors import Corrupt, QuorumlogError, TopicExists, Unavailable
 from quorumlog.log.backup.destination import Destination
-from quorumlog.log.batch import Batch, Draft, Kind
-from quorumlog.node.backup.cluster import log_copy, packs, taking
+from quorumlog.log.batch import Batch, Draft, Kind, iterate_batches
+from quorumlog.node.backup.cluster import log_copy, new_objects, object_copy, packs, taking
 from quorumlog.node.backup.cluster.archive import Archive
 from quorumlog.node.backup.cluster.calls import ClusterCalls, is_transient
+from quorumlog.node.backup.cluster.catalogs import batch_without_catalog
 from quorumlog.node.backup.cluster.damage import DamageSearch
 from quorumlog.node.backup.cluster.manifest import Manifest
+from quorumlog.node.backup.cluster.partition import PartitionAtPoint
 from quorumlog.node.backup.cluster.plan import Plan
-from quorumlog.node.backup.cluster.point import LogAtPoint, Point
+from quorumlog.node.backup.cluster.point import Point
 from quorumlog.node.backup.cluster.restoring import restore_cluster
 from quorumlog.node.backup.cluster.topic import _without_producer, restore_topic
 from quorumlog.node.backup.restore import RestoredNode
@@ -107,6 +109,8 @@ def small_limits(rng: random.Random) -> Iterator[None]:
         patch.object(log_copy, "CHUNK_BYTES", rng.choice((1, 1 << 24))),
         patch.object(log_copy, "MAX_SMALL_CHUNKS", rng.choice((3, 16))),
         patch.object(taking, "PROGRESS_S", 0.1),
+        patch.object(object_copy, "LIST_OBJECTS", 3),
+        patch.object(new_objects, "PAGE_OBJECTS", 2),
         patch.object(packs, "PACK_BYTES", 4096),
         patch.object(packs, "REPACK_MS", 0),
     ):
@@ -116,6 +120,7 @@ def small_limits(rng: random.Random) -> Iterator[None]:
 class ClusterBackups:
     """
     Attributes:
+        new_bucket: the object storage of the restored cluster.
         time_ms: the time to restore, or None for the newest backup.
         earliest_ms: as in :class:`sim.restore.backups.Backups`. No group goes back by a clock.
     """
@@ -123,6 +128,7 @@ class ClusterBackups:
     def __init__(self, cluster: Simulation, rng: random.Random) -> None:
         self.bucket = SimBucket(rng, rng.choice((0.0, 0.02)))
         self.archive = Archive(self.bucket, "bucket", _TIMEOUT_S)
+        self.new_bucket = SimBucket(random.Random(0))
         self.time_ms: int | None = None
         self.earliest_ms = math.inf
         self.counts = Counter[str]()
@@ -135,6 +141,8 @@ class ClusterBackups:
         rng, trace = self._rng, self._cluster.trace
         self.bucket.longest_s = between_logs_s / 4
         options = taking.Options(keep_s=rng.choice((None, 0)))
+        if self._cluster.swarm.tiers and rng.random() < 0.5:
+            options = replace(options, open_bucket=lambda _: self._cluster.tiering.bucket)
 
         async def attempt(client: AsyncClient) -> None:
             calls = ClusterCalls(client, _TIMEOUT_S)
@@ -150,6 +158,8 @@ class ClusterBackups:
             self.counts["failed backups"] += 1
             await asyncio.sleep(_RETRY_S)
         manifest = self.taken[-1].manifest
+        if self.taken[-1].lacking:
+            raise Violation(f"the bucket has lost nothing, but {self.taken[-1].lacking}")
         trace.add(f"backup {manifest.id} is complete at {manifest.point_ms}")
         self.counts["backups"] += 1
         self.counts["incremental backups"] += manifest.copied_bytes < manifest.size_bytes
@@ -167,7 +177,9 @@ class ClusterBackups:
 
         async def restore(plan: Plan) -> tuple[SimDisk, RestoredNode]:
             disk = SimDisk(random.Random(rng.random()))
-            point = await Point.find(self.archive, None, plan.backup, plan.time_ms or None)
+            point = await Point.find(
+                self.archive, None, plan.backup, plan.time_ms or None, bucket=self.new_bucket
+            )
             with Destination(disk, DATA, replaces=False) as destination:
                 restored = await restore_cluster(point, plan, disk, destination, None)
             disk.crash()
@@ -185,6 +197,7 @@ class ClusterBackups:
         if len({replace(each, node_id="") for each in results}) > 1:
             raise Violation(f"the nodes of one plan have different results: {results}")
         self.counts["restores onto three nodes"] += len(disks) == 3
+        self.counts["restores with objects"] += bool(self.new_bucket.objects)
         return list(disks), results[0]
 
     async def restore_topic(self, new: Simulation, name: str, rng: random.Random) -> None:
@@ -194,18 +207,33 @@ class ClusterBackups:
         point = await Point.find(self.archive, None, time_ms=self.time_ms)
         expected = []
         for partition in old.partitions:
-            log = LogAtPoint(point, partition.group, name)
-            async for _ in log.parts():
-                pass
-            committed = self._cluster.checker.history(partition.group).committed
-            expected.append([*map(_without_producer, committed[: log.end.next_index - 1])])
+            source = PartitionAtPoint(point, partition.group, name)
+            await source.survey()
+            history = self._cluster.checker.history(partition.group)
+            batches = history.committed[: source.log.start.next_index - 1]
+            async for part in source.log.parts():
+                # Gaps take the place of the commands that objects lack.
+                batches += (
+                    it if it.header.kind is Kind.GAP else history.committed[it.header.index - 1]
+                    for it in part
+                )
+            expected.append([_without_producer(batch_without_catalog(it)) for it in batches])
+        last_commands: dict[int, list[Batch]] = {}
 
         class Calls(ClusterCalls):
+            async def write(self, node: Any, request: Any) -> None:
+                if request.is_last:
+                    last_commands[request.group] = list(iterate_batches(request.batches))[1:]
+                await super().write(node, request)
+
             async def call(self, method: str, request: Any, kind: Any) -> Any:
                 if method == "ActivateTopic":
                     staged = self.metadata._deleted.topics[GroupId(request.first_group)].topic
                     for each, batches in zip(staged.partitions, expected, strict=True):
-                        _begin(new.checker.history(each.group), batches, each.replicas)
+                        history = new.checker.history(each.group)
+                        _begin(history, batches, each.replicas)
+                        history.restore(last_commands[each.group])
+                        new.tiering.check_restored(history)
                 return await super().call(method, request, kind)
 
         async def attempt(client: AsyncClient) -> None:

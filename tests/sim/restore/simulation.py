@@ -46,6 +46,9 @@ from support.faults.group_programs import CONSUMER_GROUPS, COPIERS, INPUTS, QUEU
 TELLERS: Final = ("teller", "teller")
 LOCKERS: Final = ("locker", "locker")
 
+BUCKET_SEEDS: Final = range(8_500_000, 9_000_000)
+"""These have topics in object storage. The new cluster gets another bucket."""
+
 _LATE_TABLE: Final = "late"
 """A table that no backup has. Both clusters create it."""
 
@@ -64,6 +67,8 @@ def with_restore(drawn: Swarm) -> Swarm:
     if groups and rng.random() < 0.7:
         kinds = ()
     swarm = with_load(drawn, tuple(dict.fromkeys(groups)), kinds)
+    if drawn.seed in BUCKET_SEEDS:
+        return replace(swarm, backs_up_cluster=True, tiers=True)
     return replace(swarm, backs_up_cluster=rng.random() < 0.5)
 
 
@@ -240,6 +245,8 @@ class _NewCluster(_Cluster):
         for identity, disk in zip(identities, disks, strict=True):
             self.nodes[identity.node_id].disk = disk
         self._restored_rows: dict[str, int] = {}
+        if isinstance(old.backups, ClusterBackups):
+            self.tiering.bucket.objects |= old.backups.new_bucket.objects
 
     async def _phases(self) -> None:
         self._read_disk(self._first.disk.copy())
@@ -295,8 +302,11 @@ class _NewCluster(_Cluster):
                     old.checker.history(group),
                     old.promised.batches[group],
                     is_table=topic.config.table,
+                    lacks_catalogs=topic.config._is_tiered,
                 )
                 self.checker.history(group).restore(batches)
+                if topic.config._is_tiered:
+                    self._check_uploads(f"{topic.name}/{partition.partition}", group)
                 if isinstance(old.backups, ClusterBackups) and old.before_last is not None:
                     checks.check_time(
                         batches,
@@ -305,6 +315,14 @@ class _NewCluster(_Cluster):
                         old.backups.taken[-2].manifest.logs[group].end.next_index - 1,
                         0 if self.restored.notes else old.before_last.batches[group],
                     )
+
+    def _check_uploads(self, name: str, group: int) -> None:
+        old, history = self._old.checker.history(group), self.checker.history(group)
+        self.tiering.watch_restored(history)
+        if history.first_offset > old.first_offset:
+            raise Violation(f"{name} is restored without the records before {history.first_offset}")
+        if not old.first_offset and any(f"{name}: goes back" in it for it in self.restored.notes):
+            raise Violation(f"{name} has deleted nothing, but {self.restored.notes}")
 
     def _resume_ledgers(self) -> None:
         self.coordination.open_ledgers()

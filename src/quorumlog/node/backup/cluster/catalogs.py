@@ -10,17 +10,15 @@ from dataclasses import replace
 
 from quorumlog.broker.partition.client_state_commands import is_client_state_command
 from quorumlog.broker.partition.machine import PartitionMachine
-from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.errors import Unavailable
 from quorumlog.log.batch import Batch, Draft, Kind, iterate_batches
 from quorumlog.log.key_index.truncation import truncation_of
-from quorumlog.log.state_snapshot import StateSnapshot, decode_snapshot
+from quorumlog.log.state_snapshot import LogOrigin, StateSnapshot, decode_snapshot
 from quorumlog.node.backup.cluster.calls import Read
 from quorumlog.node.backup.cluster.manifest import LogEntry, Stored
 from quorumlog.node.backup.cluster.objects import state_in
-from quorumlog.replication.state_machine import LogStart
 
 
 class Starts:
@@ -103,17 +101,10 @@ def batch_without_catalog(batch: Batch) -> Batch:
     return with_command(batch, replace(command, start_offset=command.first_offset, catalog=None))
 
 
-def state_without_catalog(snapshot: StateSnapshot) -> StateSnapshot:
-    state = PartitionState.decode(snapshot.state)
-    if state.catalog is None:
-        return snapshot
-    start = LogStart(state.catalog.start_offset, state.start.free_index)
-    return replace(snapshot, state=replace(state, start=start, catalog=None).encode())
-
-
-def last_command(machine: PartitionMachine, catalog: Catalog | None, local_offset: int) -> Draft:
-    """Ends a log without catalogs, which ``machine`` has applied, and whose records begin at
-    ``local_offset``. The earlier ones are in ``catalog``, or else count as deleted."""
+def last_command(machine: PartitionMachine, catalog: Catalog | None, origin: LogOrigin) -> Draft:
+    """Ends a log without catalogs, which begins at ``origin``, and which ``machine`` has applied.
+    The records before it are in ``catalog``, or else count as deleted."""
+    free_index = origin.start_index - 1
     if catalog is None:
-        return machine.start_draft(local_offset, 0)
-    return machine.catalog_draft(catalog, 0)
+        return machine.start_draft(origin.base_offset, free_index)
+    return machine.catalog_draft(catalog, free_index)

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
+from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.tiering.objects import Block, Extent
 from quorumlog.errors import Corrupt, NotFound
 from quorumlog.log.batch import Batch, gap_batch, iterate_batches, join_batches
@@ -18,7 +19,6 @@ from quorumlog.node.backup.cluster.catalogs import (
     Starts,
     batch_without_catalog,
     catalog_in_backup,
-    state_without_catalog,
 )
 from quorumlog.node.backup.cluster.manifest import (
     LogEntry,
@@ -102,8 +102,11 @@ class PartitionAtPoint:
             yield [batch_without_catalog(each) for each in batches]
 
     async def state(self) -> StateSnapshot | None:
+        """None: the nodes replay the log. A state with a catalog does not fit its new commands."""
         state = await self.log.state()
-        return state and state_without_catalog(state)
+        if state is None or PartitionState.decode(state.state).catalog is not None:
+            return None
+        return state
 
     def within_history(self, blocks: Iterable[Block]) -> list[Block]:
         """The ``blocks`` of the last piece, without the batches that the local log has."""

@@ -23,7 +23,7 @@ from quorumlog.log.backup.key_files import KeyFiles
 from quorumlog.log.backup.log_building import extend_log
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
-from quorumlog.log.state_snapshot import load_newest, save_snapshot
+from quorumlog.log.state_snapshot import save_snapshot
 from quorumlog.node.backup.cluster.calls import name_of
 from quorumlog.node.backup.cluster.catalogs import last_command
 from quorumlog.node.backup.cluster.new_objects import fingerprint_of, write_objects
@@ -36,7 +36,7 @@ from quorumlog.node.new_cluster import GROUPS, NewCluster
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.topic_config import UNSET, TopicConfig
 from quorumlog.runtime.tasks import for_each
-from quorumlog.types import METADATA_GROUP, GroupId, Index
+from quorumlog.types import METADATA_GROUP, GroupId
 
 _DOWNLOAD: Final = "download"
 
@@ -169,14 +169,9 @@ def _add_catalog(
     max_batches = remembered_batches(settings, config.segment_bytes, is_disk_full=False)
     machine = PartitionMachine(producer_memory=lambda: ProducerMemory(0, max_batches))
     with closing(Log.open(disk, directory, config, clock, is_complete=True)) as log:
-        index = log.start_index
-        state = load_newest(disk, directory, log.last_index).snapshot
-        if state is not None and state.index + 1 >= index:
-            machine.restore(state.state)
-            index = Index(state.index + 1)
-        for batch in log.batches(index):
+        for batch in log.batches(log.start_index):
             machine.apply(batch)
-        draft = last_command(machine, catalog, log.start_offset)
+        draft = last_command(machine, catalog, log.origin)
         time_ms = log.last_timestamp_ms
         log.append([draft.stamp(log.next_index, log.last_term, log.end_offset, time_ms)])
         log.advance_commit_floor(log.last_index)

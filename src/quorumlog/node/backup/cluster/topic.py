@@ -157,7 +157,7 @@ async def _upload(
     index, offset, term, timestamp_ms = log.end
     drafts = [Draft.of(Members(staged.replicas).encode(), kind=Kind.CONFIG)]
     if source.has_uploads:
-        drafts.append(last_command(machine, catalog, log.start.next_offset))
+        drafts.append(last_command(machine, catalog, log.start.origin))
     await write(
         [it.stamp(at, term + 1, offset, timestamp_ms) for at, it in enumerate(drafts, index)],
         encode_snapshot(tokens.of_snapshot(_without_producers(state)), "the state")
@@ -175,7 +175,7 @@ async def _upload_objects(
     for each in source.history():
         blocks = [each] if isinstance(each, Block) else await each.blocks()
         stored = (it.batches for it in source.within_history(blocks))
-        batches = [batch for data in stored for batch in iterate_batches(data)]
+        batches = [_without_producer(it) for data in stored for it in iterate_batches(data)]
         for part in _in_requests(batches, OBJECT_BYTES):
             catalog = await calls.write_object(staged, catalog, join_batches(part))
     return catalog and catalog.starting_at(source.first_offset)
