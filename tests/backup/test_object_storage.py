@@ -413,6 +413,19 @@ async def test_damage_to_a_copy_is_found_and_the_next_backup_replaces_it(site, i
 
 
 @with_bucket
+async def test_a_point_in_time_passes_over_a_backup_that_is_known_to_be_damaged(site):
+    await fill(site)
+    time_ms = await site.moment()
+    await append(site, COUNT, COUNT + 5)
+    first = (await site.back_up()).manifest
+    damage(site.bucket, copies_in(first, site)[0].stored.name)
+    with pytest.raises(StorageError, match="cannot be read"):
+        await restored_values(site, time_ms=time_ms)
+    await site.back_up()
+    assert await restored_values(site, time_ms=time_ms) == values(0, COUNT)
+
+
+@with_bucket
 async def test_objects_that_are_deleted_during_a_backup_do_not_count_as_lacking(site):
     await fill(site)
     calls, read_object = site.calls(), None

@@ -4,6 +4,7 @@ one."""
 from typing import Final
 
 from fuzz.arrow_targets import ARROW_TARGETS
+from fuzz.backup_targets import BACKUP_TARGETS
 from fuzz.core_targets import CORE_TARGETS
 from fuzz.event_targets import EVENT_TARGETS
 from fuzz.file_targets import FILE_TARGETS
@@ -41,6 +42,7 @@ TARGETS: Final = (
     *STREAM_TARGETS,
     *HTTP_TARGETS,
     *TIERING_TARGETS,
+    *BACKUP_TARGETS,
     *TLS_TARGETS,
     *FILE_TARGETS,
     *KAFKA_BATCH_TARGETS,

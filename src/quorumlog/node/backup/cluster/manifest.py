@@ -39,6 +39,7 @@ _MALFORMED: Final = (
     LookupError,
     TypeError,
     AttributeError,
+    RecursionError,
 )
 
 _MAX_NAMED_HOLES: Final = 10
@@ -315,7 +316,7 @@ def decode_list(encoded: bytes, name: str) -> tuple[ObjectCopy, ...]:
     """Raises Corrupt."""
     try:
         rows = json.loads(gzip.decompress(encoded))
-        return tuple(ObjectCopy(_stored(stored), *numbers) for stored, *numbers in rows)
+        return tuple(ObjectCopy(_stored(stored), *_numbers(rest)) for stored, *rest in rows)
     except _MALFORMED as error:
         raise Corrupt(name, 0, "a list of objects", repr(error), ANOTHER_BACKUP) from error
 
@@ -365,7 +366,15 @@ def _stored(fields: list[Any]) -> Stored:
     name, size_bytes, crc, end, *position = fields
     if not backup_of(name):
         raise ValueError(f"{name!r} is not the name of an object")
+    _numbers([size_bytes, crc, *end, *position])
     return Stored(name, size_bytes, crc, Position(*end), *position)
+
+
+def _numbers(values: list[Any]) -> list[int]:
+    """Return ``values``. Raises ValueError unless they are whole numbers."""
+    if not all(type(each) is int for each in values):
+        raise ValueError(f"{values!r:.100} are not whole numbers")
+    return values
 
 
 def new_id(now_ms: int, previous: str, rng: Random) -> str:

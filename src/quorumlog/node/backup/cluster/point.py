@@ -19,6 +19,7 @@ from quorumlog.log.batch import Batch, Kind, gap_batch
 from quorumlog.log.key_ring import KeyRing
 from quorumlog.log.state_snapshot import StateSnapshot
 from quorumlog.node.backup.cluster.archive import Archive
+from quorumlog.node.backup.cluster.damage import DamageSearch
 from quorumlog.node.backup.cluster.manifest import LogEntry, Manifest, Position, Stored, time_of
 from quorumlog.node.backup.cluster.objects import (
     can_decrypt,
@@ -87,6 +88,8 @@ class Point:
                 found.append(await archive.load(each))
         ended = list(takewhile(lambda each: time_ms is None or each.created_ms <= time_ms, found))
         earlier, later = ended[-1] if ended else None, found[len(ended) :]
+        if later:
+            later = await _without_damage(archive, later, ids[ids.index(later[-1].id) + 1 :])
         for manifest in (*ended[-1:], *later):
             if not can_decrypt(manifest.key_check, keys):
                 raise KeyMissing(
@@ -290,6 +293,28 @@ class LogAtPoint:
             )
         self.reached_ms = min(max(point.earlier.point_ms, self.end.timestamp_ms), point.time_ms)
         notes.append(f"{self._name}: goes back to {time_text(self.reached_ms)}, because it {cause}")
+
+
+async def _without_damage(
+    archive: Archive, later: list[Manifest], further: Sequence[str]
+) -> list[Manifest]:
+    """Replace the backups after a point that are known to be damaged by the next intact one of
+    ``further``, which has copied the damaged batches again. Without one, they stay."""
+    search = await DamageSearch.begin(archive)
+    if not search.has_marks:
+        return later
+
+    async def is_intact(manifest: Manifest) -> bool:
+        return not search.known_damage(await archive.with_copies(manifest, skips_damage=True))
+
+    intact = [each for each in later if await is_intact(each)]
+    if later[-1] in intact:
+        return intact
+    for backup in further:
+        manifest = await archive.load(backup)
+        if await is_intact(manifest):
+            return [*intact, manifest]
+    return later
 
 
 def time_text(time_ms: int) -> str:
