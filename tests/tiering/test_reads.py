@@ -23,7 +23,7 @@ from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.log.key_ring import KeyRing
 from quorumlog.log.records import decode_records, encode_body
-from quorumlog.ports import MemberState
+from quorumlog.ports import MAX_TRANSFER_S, MemberState
 from quorumlog.types import MAX_VERSION, RecordData
 from sim.tiering import SimBucket
 from support.brokers import Brokers
@@ -282,6 +282,22 @@ async def test_objects_stay_while_a_deleted_topic_is_kept():
         await cluster.propose(purge_topics={"deletions": [deletion]})
         await asyncio.sleep(5)
         assert not [name for name in cluster.bucket.objects if f"/{group}/" in name]
+
+
+@pytest.mark.slow
+@simulated
+async def test_the_slowest_upload_after_a_deletion_is_removed_too():
+    async with Tiered("a") as cluster:
+        await cluster.create("t", replicas=1, local_retention_bytes=LOCAL_BYTES)
+        await asyncio.sleep(0.3)
+        await cluster.append(0, 200)
+        late = cluster.objects()[-1]
+        await cluster.propose(delete_topic={"name": "t"})
+        await asyncio.sleep(MAX_TRANSFER_S)
+        assert cluster.objects() == []
+        cluster.bucket.objects[late] = b"late"
+        await asyncio.sleep(700)
+        assert cluster.objects() == []
 
 
 @pytest.mark.parametrize(

@@ -234,7 +234,12 @@ class Archive:
         return dropped
 
     async def _delete(self, names: Iterable[str]) -> None:
-        await for_each(names, lambda name: self._retry(partial(self._bucket.delete, name)))
+        async def delete(name: str) -> None:
+            # A locked object would otherwise delay every backup.
+            request = partial(self._bucket.delete, name)
+            await repeated(request, self._timeout_s, repeats_refusal=False)
+
+        await for_each(names, delete)
 
     async def _retry(self, request: Callable[[], Awaitable[T]]) -> T:
         return await repeated(request, self._timeout_s)

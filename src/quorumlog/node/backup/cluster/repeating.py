@@ -1,26 +1,37 @@
 """Repeats the requests to a bucket that fails for a while."""
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
 from quorumlog.client.routing.retry import gave_up
 from quorumlog.errors import Unavailable
-from quorumlog.ports import Bucket, StoredObject
+from quorumlog.ports import Bucket, BucketRefused, StoredObject
 from quorumlog.runtime.backoff import Backoff
 
 T = TypeVar("T")
 
 
-async def repeated(request: Callable[[], Awaitable[T]], timeout_s: float) -> T:
-    """Repeat a request that raises Unavailable. It is never interrupted."""
+async def repeated(
+    request: Callable[[], Awaitable[T]], timeout_s: float, *, repeats_refusal: bool = True
+) -> T:
+    """Repeat a request that raises Unavailable. It is never interrupted.
+
+    Args:
+        timeout_s: counts from the first failure, because one attempt on a slow link takes longer.
+        repeats_refusal: BucketRefused is repeated too. New credentials take a moment to be valid.
+    """
     loop, backoff = asyncio.get_running_loop(), Backoff(0.1, 5.0)
-    deadline_s = loop.time() + timeout_s
+    deadline_s = math.inf
     while True:
         try:
             return await request()
         except Unavailable as error:
+            if isinstance(error, BucketRefused) and not repeats_refusal:
+                raise
+            deadline_s = min(deadline_s, loop.time() + timeout_s)
             if loop.time() + backoff.delay_s >= deadline_s:
                 raise gave_up(error, timeout_s) from error
         await asyncio.sleep(backoff.next_s())
