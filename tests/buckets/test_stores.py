@@ -249,14 +249,12 @@ async def test_azure_has_the_history_and_the_backups_of_a_cluster(azure, opened,
         Client(*cluster.servers) as client,
     ):
         upload_a_record(client)
-        client.create_topic("local", 1)
-        succeed(cluster.servers, "produce", "local", stdin="new\n")
+        (name,) = [each.name for each in await bucket.list("") if "-0-1-" in each.name]
         succeed(cluster.servers, "cluster", "backup", backups)
         assert "verified" in succeed([], "cluster", "backups", backups, "--verify")
-        succeed(cluster.servers, "topic", "restore", "local", backups, "--as", "copy")
-        assert succeed(cluster.servers, "consume", "copy") == "new\n"
+        succeed(cluster.servers, "topic", "restore", "t", backups, "--as", "copy")
+        assert succeed(cluster.servers, "consume", "copy") == "old\n"
 
-        (name,) = [each.name for each in await bucket.list("") if "-0-1-" in each.name]
         azure.set_tier(f"{history}/{name}", "Archive")
         # The restart empties the cache.
         cluster.nodes[0].terminate()
