@@ -26,7 +26,7 @@ from quorumlog.types import GroupId, NodeId
 def introduction_message(own: Introduction) -> peer_pb2.Introduction:
     """Encode for another node."""
     message = peer_pb2.Introduction(
-        node_id=own.node, cluster_id=own.cluster_id, address=own.address
+        node_id=own.node, cluster_id=own.cluster_id, address=own.address, more_tags=own.more_tags
     )
     if own.unreachable is not None:
         nodes = [
@@ -45,7 +45,8 @@ def introduction_of(message: peer_pb2.Introduction) -> Introduction:
             NodeId(each.node_id): Unreachable(each.address, each.reason)
             for each in message.unreachable.nodes
         }
-    return Introduction(NodeId(message.node_id), message.cluster_id, message.address, unreachable)
+    node, more_tags = NodeId(message.node_id), dict(message.more_tags)
+    return Introduction(node, message.cluster_id, message.address, unreachable, more_tags)
 
 
 MAX_REASON_CHARACTERS: Final = 500

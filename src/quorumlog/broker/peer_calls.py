@@ -1,7 +1,7 @@
 """The requests between nodes, apart from replication."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from quorumlog.broker.reports.led_groups import LedGroup
@@ -30,6 +30,8 @@ class Introduction:
     address: str
     unreachable: Mapping[NodeId, Unreachable] | None = None
     """The nodes that it cannot reach. None: it does not check that, like nodes of release 0.1."""
+    more_tags: Mapping[str, str] = field(default_factory=dict)
+    """Its tags that do not fit into gossip."""
 
 
 class PeerCalls(Protocol):

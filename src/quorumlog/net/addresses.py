@@ -3,8 +3,12 @@
 import errno
 import ipaddress
 import socket
+from typing import Final
 
 from quorumlog.errors import ConfigError, InvalidArgument
+
+_MAX_HOST_BYTES: Final = 254
+"""The longest name of DNS, with its final dot."""
 
 
 def parse_address(
@@ -56,6 +60,11 @@ def is_ip_address(host: str) -> bool:
 def check_can_be_dialled(name: str, value: str) -> None:
     """Raise ConfigError, which names the setting, unless ``value`` is HOST:PORT of one machine."""
     host, _ = parse_address(name, value)
+    if len(host.encode()) > _MAX_HOST_BYTES:
+        raise ConfigError(
+            f"the host of {name} must have at most {_MAX_HOST_BYTES} bytes, not "
+            f"{len(host.encode())}"
+        )
     address = _numeric(host)
     if is_wildcard(host) or (address is not None and address.is_multicast):
         raise ConfigError(

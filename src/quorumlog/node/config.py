@@ -264,6 +264,9 @@ class NodeConfig:
             )
         if len(self.name) > 64:
             raise ConfigError(f"name must have at most 64 characters, not {len(self.name)}")
+        if len(self.name.encode(errors="replace")) > 128:
+            size_bytes = len(self.name.encode(errors="replace"))
+            raise ConfigError(f"name must have at most 128 bytes in UTF-8, not {size_bytes}")
         if len(self.rack.encode()) > 64 or not self.rack.isprintable():
             raise ConfigError(f"rack must have at most 64 bytes, all printable, not {self.rack!r}")
         if not self.data_dir:

@@ -62,6 +62,7 @@ from quorumlog.node.http_port import HttpPaths, address_of, bind_http, console_u
 from quorumlog.node.identity import Seat
 from quorumlog.node.kafka_port import bind_kafka, kafka_advertise
 from quorumlog.node.lifecycle import Lifecycle
+from quorumlog.node.long_tags import LongTags, split_tags
 from quorumlog.node.metrics.node_metrics import NodeMetrics
 from quorumlog.node.peer_port import NodePeerPort
 from quorumlog.node.server import Health, bind_server, load_certificates
@@ -216,13 +217,17 @@ class Node(KeepsFormerNames):
             bind=config.gossip_address,
             advertise=await gossip_advertise(config),
             seeds=config.join,
-            tags=self._tags(identity.cluster_id),
+            tags=split_tags(self._tags(identity.cluster_id)).published,
             config=gossip_config(config),
             keys=gossip_keys,
             rng=self._rng,
         )
         stack.push_async_callback(self._gossip.close)
         self._gossip.on_failure(self._fail)
+        self._members = LongTags(
+            self._gossip, self._tags(identity.cluster_id), self._calls.identify
+        )
+        stack.push_async_callback(self._members.close)
         self.gossip_address = "{}:{}".format(*self._gossip.address)
         machine = Machine(
             disk,
@@ -240,7 +245,7 @@ class Node(KeepsFormerNames):
             keys=keys,
             replication=replication_config(config),
             transport=self._peers,
-            membership=self._gossip,
+            membership=self._members,
             calls=self._calls,
             on_event=self._replica_event,
             on_failure=self._fail,
@@ -262,7 +267,7 @@ class Node(KeepsFormerNames):
             seat=Seat(self.node_id, self.name, self.address),
             expect=config.expect,
             save=lambda changed: worker.run(lambda: self._data.save(changed)),
-            membership=self._gossip,
+            membership=self._members,
             calls=self._calls,
             seeds=self._gossip.seeds,
             level=parse_level(self._initial_level),
@@ -288,7 +293,7 @@ class Node(KeepsFormerNames):
             self._host,
             problems.here,
             self._metrics.scraper.scrape,
-            self._gossip,
+            self._members,
         )
         replication = self._peers.rpc_handler()
         await self._server.start(
@@ -506,7 +511,7 @@ class Node(KeepsFormerNames):
             await announce(
                 self._hello(identity.cluster_id),
                 identity.voters,
-                membership=self._gossip,
+                membership=self._members,
                 calls=self._calls,
                 has_seeds=bool(self.config.join),
             )
@@ -515,7 +520,7 @@ class Node(KeepsFormerNames):
             self._peers.on_removed = self._was_removed
             self._peers.cluster_id = identity.cluster_id
             lost = await loss_tags(self._host)
-            self._gossip.set_tags(self._tags(identity.cluster_id) | lost)
+            self._members.set_tags(self._tags(identity.cluster_id) | lost)
             voters = Members(tuple(seat.node_id for seat in identity.voters))
             await self._controller.start(
                 identity.cluster_id, voters, identity.first_level, _FIRST_SETTINGS

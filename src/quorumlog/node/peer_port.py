@@ -16,7 +16,7 @@ from quorumlog.broker.status.backlogs import backlogs_here
 from quorumlog.broker.status.gossip_view import RUNNING
 from quorumlog.errors import Unavailable, UnsafeChange, WrongCluster
 from quorumlog.node.bootstrap import Bootstrap
-from quorumlog.ports import Membership
+from quorumlog.node.long_tags import LongTags
 from quorumlog.protocol._pb import peer_pb2, quorumlog_pb2
 from quorumlog.protocol.releases import Level, level_text, release_of
 from quorumlog.replication.host import GroupHost
@@ -35,7 +35,7 @@ class NodePeerPort:
         host: GroupHost,
         problems: Callable[[], Awaitable[Sequence[quorumlog_pb2.Problem]]],
         metrics: Callable[[], Awaitable[bytes]],
-        membership: Membership,
+        membership: LongTags,
     ) -> None:
         self._peers = peers
         self._bootstrap = bootstrap
@@ -55,9 +55,11 @@ class NodePeerPort:
         self.bootstrap_status = bootstrap.status
 
     def introduce(self, caller: str = "") -> Introduction:
-        """Return the identity of this node, and the nodes that it cannot reach."""
+        """Return the identity of this node, the nodes that it cannot reach, and its long tags."""
         found = self._controller.reachability.answer(caller)
-        return replace(self._peers.introduce(), unreachable=found)
+        return replace(
+            self._peers.introduce(), unreachable=found, more_tags=self._membership.left_out
+        )
 
     async def join(self, request: peer_pb2.JoinRequest) -> peer_pb2.JoinReply:
         """Register a node with this cluster.

@@ -17,6 +17,7 @@ PORT_STEP: Final = 2
 _ADDRESSES: Final = ("listen", "advertise", "gossip_advertise", "kafka", "kafka_advertise")
 _MAX_PORT: Final = 65_535
 _NAME_CHARACTERS: Final = 60
+_NAME_BYTES: Final = 128
 
 
 def config_of(config: NodeConfig, number: int, name: str = "") -> NodeConfig:
@@ -31,12 +32,19 @@ def config_of(config: NodeConfig, number: int, name: str = "") -> NodeConfig:
         config,
         **changed,
         data_dir=directory_of(config.data_dir, number),
-        name=f"{name[:_NAME_CHARACTERS]}{SEPARATOR}{number}",
+        name=_worker_name(name, number),
         gossip=_moved(*config.gossip_address, step),
         stream_port=config.stream_port and config.stream_port + step,
         bootstrap_expect=0,
         http=HTTP_OFF,
     )
+
+
+def _worker_name(name: str, number: int) -> str:
+    """Within the limits of a name, in characters and in the bytes of gossip."""
+    suffix = f"{SEPARATOR}{number}"
+    start = name[:_NAME_CHARACTERS].encode(errors="replace")[: _NAME_BYTES - len(suffix)]
+    return start.decode(errors="ignore") + suffix
 
 
 def _moved(host: str, port: int, step: int) -> str:
