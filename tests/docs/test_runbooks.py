@@ -262,6 +262,57 @@ def test_a_topic_was_deleted_by_mistake(operator):
     assert operator.orders() == ORDERS
 
 
+def node_with_bucket(operator, batches, **settings):
+    """One node, whose topic has an object for each of ``batches``."""
+    (bucket := operator.directory / "bucket").mkdir()
+    node = operator.new_machine(1)
+    settings |= {"object_storage": str(bucket), "retention_interval_ms": 100}
+    node.configure([], expect=1, **settings)
+    node.start()
+    node.wait_serving()
+    with operator.client() as client:
+        client.create_topic("orders", partitions=1, config={"local_retention_ms": 200})
+        for batch in batches:
+            with client.producer("orders") as producer:
+                producer.send_many(batch)
+            name = f"*-*-{client.offset('orders', 0, 'latest')}-????????"
+            wait_for("the upload", lambda name=name: any(bucket.rglob(name)))
+        wait_for("the commit", lambda: "records_uploaded" in node.output.read_text())
+    return node, bucket, settings
+
+
+def test_a_node_has_the_wrong_bucket(operator):
+    node, _, settings = node_with_bucket(operator, [ORDERS[:20]], workers=2)
+    (other := operator.directory / "other").mkdir()
+    node.process.terminate()
+    node.process.wait()
+    node.configure([], expect=1, **settings | {"object_storage": str(other)})
+    node.start()
+    operator.repeats(node)
+    node.process.terminate()
+    node.process.wait()
+    node.configure([], expect=1, **settings)
+    operator.starts(node)
+    operator.repeats(node)
+    assert operator.orders() == ORDERS[:20]
+    assert not any(other.rglob("*-*-*-*"))
+
+
+def test_objects_are_lost(operator):
+    node, bucket, _ = node_with_bucket(operator, [ORDERS, [b"later"]])
+    next(bucket.rglob("*-*-100-????????")).unlink()
+    operator.repeats(node, code=1)
+    with operator.client() as client:
+
+        def problems():
+            return {each.name for each in client.cluster_status().problems}
+
+        wait_for("the problem", lambda: "ObjectsLost" in problems())
+        operator.runs(node)
+        operator.runs(node)
+        wait_for("its end", lambda: "ObjectsLost" not in problems())
+
+
 def test_a_consumer_group_is_stuck(operator):
     (node,) = operator.cluster(1)
     consume = "consume", "orders", "--group", "billing", "--count"

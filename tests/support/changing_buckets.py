@@ -5,9 +5,13 @@ import random
 import re
 from collections import Counter
 from itertools import count
+from types import SimpleNamespace
 
+from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.broker.tiering.storage import TieringConfig
+from quorumlog.client.object_check import check_all_objects
+from quorumlog.errors import Unavailable
 from quorumlog.log.batch import Draft
 from quorumlog.log.config import LogConfig
 from quorumlog.log.key_ring import KeyRing
@@ -107,3 +111,19 @@ class ChangingBuckets(Brokers):
 
     def count_lost(self):
         return sum(node.controller.object_check.count_lost() for node in self.nodes.values())
+
+    async def checked(self):
+        """What the command finds, with a client that calls the services directly."""
+
+        async def call_once(address, method, request, kind, timeout_s):
+            name = address.partition(":")[0]
+            if name in self.down:
+                raise Unavailable(f"{address} cannot be reached")
+            served = self.nodes[name].services.methods[method]
+            return kind.FromString(await served.unary(request.SerializeToString(), LOCAL_CALLER))
+
+        async def call(*arguments):
+            return await call_once("a:7400", *arguments)
+
+        nodes = SimpleNamespace(call=call, call_once=call_once)
+        return await check_all_objects(SimpleNamespace(_nodes=nodes, _request_timeout_s=5), 3.0)

@@ -156,6 +156,39 @@ async def test_a_cluster_whose_bucket_is_lost_takes_a_new_one_after_a_trim():
         assert new.with_records()
 
 
+@simulated
+async def test_a_restored_cluster_needs_the_folder_of_the_old_one_until_it_is_trimmed():
+    async with ChangingBuckets("a") as cluster:
+        await cluster.tiered(on="a")
+        cluster.cluster_id = "restored"
+        await cluster.restart_with("a", bucket=CountingBucket())
+        assert cluster.faults() == {"a": "other_bucket"}
+        # The old cluster has run on, and its retention has removed what was the newest then.
+        of_old = cluster.bucket.with_records()
+        for name in of_old[-3:]:
+            del cluster.bucket.objects[name]
+        await cluster.restart_with("a")
+        assert (cluster.faults(), cluster.count_lost()) == ({}, 3)
+        await cluster.write()
+        assert (await cluster.checked()).folders.keys() == {"cluster-1", "restored"}
+        await cluster.broker.delete_before("t", 0, 150)
+        report = await cluster.checked()
+        assert (report.is_intact, report.folders.keys()) == (True, {"restored"})
+
+
+@simulated
+async def test_an_empty_file_makes_the_only_object_a_lost_one():
+    async with ChangingBuckets("a") as cluster:
+        await cluster.tiered(on="a", records=4)
+        (name,) = cluster.bucket.with_records()
+        del cluster.bucket.objects[name]
+        await cluster.restart_with("a")
+        assert name in cluster.broker.bucket.reason
+        cluster.bucket.objects[name] = b""
+        await asyncio.sleep(8)
+        assert (cluster.faults(), cluster.count_lost()) == ({}, 1)
+
+
 @pytest.mark.parametrize("old_key", [None, bytes(32)], ids=["removed", "replaced"])
 @pytest.mark.slow
 @simulated

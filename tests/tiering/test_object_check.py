@@ -1,14 +1,11 @@
 """The check of objects in the background, and the call behind ``cluster check-objects``."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
-from quorumlog.broker.access.callers import LOCAL_CALLER
 from quorumlog.broker.reconcilers import object_check
-from quorumlog.client.object_check import check_all_objects
-from quorumlog.errors import StorageError, Unavailable
+from quorumlog.errors import StorageError
 from support.changing_buckets import KEYS, ChangingBuckets, CountingBucket
 from support.virtual_time import simulated
 
@@ -17,23 +14,6 @@ HARMS = {
     "damaged: it has": lambda data: data[:-1],
     "unreadable": lambda data: data[:150] + bytes([data[150] ^ 1]) + data[151:],
 }
-
-
-async def checked(cluster):
-    """What the command finds, with a client that calls the services directly."""
-
-    async def call_once(address, method, request, kind, timeout_s):
-        name = address.partition(":")[0]
-        if name in cluster.down:
-            raise Unavailable(f"{address} cannot be reached")
-        served = cluster.nodes[name].services.methods[method]
-        return kind.FromString(await served.unary(request.SerializeToString(), LOCAL_CALLER))
-
-    async def call(*arguments):
-        return await call_once("a:7400", *arguments)
-
-    nodes = SimpleNamespace(call=call, call_once=call_once)
-    return await check_all_objects(SimpleNamespace(_nodes=nodes, _request_timeout_s=5), 3.0)
 
 
 def lost_in(report):
@@ -53,14 +33,14 @@ async def test_the_command_counts_the_objects_of_each_folder_and_key():
         with_first = len(cluster.bucket.objects) - 4  # three nodes and a partition
         await cluster.restart_with("abc", keys=KEYS.with_new_key("second"))
         await cluster.tiered()
-        report, names = await checked(cluster), cluster.bucket.with_records()
+        report, names = await cluster.checked(), cluster.bucket.with_records()
         assert (report.is_intact, report.objects) == (True, len(names))
         assert report.size_bytes == sum(len(cluster.bucket.objects[name]) for name in names)
         stored = len(cluster.bucket.objects) - 5
         assert report.folders == {"cluster-1": stored}
         assert report.keys == {"first": with_first, "second": stored - with_first}
         await cluster.admin()._topics.purge("deleted", 0)
-        assert (await checked(cluster)).keys.keys() == {"second"}
+        assert (await cluster.checked()).keys.keys() == {"second"}
 
 
 @pytest.mark.parametrize("cause", HARMS)
@@ -72,7 +52,7 @@ async def test_a_lost_object_is_a_problem_until_it_is_back(cause):
         data = cluster.bucket.objects.pop(name)
         if (harmed := HARMS[cause](data)) is not None:
             cluster.bucket.objects[name] = harmed
-        (failure,) = (await checked(cluster)).failures
+        (failure,) = (await cluster.checked()).failures
         (lost,) = failure.lost
         assert (failure.topic, lost.name, lost.next_offset) == ("t", name, end_of(name))
         assert lost.cause.startswith(cause)
@@ -91,13 +71,13 @@ async def test_the_advised_trim_ends_the_problem(pages):
         names = names or cluster.bucket.with_records()[:2]
         for name in names:
             del cluster.bucket.objects[name]
-        report = await checked(cluster)
+        report = await cluster.checked()
         assert (lost_in(report), cluster.count_lost()) == (names, len(names))
         end = max(each.next_offset for each in report.failures[0].lost)
         await cluster.broker.delete_before("t", 0, end)
         await asyncio.sleep(3)
         assert cluster.count_lost() == 0
-        assert (await checked(cluster)).is_intact
+        assert (await cluster.checked()).is_intact
         assert (await cluster.broker.fetch("t", 0, end, 1, 0)).data
 
 
@@ -114,7 +94,7 @@ async def test_an_incomplete_copy_is_noticed_at_the_start(is_deleted):
             del copy.objects[name]
         await cluster.restart_with("abc", bucket=copy)
         assert (cluster.count_lost(), cluster.faults()) == (2, {})
-        report = await checked(cluster)
+        report = await cluster.checked()
         assert (lost_in(report), report.failures[0].is_deleted) == (names, is_deleted)
 
 
@@ -130,7 +110,7 @@ async def test_outdated_files_of_a_deleted_topic_raise_no_alarm():
         for _ in range(40):
             await asyncio.sleep(0.25)
             assert cluster.count_lost() == 0
-        assert (await checked(cluster)).is_intact
+        assert (await cluster.checked()).is_intact
 
 
 @simulated
@@ -157,7 +137,7 @@ async def test_objects_that_retention_removes_during_the_check_are_not_lost():
             return await listed(folder)
 
         cluster.bucket.list = trim_first
-        assert (await checked(cluster)).is_intact
+        assert (await cluster.checked()).is_intact
         assert cluster.bucket.requests["delete"]
 
 
@@ -170,7 +150,7 @@ async def test_what_cannot_be_checked_is_neither_intact_nor_lost(cause):
             await cluster.restart_with("c", keys=None)
         cluster.bucket.is_down = cause == "the bucket has failed"
         cluster.down.update("c" if cause == "cannot be reached" else "")
-        report = await checked(cluster)
+        report = await cluster.checked()
         assert (report.is_intact, lost_in(report), cluster.count_lost()) == (False, [], 0)
         assert cause in report.failures[0].error
 

@@ -90,6 +90,8 @@ def test_a_node(data, directory):
         assert client.cluster_status().feature_level == ("0.4" if is_restored else "0.3")
         check_metadata(client)
         check_uploaded(client)
+        server = client.cluster_status().nodes[0].address
+        assert run(["cluster", "check-objects", "--server", server]) == 0
         check_removed_records(client)
         check_kafka_group(kafka_address)
         with client.event_store("accounts", types=TYPES) as store:
