@@ -3,7 +3,9 @@
 import asyncio
 from typing import Final
 
+from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.broker import Broker
+from quorumlog.broker.metadata.commands import BARRIER
 from quorumlog.errors import InvalidArgument, NotLeader, Unavailable
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.wire_errors import clip
@@ -25,7 +27,13 @@ async def check_objects(broker: Broker, request: pb.CheckObjectsRequest) -> pb.C
         raise InvalidArgument(
             f"a request must have at most {_MAX_POSITIONS} positions, not {len(request.positions)}"
         )
-    await broker.bucket.settled_access()
+    if not request.positions:
+        await apply_command(broker, BARRIER)
+        topics = broker.metadata.topics_with_records()
+        groups = (partition.group for topic in topics for partition in topic.partitions)
+        return pb.CheckObjectsResponse(all_groups=groups)
+    if not broker.bucket.is_confirmed:
+        await broker.bucket.settled_access()
     loop = asyncio.get_running_loop()
     end_s = loop.time() + _BUDGET_S
     parts: list[pb.CheckObjectsResponse.Part] = []

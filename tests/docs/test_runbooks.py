@@ -4,6 +4,7 @@ import os
 import pty
 import re
 import shlex
+import signal
 import subprocess
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
@@ -284,12 +285,12 @@ def node_with_bucket(operator, batches, **settings):
 def test_a_node_has_the_wrong_bucket(operator):
     node, _, settings = node_with_bucket(operator, [ORDERS[:20]], workers=2)
     (other := operator.directory / "other").mkdir()
-    node.process.terminate()
+    node.process.send_signal(signal.SIGTERM)
     node.process.wait()
     node.configure([], expect=1, **settings | {"object_storage": str(other)})
     node.start()
     operator.repeats(node)
-    node.process.terminate()
+    node.process.send_signal(signal.SIGTERM)
     node.process.wait()
     node.configure([], expect=1, **settings)
     operator.starts(node)

@@ -6,6 +6,7 @@ import pytest
 
 from quorumlog.broker.reconcilers import object_check
 from quorumlog.errors import StorageError
+from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from support.changing_buckets import KEYS, ChangingBuckets, CountingBucket
 from support.virtual_time import simulated
 
@@ -153,6 +154,19 @@ async def test_what_cannot_be_checked_is_neither_intact_nor_lost(cause):
         report = await cluster.checked()
         assert (report.is_intact, lost_in(report), cluster.count_lost()) == (False, [], 0)
         assert cause in report.failures[0].error
+
+
+@simulated
+async def test_a_topic_that_the_caller_does_not_see_counts_as_not_checked():
+    async with ChangingBuckets("a") as cluster:
+        await cluster.tiered(on="a")
+
+        async def hide_all(request, caller):
+            return pb.ListTopicsResponse()
+
+        cluster.services.methods["/quorumlog.v1.Admin/ListTopics"].handler = hide_all
+        (failure,) = (await cluster.checked()).failures
+        assert "may describe all topics" in failure.error
 
 
 @pytest.mark.slow

@@ -11,20 +11,22 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.client.admin import topic_messages
+from quorumlog.client.member_views import workers_of
+from quorumlog.client.models import cluster_info
 from quorumlog.client.routing.retry import can_retry
 from quorumlog.client.transport import ADMIN_SERVICE
 from quorumlog.errors import NodeTooOld, QuorumlogError
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
-from quorumlog.protocol.names import STAGED
 from quorumlog.runtime.tasks import together
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
 
+_CHECK: Final = ADMIN_SERVICE + "CheckObjects"
 _POSITIONS: Final = 1000
 """In one request."""
 _CALL_S: Final = 60.0
-_PAUSE_S: Final = 0.25
+_PAUSE_S: Final = 1.0
 _UNCLAIMED: Final = "no node that responds leads it, or has read its files"
 
 
@@ -70,9 +72,9 @@ class ObjectReport:
 @dataclass(slots=True)
 class _Unfinished:
     report: PartitionReport
-    nodes: set[str]
+    nodes: set[str] = field(default_factory=set)
     page: int = 0
-    obstacle: str = _UNCLAIMED
+    obstacle: str = "its topic is in no list: use a token that may describe all topics"
 
 
 async def check_all_objects(client: "AsyncClient", wait_s: float) -> ObjectReport:
@@ -100,12 +102,10 @@ class _Check:
         await self._find_partitions()
         while self._unfinished:
             await self._ask_all()
-            if not self._unfinished:
+            if not self._unfinished or loop.time() > self._progress_s + self._wait_s:
                 break
             await asyncio.sleep(_PAUSE_S)
             await self._find_partitions()
-            if loop.time() > self._progress_s + _PAUSE_S + self._wait_s:
-                break
         for each in self._unfinished.values():
             each.report.error = each.obstacle
         failures = [each for each in self._reports.values() if each.error or each.lost]
@@ -122,30 +122,37 @@ class _Check:
     async def _find_partitions(self) -> None:
         """Learn the present partitions and their nodes."""
         nodes, timeout_s = self._nodes, self._timeout_s
-        # No topic has this name, so the response has only the nodes.
-        request = pb.MetadataRequest(topics=[STAGED])
-        metadata = await nodes.call(ADMIN_SERVICE + "GetMetadata", request, pb.Metadata, timeout_s)
-        self._cluster_id = metadata.cluster_id
-        self._addresses = {node.id: node.address for node in metadata.nodes}
-        existing: set[int] = set()
-        # Three lists, so that a topic that is deleted or brought back meanwhile is in one of them.
-        for is_deleted in (False, True, False):
-            for topic in await topic_messages(nodes, timeout_s, deleted=is_deleted):
-                if not topic.name.startswith(STAGED):
-                    existing.update(partition.group for partition in topic.partitions)
-                    self._note_topic(topic, is_deleted)
-        for purged in self._reports.keys() - existing:
+        status = await nodes.call(
+            ADMIN_SERVICE + "Status", pb.ClusterStatusRequest(), pb.ClusterStatus, timeout_s
+        )
+        self._cluster_id = status.cluster_id
+        self._addresses = {node.id: node.address for node in workers_of(cluster_info(status))}
+        # The lists of topics may be outdated, and lack what the caller may not describe.
+        complete = await nodes.call(
+            _CHECK, pb.CheckObjectsRequest(), pb.CheckObjectsResponse, timeout_s
+        )
+        for purged in self._reports.keys() - set(complete.all_groups):
             del self._reports[purged]
             self._unfinished.pop(purged, None)
+        for group in complete.all_groups:
+            if group not in self._reports:
+                self._reports[group] = PartitionReport(f"(group {group})", 0, is_deleted=False)
+                self._unfinished[group] = _Unfinished(self._reports[group])
+        for is_deleted in (False, True):
+            for topic in await topic_messages(nodes, timeout_s, deleted=is_deleted):
+                self._note_topic(topic, is_deleted)
 
     def _note_topic(self, topic: pb.Topic, is_deleted: bool) -> None:
         for partition in topic.partitions:
-            group, nodes = partition.group, {*partition.replicas, *partition.wanted}
-            if group not in self._reports:
-                self._reports[group] = PartitionReport(topic.name, partition.partition, is_deleted)
-                self._unfinished[group] = _Unfinished(self._reports[group], nodes)
-            elif group in self._unfinished:
-                self._unfinished[group].nodes = nodes
+            unfinished = self._unfinished.get(partition.group)
+            if unfinished is None:
+                continue
+            if not unfinished.nodes:
+                unfinished.obstacle = _UNCLAIMED
+            unfinished.nodes = {*partition.replicas, *partition.wanted}
+            report = unfinished.report
+            report.topic, report.partition = topic.name, partition.partition
+            report.is_deleted = is_deleted
 
     async def _ask_all(self) -> None:
         """Return when no node makes progress, or at once when all partitions are finished."""
@@ -178,9 +185,8 @@ class _Check:
                 request.positions.add(group=group, page=self._unfinished[group].page)
         if not request.positions:
             return False
-        address, method = self._addresses[node], ADMIN_SERVICE + "CheckObjects"
         response = await self._nodes.call_once(
-            address, method, request, pb.CheckObjectsResponse, _CALL_S
+            self._addresses[node], _CHECK, request, pb.CheckObjectsResponse, _CALL_S
         )
         # Another leader may have answered for the same pages meanwhile.
         current = {

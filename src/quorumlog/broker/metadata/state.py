@@ -17,6 +17,7 @@ from quorumlog.broker.metadata.deleted import (
     DeletedTopic,
     check_deletable,
     check_survives,
+    is_staged,
     removals,
 )
 from quorumlog.broker.metadata.events import (
@@ -201,6 +202,11 @@ class MetadataState:
     def deleted_topics(self) -> list[DeletedTopic]:
         """Those that can be brought back, in the order of their deletion."""
         return list(self._deleted.topics.values())
+
+    def topics_with_records(self) -> list[Topic]:
+        """The present topics, and the deleted ones without the unfinished restores."""
+        deleted = (each.topic for each in self.deleted_topics())
+        return [*self.topics(), *(topic for topic in deleted if not is_staged(topic))]
 
     def is_kept(self, group: GroupId) -> bool:
         """Whether ``group`` belongs to one of the :meth:`deleted_topics`."""

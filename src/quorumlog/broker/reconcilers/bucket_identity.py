@@ -12,9 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorumlog.broker.metadata.bucket_access import BucketAccess
-from quorumlog.broker.metadata.deleted import is_staged
 from quorumlog.broker.metadata.events import Change, NodeChanged
-from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.kept_catalogs import KeptCatalogs
 from quorumlog.broker.partition.uploaded import catalog_of
@@ -283,11 +281,7 @@ class BucketIdentity:
     def _is_bucket_needed(self) -> bool:
         if self._access.groups_with_objects or self._groups_with_objects_here():
             return True
-        return any(topic.config._is_tiered for topic in self._all_topics())
-
-    def _all_topics(self) -> list[Topic]:
-        deleted = (each.topic for each in self._metadata.deleted_topics())
-        return [*self._metadata.topics(), *(each for each in deleted if not is_staged(each))]
+        return any(topic.config._is_tiered for topic in self._metadata.topics_with_records())
 
     def _groups_with_objects_here(self) -> set[GroupId]:
         catalogs = {group: catalog_of(replica) for group, replica in self._host.replicas.items()}
@@ -339,6 +333,8 @@ class BucketIdentity:
             # A fault ends only with proof, so that the problem does not come and go.
             if verdict.is_right or verdict.is_wrong or not self._verdict.is_wrong:
                 self._verdict = verdict
+            if self._recognition.is_announced and not own.is_announced:
+                self.hurry()
             if self.is_confirmed:
                 self._undecided_since_s = None
                 self._backoff.reset()
@@ -375,11 +371,15 @@ class BucketIdentity:
         if now_s >= self._undecided_since_s + _PATIENCE_S:
             return set()
         awaited = {node for node in self._tokens if not _has_tried(self._others.get(node))}
+        # In a new cluster, the first node that is registered is no majority.
+        replica = self._host.replicas.get(METADATA_GROUP)
+        voters = replica.core.members.voters if replica is not None else ()
+        awaited.update(node for node in voters if self._metadata.node(node) is None)
         reports = [own, *self._others.values()]
         if not any(report.newest_objects for report in reports):
             # A topic that uploads no more, or a deleted one, may have the only objects.
             known = {group for report in reports for group in report.known_groups}
-            for topic in self._all_topics():
+            for topic in self._metadata.topics_with_records():
                 unknown = (each for each in topic.partitions if each.group not in known)
                 awaited.update(partition.replicas[0] for partition in unknown)
         return awaited

@@ -930,7 +930,7 @@ class CheckObjectsRequest(_message.Message):
     def __init__(self, positions: _Optional[_Iterable[_Union[CheckObjectsRequest.Position, _Mapping]]] = ...) -> None: ...
 
 class CheckObjectsResponse(_message.Message):
-    __slots__ = ("parts",)
+    __slots__ = ("parts", "all_groups")
     class Lost(_message.Message):
         __slots__ = ("name", "cause", "next_offset")
         NAME_FIELD_NUMBER: _ClassVar[int]
@@ -974,8 +974,10 @@ class CheckObjectsResponse(_message.Message):
         lost: _containers.RepeatedCompositeFieldContainer[CheckObjectsResponse.Lost]
         def __init__(self, group: _Optional[int] = ..., next_page: _Optional[int] = ..., error: _Optional[str] = ..., objects: _Optional[int] = ..., size_bytes: _Optional[int] = ..., folders: _Optional[_Mapping[str, int]] = ..., keys: _Optional[_Mapping[str, int]] = ..., lost: _Optional[_Iterable[_Union[CheckObjectsResponse.Lost, _Mapping]]] = ...) -> None: ...
     PARTS_FIELD_NUMBER: _ClassVar[int]
+    ALL_GROUPS_FIELD_NUMBER: _ClassVar[int]
     parts: _containers.RepeatedCompositeFieldContainer[CheckObjectsResponse.Part]
-    def __init__(self, parts: _Optional[_Iterable[_Union[CheckObjectsResponse.Part, _Mapping]]] = ...) -> None: ...
+    all_groups: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, parts: _Optional[_Iterable[_Union[CheckObjectsResponse.Part, _Mapping]]] = ..., all_groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class PlanBalanceRequest(_message.Message):
     __slots__ = ()
