@@ -74,7 +74,11 @@ async def test_the_work_for_slow_partitions_does_not_depend_on_their_number(
         assert len(segments) - partitions <= turns
         # The first upload of a partition also registers it.
         assert requests["put"] <= 2 * turns
-        assert requests["get"] + requests["list"] + requests["delete"] <= turns
+        # Before an upload, the node reads its announcement. It checks a partition's first object
+        # with a list and a get.
+        assert requests["get"] <= 2 * turns
+        assert requests["list"] <= turns
+        assert requests["delete"] == 0
 
 
 @pytest.mark.parametrize("reason", ["bytes", "disk", "turn"])

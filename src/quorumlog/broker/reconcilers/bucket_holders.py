@@ -32,6 +32,7 @@ class _HandOver:
     """The last attempt to transfer a leadership, and the number of attempts in its term."""
 
     term: int
+    target: NodeId
     at_s: float
     attempts: int
 
@@ -97,9 +98,11 @@ class Holders:
         term, now_s = replica.core.term, self._host.clock.monotonic_s()
         last, attempts = self._hand_overs.get(replica.group), 0
         if last is not None and last.term == term:
-            if now_s < last.at_s + _HAND_OVER_S:
+            # Its target may have turned out to be unfit too.
+            if last.target in able and now_s < last.at_s + _HAND_OVER_S:
                 return
             attempts = last.attempts
-        self._hand_overs[replica.group] = _HandOver(term, now_s, attempts + 1)
         # A node may decline, for example while it builds a key index. Then the next one is asked.
-        replica.transfer_leadership(able[attempts % len(able)])
+        target = able[attempts % len(able)]
+        self._hand_overs[replica.group] = _HandOver(term, target, now_s, attempts + 1)
+        replica.transfer_leadership(target)
