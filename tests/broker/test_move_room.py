@@ -75,14 +75,15 @@ async def started(cluster, *nodes):
     return await cluster.fill(*nodes)
 
 
-def test_a_move_without_room_waits_with_the_numbers_and_begins_when_there_is_room():
+def test_a_move_without_room_waits_with_the_numbers_and_begins_when_there_is_room(caplog):
     async def scenario(cluster):
         (group,) = await started(cluster, "n1")
         cluster.leave_free("n2", PARTITION_BYTES)
         await cluster.assign(group, "n2")
-        for _ in range(100):
+        for _ in range(200):
             await asyncio.sleep(0.05)
             assert cluster.copied_bytes("n2", group) == 0
+        assert "partitions_without_leader" not in caplog.text
         assert cluster.waiting() == {
             "big/0": "it needs 1.0 MiB on n2, whose disk has 0.9 MiB free and keeps 0.1 MiB for "
             "other writes"

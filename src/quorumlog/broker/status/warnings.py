@@ -144,11 +144,19 @@ class ClusterWatch:
         if replica is None:
             return  # this node has not joined a cluster yet
         self._metadata_leaderless.update({} if is_led else {"metadata": ""})
-        leaderless = (group for group in self._host.leaderless() if group != METADATA_GROUP)
+        leaderless = filter(self._expects_leader, self._host.leaderless())
         self._without_leader.update(dict.fromkeys(self._names(leaderless), ""))
         self._unreachable.update(self._silent_peers())
         inactive = {**self._host.inactive(), **self._closed()}
         self._inactive.update(dict(zip(self._names(inactive), inactive.values(), strict=True)))
+
+    def _expects_leader(self, group: GroupId) -> bool:
+        """Whether ``group`` is a partition whose leader must be in contact with this node. A new
+        replica hears from no leader while its move waits."""
+        partition = self._metadata.group(group)
+        if partition is None:
+            return group != METADATA_GROUP
+        return self._node_id in partition.replicas
 
     def _silent_peers(self) -> dict[str, str]:
         """The nodes that gossip sees alive, but that send no messages over gRPC."""

@@ -41,7 +41,7 @@ from quorumlog.node.storage import has_used_bucket
 from quorumlog.node.workers.directories import WORKERS, directory_of, further_workers_in
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
-from quorumlog.replication.catch_up.replica_removal import is_removed, removed_at
+from quorumlog.replication.catch_up.replica_removal import removed_at
 from quorumlog.replication.catch_up.resync import is_recovering
 from quorumlog.replication.group_list import groups_in
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
@@ -237,16 +237,15 @@ class _Copies:
             self._update(group)
 
     def recovering(self) -> list[GroupId]:
-        """The ``skipped`` groups, without those that have moved away. Of these, a worker keeps only
-        term and vote, with the same marker as during a recovery."""
+        """The ``skipped`` groups, without those that have moved away, or are only moving back. They
+        have the marker of a recovery too, but their partitions do not count on this worker."""
         return [group for group in self.skipped if not self._has_moved_away(group)]
 
     def _has_moved_away(self, group: GroupId) -> bool:
-        disk, directory = self._disk, f"{self._source}/{group}"
         try:
-            return removed_at(disk, directory) is not None and is_removed(disk, directory)
+            return removed_at(self._disk, f"{self._source}/{group}") is not None
         except FileNotFoundError:
-            return True  # its topic was deleted meanwhile
+            return False  # the marker was removed just now, and the backup still has no copy
 
     def left_out(self, keys: "KeyRing | None", clock: Clock) -> list[LeftOut]:
         """The records that the copies lack, because they are in object storage."""
