@@ -37,6 +37,7 @@ from support.cluster_backups import at_a_site, restore_node
 
 TOPIC = "orders"
 COUNT = 40
+SEGMENT_RECORDS = 4
 NODE_KEYS = KeyRing.generate("of-nodes")
 BACKUP_KEYS = KeyFiles({"backup.toml": KeyRing.generate("of-backup")})
 
@@ -68,7 +69,13 @@ async def produce(site, start, end):
 async def append(site, start, end):
     """Append the records, and wait until no disk has them."""
     await produce(site, start, end)
-    await site.cluster.until(lambda: all(it.origin.base_offset == end for it in site.logs(TOPIC)))
+    # With a key index, a last segment that also has later commands stays.
+    kept = SEGMENT_RECORDS if site.cluster.metadata.topic(TOPIC).config.key_index else 0
+
+    def has_moved(log):
+        return log.start_offset == end and log.origin.base_offset >= end - kept
+
+    await site.cluster.until(lambda: all(map(has_moved, site.logs(TOPIC))))
 
 
 def group_of(site, topic=TOPIC):
@@ -172,6 +179,7 @@ async def test_a_cluster_is_restored_after_its_topic_and_its_bucket_are_gone(sit
     site.bucket.objects.clear()
     restored = Restored(site, disk, group)
     assert (result.is_consistent, result.notes) == (True, ())
+    assert (result.left_out, result.needed_folders) == ((), ())
     assert await restored.values(bucket) == values(0, COUNT + 2)
     assert restored.local_records == 2
     assert restored.machine.client_state.checkpoints == {"reader": 7}
@@ -277,6 +285,7 @@ async def test_trimmed_records_stay_deleted_and_leave_the_backups(site):
     assert await damage_of(site.archive, last) == []
 
 
+@pytest.mark.slow
 @with_bucket
 async def test_an_erased_stream_leaves_the_next_backup(site):
     await fill(site, key_index=True, cleanup="scavenge", max_compaction_lag_ms=1000)
@@ -297,7 +306,7 @@ async def test_an_erased_stream_leaves_the_next_backup(site):
 # -- points in time ----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("has_earlier", [True, False])
+@pytest.mark.parametrize("has_earlier", [True, pytest.param(False, marks=pytest.mark.slow)])
 @with_bucket
 async def test_a_point_in_time_may_lie_inside_any_object(site, has_earlier):
     await fill(site)
@@ -446,7 +455,13 @@ async def test_objects_that_are_deleted_during_a_backup_do_not_count_as_lacking(
 # -- what is lacking is named ------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("fault", ["lost", "damaged", "last lost", "page lost"])
+@pytest.mark.parametrize(
+    "fault",
+    [
+        "damaged",
+        *(pytest.param(it, marks=pytest.mark.slow) for it in ("lost", "last lost", "page lost")),
+    ],
+)
 @with_bucket
 async def test_a_backup_names_an_unreadable_original_and_has_the_rest(site, fault):
     await fill(site)
@@ -479,6 +494,7 @@ async def test_a_backup_names_an_unreadable_original_and_has_the_rest(site, faul
 
     result, disk = await restore_node(site.archive, bucket=bucket, allow_missing=True)
     assert (result.is_consistent, result.notes) == (False, (text,))
+    assert [(each.start_offset, each.end_offset) for each in result.left_out] == [lost]
     assert await Restored(site, disk, group_of(site)).values(bucket) == without(lost)
     assert (await site.restore_topic(TOPIC, "copy", allow_missing=True)).notes == [text]
     assert await site.values("copy") == without(lost)

@@ -81,11 +81,17 @@ def client_of(directory, data):
         pytest.param("restored", marks=pytest.mark.slow),
     ],
 )
-def test_a_node(data, directory):
+def test_a_node(data, directory, capsys):
     is_restored = directory == "restored"
     if is_restored:
-        assert run(["cluster", "backups", str(data / "backups"), "--verify"]) == 0
-        assert run(["cluster", "restore", str(data / "backups"), str(data / directory)]) == 0
+        # These backups lack the records in the bucket, so the restore has to take them from there.
+        assert run(["cluster", "backups", str(data / "backups"), "--verify"]) == 1
+        listed = capsys.readouterr().out
+        assert "clicks/0: lacks the offsets [0, " in listed
+        assert not {"verified", "damaged"} & set(listed.split())
+        restore = ["cluster", "restore", str(data / "backups"), str(data / directory)]
+        assert run(restore) == 1
+        assert run([*restore, "--object-storage", str(data / "bucket")]) == 0
     with client_of(data / directory, data) as (client, kafka_address):
         assert client.cluster_status().feature_level == ("0.4" if is_restored else "0.3")
         check_metadata(client)

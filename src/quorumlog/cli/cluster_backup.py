@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
-from quorumlog.cli.backup import print_findings, print_warnings
+from quorumlog.cli.backup import INCOMPLETE, has_everything, print_findings, print_warnings
 from quorumlog.cli.connect import (
     CliContext,
     json_option,
@@ -242,7 +242,7 @@ def cluster_backup(
                 await _back_up_every(every_s, context, archive, options)
             return await _back_up(context, archive, options)
 
-    return 0 if run_async(main()) else 1
+    return 0 if run_async(main()) else INCOMPLETE
 
 
 def _active_keys(path: str | None) -> "KeyRing | None":
@@ -431,11 +431,11 @@ def cluster_restore(
     keys: tuple[str, ...],
     object_storage: str | None,
     allow_missing: bool,
-) -> None:
+) -> int:
     """Create DIR as the data directory of a node of a new cluster, from the backups in LOCATION.
 
     LOCATION is not changed. Start the node with `quorumlog serve --data-dir DIR`, and with the last
-    key file and the bucket if there are any.
+    key file and the bucket if there are any. It exits with 1 if the result is not consistent.
     """
     from quorumlog.embedded.directory import typed_errors
     from quorumlog.embedded.options import key_files
@@ -458,7 +458,7 @@ def cluster_restore(
     command += ["--allow-missing"] if allow_missing else []
     print_warnings()
 
-    async def main(destination: Destination) -> None:
+    async def main(destination: Destination) -> bool:
         with (
             _opened(location, context.timeout_s) as archive,
             _given_bucket(object_storage, context.timeout_s) as bucket,
@@ -473,8 +473,9 @@ def cluster_restore(
             restored = await restore_cluster(point, plan, disk, destination, ring, on_start)
         if context.json:
             more = {"plans": [*map(str, others)], **asdict(restored)}
+            more["complete"] = has_everything(restored)
             print_json({"directory": target, **_point_document(point), **more})
-            return
+            return restored.is_consistent
         print(
             f"restored {plural(restored.topics, 'topic')} as of {local_time(point.time_ms)} to "
             f"{target}, node {plan.number} of {plan.nodes} of the new cluster {restored.cluster_id}"
@@ -483,9 +484,11 @@ def cluster_restore(
         flags = ["--data-dir", target, *(["--keys", keys[-1]] if keys else []), *bucket_flags]
         join = " and the other nodes in `--join`" if plan.nodes > 1 else ""
         print(f"start the node with `quorumlog serve {shlex.join(flags)}`{join}")
+        return restored.is_consistent
 
     with typed_errors(path), Destination(disk, path, replaces=False) as destination:
-        run_async(main(destination))
+        is_consistent = run_async(main(destination))
+    return 0 if is_consistent or allow_missing else INCOMPLETE
 
 
 def _print_start(

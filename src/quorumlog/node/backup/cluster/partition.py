@@ -5,7 +5,7 @@ disk space than the original. For a point between two backups, that log may exis
 the later one. Then the restore reads them once to find where the local log began.
 """
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -51,6 +51,7 @@ class PartitionAtPoint:
         first_offset: the records before it are deleted.
         pieces: have the records from ``first_offset`` up to ``log``, except for ``lacking``.
         lacking: names the records that the partition had, and that cannot be restored.
+        holes: the offsets of those records, as far as they are before ``log``.
         failure: why an original in the bucket could not be used, or empty.
     """
 
@@ -61,6 +62,7 @@ class PartitionAtPoint:
         self.first_offset = 0
         self.pieces: Sequence[Piece] = ()
         self.lacking: list[str] = []
+        self.holes: Sequence[Offsets] = ()
         self.failure = ""
         self._point = point
         self._group = group
@@ -110,13 +112,12 @@ class PartitionAtPoint:
 
     def within_history(self, blocks: Iterable[Block]) -> list[Block]:
         """The ``blocks`` of the last piece, without the batches that the local log has."""
-        end_index, kept = self.log.start.next_index, []
+        start, kept = self.log.start, []
         for block in blocks:
-            if block.extent.next_index <= end_index:
+            if block.extent.next_index <= start.next_index:
                 kept.append(block)
                 continue
-            batches = iterate_batches(block.batches)
-            earlier = [each for each in batches if each.header.next_index <= end_index]
+            earlier = list(_before(start, iterate_batches(block.batches)))
             if earlier:
                 last = earlier[-1].header
                 extent = block.extent._replace(
@@ -200,18 +201,18 @@ class PartitionAtPoint:
         # Of two pieces with the same offsets, the older one has what was erased after the point.
         offered = [piece for part in uploads.values() for piece in part.pieces]
         offered.sort(key=lambda each: each.end)
-        holes = self._holes(offered, log.start)
+        self.holes = self._holes_before(log.start, offered)
         # Records that only the chunks of a backup have must stay in the local log.
-        if origins and self._holes(offered, origins[-1]) == holes:
+        if origins and self._holes_before(origins[-1], offered) == self.holes:
             log.begin_at(origins[-1])
         self.has_uploads = first_offset < log.start.next_offset
         self.pieces = _covering(offered, self.first_offset, log.start)
-        if holes:
-            self.lacking.append(lacking_text(self.name, holes))
+        if self.holes:
+            self.lacking.append(lacking_text(self.name, self.holes))
         if self.pieces:
             self.first_offset = max(self.first_offset, self.pieces[0].base_offset)
 
-    def _holes(self, offered: Sequence[Piece], origin: Position) -> list[Offsets]:
+    def _holes_before(self, origin: Position, offered: Sequence[Piece]) -> list[Offsets]:
         chosen = _covering(offered, self.first_offset, origin)
         wanted = Offsets(self.first_offset, origin.next_offset)
         return holes_in(wanted, (each.offsets for each in chosen))
@@ -274,6 +275,18 @@ def _covering(offered: Sequence[Piece], first_offset: int, origin: Position) -> 
         if is_needed:
             chosen.append(piece)
     return chosen
+
+
+def _before(end: Position, batches: Iterable[Batch]) -> Iterator[Batch]:
+    """The batches before ``end``. Erasure may have joined those on both sides of it into a gap."""
+    for batch in batches:
+        header = batch.header
+        if header.next_index <= end.next_index:
+            yield batch
+        elif header.index < end.next_index:
+            indexes, records = end.next_index - header.index, end.next_offset - header.base_offset
+            place = header.index, indexes, header.base_offset, records
+            yield gap_batch(*place, header.term, end.timestamp_ms)
 
 
 def _gap_block(start: Position, next_offset: int) -> Block:

@@ -32,6 +32,7 @@ from quorumlog.node.backup.cluster.plan import Plan
 from quorumlog.node.backup.cluster.point import LogAtPoint, Point
 from quorumlog.node.backup.restore import RestoredNode, restore_copies
 from quorumlog.node.backup.selection import Backups
+from quorumlog.node.backup.uploads import LeftOut
 from quorumlog.node.new_cluster import GROUPS, NewCluster
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.topic_config import UNSET, TopicConfig
@@ -109,6 +110,13 @@ async def restore_cluster(
         restored,
         notes=(*sorted(notes), *restored.notes),
         is_consistent=restored.is_consistent and is_whole,
+        left_out=tuple(
+            LeftOut(
+                each.name, hole.start, hole.end, "were in object storage, and not in the backup"
+            )
+            for each in partitions.values()
+            for hole in each.holes
+        ),
     )
 
 
