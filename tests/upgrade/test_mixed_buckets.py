@@ -1,0 +1,58 @@
+"""During an upgrade, nodes of release 0.3 tell an upgraded node whether its bucket is right."""
+
+from contextlib import ExitStack
+
+import pytest
+
+from examples.local_cluster import LocalCluster
+from quorumlog import Client
+from support.command_line import run
+from support.waiting import wait_for
+from upgrade.release import RELEASE_0_3, environment_of
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
+
+_BUCKET = "QUORUMLOG_OBJECT_STORAGE"
+
+
+def test_a_node_that_is_upgraded_with_another_bucket_is_a_problem(tmp_path):
+    right, wrong = tmp_path / "right", tmp_path / "wrong"
+    right.mkdir()
+    wrong.mkdir()
+    settings = {_BUCKET: str(right), "QUORUMLOG_RETENTION_INTERVAL_MS": "100"}
+    cluster = LocalCluster(tmp_path, 3, settings)
+    with ExitStack() as stack:
+        for node in cluster.nodes:
+            node.start(environment_of(RELEASE_0_3))
+            stack.callback(node.kill)
+        for node in cluster.nodes:
+            node.wait_serving(90)
+        client, upgraded = stack.enter_context(Client(*cluster.servers)), cluster.nodes[0]
+        client.create_topic("t", 1, config={"local_retention_ms": 200})
+
+        def upload(value):
+            with client.producer("t") as producer:
+                name = f"*-*-{producer.send(value).offset + 1}-????????"
+            wait_for("the upload", lambda: any(right.rglob(name)), 60)
+
+        def upgrade(bucket):
+            assert upgraded.terminate(60) == 0
+            upgraded.start({_BUCKET: str(bucket)})
+            upgraded.wait_serving(90)
+
+        def is_wrong():
+            return "WrongBucket" in {each.name for each in client.cluster_status().problems}
+
+        upload(b"old")
+        upgrade(wrong)
+        wait_for("the problem", is_wrong, 60)
+        upgrade(right)
+        client.transfer_leadership("t", 0, node_id_of(client, upgraded))
+        upload(b"new")
+        assert not is_wrong()
+        assert not any(wrong.rglob("*-*-*-*"))
+        assert run([upgraded.listen], "cluster", "check-objects").returncode == 0
+
+
+def node_id_of(client, process):
+    return next(node.id for node in client.cluster_status().nodes if node.address == process.listen)
