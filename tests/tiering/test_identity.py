@@ -265,6 +265,18 @@ async def test_an_unfit_node_gives_up_its_partitions_and_gets_none_back(fault):
         assert await cluster.count_readable() == 100
 
 
+@simulated
+async def test_a_draining_node_keeps_a_partition_that_only_it_can_serve():
+    async with ChangingBuckets("ab") as cluster:
+        await cluster.tiered(on="ab")
+        await cluster.restart_with("b", bucket=None)
+        replica, transfers = cluster.nodes["a"].host.replicas[cluster.group("t")], []
+        replica.transfer_leadership = transfers.append
+        await cluster.admin()._cluster.drain_node("a")
+        await asyncio.sleep(3)
+        assert (replica.serving, transfers) == (True, [])
+
+
 # -- placement ---------------------------------------------------------------------------------
 
 

@@ -98,7 +98,10 @@ class DrainReconciler:
             is_unreachable = self._is_unreachable(voter)
             if is_unreachable and needs_reachable:
                 continue
+            is_unfit = self._is_unfit(replica.group, voter)
+            if is_unfit and not must_lead and not self._is_unfit(replica.group, self._node_id):
+                continue  # it would decline, and each attempt delays producers
             place = order.index(voter) if voter in order else len(order)
-            is_poor = is_draining or is_unreachable or self._is_unfit(replica.group, voter)
+            is_poor = is_draining or is_unreachable or is_unfit
             found.append((is_poor, -progress.match_index, place, voter))
         return min(found)[3] if found else None
