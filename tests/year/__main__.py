@@ -42,7 +42,7 @@ def _run(world: str, script: Script, *, shows_log: bool) -> Result:
     if world == "simulated":
         return simulate(script, _print, _print if shows_log else None)
     directory = Path(tempfile.mkdtemp(prefix="year-"))
-    _print(f"after a failure, the data and the logs of the nodes stay in {directory}")
+    _print(f"after a failure, the logs of the nodes stay in {directory}")
     result = run_with_processes(script, directory, _print)
     shutil.rmtree(directory)
     return result

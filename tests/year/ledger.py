@@ -28,6 +28,9 @@ class Content(NamedTuple):
     key: bytes | None
     value: bytes | None
 
+    def __str__(self) -> str:
+        return f"{self.key!r}: {self.value!r:.20}"
+
 
 @dataclass(frozen=True, slots=True)
 class Entry:

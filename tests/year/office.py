@@ -14,7 +14,7 @@ from sim.swarm import rng_for
 from year.ledger import Kind, Ledger, TopicLedger
 from year.site import Site, succeeded, until
 from year.workload import DEAD_LETTERS, PREFIX, Workload
-from year.world import Host, World
+from year.world import Ended, Host, World
 
 T = TypeVar("T")
 
@@ -22,6 +22,9 @@ KEEP_DELETED_DAYS: Final = 150
 
 _READERS_WAIT: Final = "GroupLags"
 """The scenario lets the group and the queue fall behind, so that they read from the bucket."""
+
+_FALSE_ALARMS: Final = {"ObjectsLost", "WrongBucket"}
+"""Unlike most problems, these do not describe the last minutes. So no audit may find them."""
 
 _WRITES_UNDER_LOAD: Final = 4
 _WRITE_INTERVAL_S: Final = 1.0
@@ -42,15 +45,6 @@ class Snapshot:
     ledger: Ledger
 
 
-@dataclass(frozen=True, slots=True)
-class Backup:
-    """What a backup owes, and when its command has run."""
-
-    began_ms: int
-    ended_ms: int
-    ledger: Ledger
-
-
 class Office:
     """
     Attributes:
@@ -58,8 +52,8 @@ class Office:
         ledger: what that cluster owes.
         counts: how often each thing has happened.
         backup_location, backup_keys: for the backups of the present cluster.
-        backups: those in that location, by their ids, from the oldest on.
-        damaged_backups: the ids of those that the scenario has damaged.
+        backups: what the backups in that location owe, with the times of their ends. By their ids,
+            from the oldest on, and only those since the last one that has failed or was damaged.
         moments: what the cluster has owed during each audit, for restores to a point in time.
     """
 
@@ -72,8 +66,7 @@ class Office:
         self.site: Site
         self.backup_location = ""
         self.backup_keys = str(world.directory / "backup-keys.toml")
-        self.backups: dict[str, Backup] = {}
-        self.damaged_backups: set[str] = set()
+        self.backups: dict[str, Snapshot] = {}
         self.moments: list[Snapshot] = []
         self._names = Counter[str]()
         self._given_up = Counter[tuple[str, int, str]]()
@@ -128,6 +121,17 @@ class Office:
         status = (await self.site.run("cluster", "status")).document
         return {each["name"] for each in status["problems"]} - {_READERS_WAIT}
 
+    async def check_objects(self, wait_s: float | None = None) -> Ended:
+        wait = f"--wait={self.world.patience_s if wait_s is None else wait_s}"
+        return await self.site.run("cluster", "check-objects", wait)
+
+    async def expect_no_problem(self, name: str, because: str) -> None:
+        async def obstacle() -> str | None:
+            is_reported = name in await self.problems()
+            return f"`cluster status` reports {name}, although {because}" if is_reported else None
+
+        await self.until(obstacle)
+
     async def expect_problem(self, name: str, because: str) -> None:
         async def obstacle() -> str | None:
             found = await self.problems()
@@ -144,15 +148,21 @@ class Office:
         """Read everything that the cluster owes. No fault is in effect, and no program writes."""
         self.read_logs()
         began_ms = self.world.now_ms()
-        problems = await self.problems()
+        problems, objects = await self.problems(), await self.check_objects()
         try:
             async with self.site.new_client() as client, asyncio.TaskGroup() as tasks:
                 await self._audit_names(client)
                 for topic in self.ledger.existing:
                     tasks.create_task(self._audit_topic(client, topic))
         except* (Violation, QuorumlogError) as errors:
-            verdict = f"`cluster status` reports {sorted(problems) or 'no problem'}"
-            raise Violation(f"{errors.exceptions[0]}; {verdict}") from errors
+            raise Violation(
+                f"{errors.exceptions[0]}. `cluster status` reports "
+                f"{sorted(problems) or 'no problem'}, and `cluster check-objects` {objects}"
+            ) from errors
+        if objects.code != 0:
+            raise Violation(f"all can be read, but `cluster check-objects` has {objects}")
+        if alarms := problems & _FALSE_ALARMS:
+            raise Violation(f"all can be read, but `cluster status` reports {sorted(alarms)}")
         self.counts["audits"] += 1
         self.counts["audits of a cluster without problems"] += not problems
         # Nothing is appended near the middle of the audit, whatever the clocks differ by.

@@ -8,12 +8,13 @@ import signal
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
 
 import confluent_kafka
+import pytest
 
 from examples.local_cluster import free_address
 from quorumlog.client.client import AsyncClient
@@ -24,9 +25,11 @@ from sim.history import Violation
 from support.command_line import COMMAND, environment_for
 from support.forked_command import popen, run_forked
 from support.s3_server import running_s3
+from support.small_disks import filled, mounted
 from year.world import MOST_WORKERS, Ended
 
 _PATIENCE_S: Final = 180.0
+_DISK_MIB: Final = 64
 _POLL_S: Final = 0.05
 _UNAVAILABLE: Final = 503
 
@@ -37,7 +40,8 @@ class ProcessHost:
     def __init__(self, name: str, directory: Path) -> None:
         self.name = name
         self.listen, self.gossip, self.kafka = (free_address(MOST_WORKERS) for _ in range(3))
-        self.data_dir = str(directory / name)
+        self.disk = directory / name
+        self.data_dir = str(self.disk / "data")
         self.config_file = directory / f"{name}.toml"
         self._output = directory / f"{name}.log"
         self._read_bytes = 0
@@ -68,6 +72,9 @@ class ProcessHost:
         self.end()
         shutil.rmtree(self.data_dir, ignore_errors=True)
 
+    def full_disk(self) -> AbstractContextManager[None]:
+        return filled(self.disk)
+
     def end(self) -> None:
         """Kill the node with its workers, which are in its process group."""
         if self._process is not None and self._process.poll() is None:
@@ -92,20 +99,32 @@ class ProcessWorld:
     day_s = 1
     patience_s = _PATIENCE_S
 
-    def __init__(self, directory: Path, s3: Any) -> None:
+    def __init__(self, directory: Path, s3: Any, stack: ExitStack) -> None:
+        """``stack`` ends the nodes, and unmounts their disks."""
         self.directory = directory
-        self.hosts: list[ProcessHost] = []
+        self.can_fill_disks = _can_mount(directory / "trial")
+        self._stack = stack
+        self._hosts: list[ProcessHost] = []
         self._s3 = s3
         self._unreachable: set[str] = set()
 
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000
 
+    def awake_s(self) -> float:
+        return time.monotonic()
+
     async def pass_days(self, days: float) -> None:
         """Return at once, because each step of the scenario takes some of these days."""
 
     def new_host(self, name: str) -> ProcessHost:
-        self.hosts.append(host := ProcessHost(name, self.directory))
+        host = ProcessHost(name, self.directory)
+        if self.can_fill_disks:
+            self._stack.enter_context(mounted(host.disk, _DISK_MIB))
+        else:
+            host.disk.mkdir()
+        self._stack.callback(host.end)
+        self._hosts.append(host)
         return host
 
     def new_client(self, servers: Sequence[str], timeout_s: float) -> AsyncClient:
@@ -149,7 +168,7 @@ class ProcessWorld:
         return await asyncio.to_thread(_kafka_read, servers, topic, partition)
 
     def new_log_events(self) -> list[dict[str, Any]]:
-        return [event for host in self.hosts for event in host.new_log_events()]
+        return [event for host in self._hosts for event in host.new_log_events()]
 
 
 @contextmanager
@@ -159,13 +178,17 @@ def running_world(directory: Path) -> Iterator[ProcessWorld]:
         s3 = stack.enter_context(running_s3())
         proxy = stack.enter_context(s3.proxy())
         stack.enter_context(patch.dict(os.environ, s3.environment(proxy.port)))
-        world = ProcessWorld(directory, s3)
+        world = ProcessWorld(directory, s3, stack)
         proxy.fault = world.fault_of
-        try:
-            yield world
-        finally:
-            for host in world.hosts:
-                host.end()
+        yield world
+
+
+def _can_mount(directory: Path) -> bool:
+    try:
+        with mounted(directory, 1):
+            return True
+    except pytest.skip.Exception:
+        return False
 
 
 def _kafka_settings(servers: Sequence[str]) -> dict[str, Any]:

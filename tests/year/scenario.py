@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from sim.swarm import rng_for
-from year.commands import backups, bucket, nodes, topics
+from year.commands import backups, bucket, keys, nodes, topics
 from year.office import KEEP_DELETED_DAYS, UPKEEP, Office
 from year.world import World
 
@@ -28,16 +28,25 @@ COMMANDS: Final[Mapping[str, Callable[[Office], Awaitable[None]]]] = {
         topics.trim_topic,
         topics.add_partition,
         topics.tighten_quota,
+        topics.erase_stream,
         nodes.kill_node,
         nodes.kill_all_nodes,
+        nodes.fill_disk,
         nodes.change_workers,
         nodes.add_node,
         nodes.remove_node,
         nodes.recover_survivor,
         bucket.interrupt_bucket,
-        bucket.rotate_keys,
+        bucket.lose_objects,
+        bucket.mistake_bucket,
+        bucket.remove_unused_folders,
+        keys.rotate_keys,
+        keys.drop_unused_keys,
         backups.back_up,
         backups.damage_backup,
+        backups.restore_cluster,
+        backups.restore_point_in_time,
+        backups.restore_topic,
     )
 }
 
@@ -89,6 +98,9 @@ class Scenario:
         self._office = Office(world, script.seed)
         self._commands = script.commands
         self._echo = echo or (lambda line: None)
+        if not world.can_fill_disks and "fill_disk" in self._commands:
+            self._echo("fill_disk is left out, because only root can mount small disks")
+            self._commands = [each for each in self._commands if each != "fill_disk"]
 
     @property
     def counts(self) -> Counter[str]:

@@ -61,6 +61,7 @@ class SimulatedWorld:
 
     day_s = 86_400
     patience_s = 180.0
+    can_fill_disks = True
 
     def __init__(self, seed: int, directory: Path, echo: Callable[[str], None] | None) -> None:
         """``echo`` is called with each line that a node logs."""
@@ -76,6 +77,7 @@ class SimulatedWorld:
         self._gossip = new_gossip_network(self._fabric)
         self._share = SimDisk(rng_for(seed, "share"))
         """The network mount with the buckets."""
+        self._skipped_s = 0.0
         self._hosts = 0
         self._own_host = self.new_host("operator")
         self._events: list[dict[str, Any]] = []
@@ -92,8 +94,12 @@ class SimulatedWorld:
     def now_ms(self) -> int:
         return self._clock.wall_ms()
 
+    def awake_s(self) -> float:
+        return self.loop.time() - self._skipped_s
+
     async def pass_days(self, days: float) -> None:
         """All machines are suspended meanwhile, because a year of heartbeats would take weeks."""
+        self._skipped_s += days * self.day_s
         self.loop.jump(days * self.day_s)
         await asyncio.sleep(_AWAKE_S)
 

@@ -7,8 +7,9 @@ their problems. So the operator's tools work on them. Only sockets and processes
 import asyncio
 import json
 import random
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack, nullcontext
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, closing, contextmanager, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -36,6 +37,7 @@ from sim.key_stores import SimKeyStores
 from sim.process import PROCESS, Process
 from sim.rpc import REFUSED, RpcFabric, RpcServer
 
+_FILLER_BYTES = 4 << 20
 _CALL_S = 2.0
 _PROPOSE_S = 12.0
 _LEAVE_S = 0.5
@@ -115,6 +117,19 @@ class SimHost:
     async def lose(self) -> None:
         self._end_processes()
         self.disk = SimDisk(self.rng)
+
+    @contextmanager
+    def full_disk(self) -> Iterator[None]:
+        """Otherwise the disk has no size, because each write would add up all files."""
+        disk, filler = self.disk, f"/machines/{self.name}/filler"
+        # The disk has to be large enough for the whole reserve of the node.
+        with closing(disk.open(filler, create=True)) as file:
+            file.allocate(_FILLER_BYTES)
+        disk.capacity_bytes = sys.maxsize
+        disk.capacity_bytes -= disk.free_bytes()
+        yield
+        disk.remove(filler)
+        disk.capacity_bytes = None
 
     def _end_processes(self) -> None:
         while self._processes:

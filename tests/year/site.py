@@ -126,8 +126,7 @@ def succeeded(arguments: tuple[object, ...], ended: Ended) -> Ended:
 
 async def until(world: World, obstacle: Callable[[], Awaitable[str | None]]) -> None:
     """Wait until ``obstacle`` returns None. Otherwise it returns what has not happened yet."""
-    loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + world.patience_s
+    deadline_s = world.awake_s() + world.patience_s
     while True:
         try:
             found = await obstacle()
@@ -135,6 +134,6 @@ async def until(world: World, obstacle: Callable[[], Awaitable[str | None]]) -> 
             found = f"{type(error).__name__}: {error}"
         if found is None:
             return
-        if loop.time() > deadline_s:
+        if world.awake_s() > deadline_s:
             raise Violation(f"after {world.patience_s:g} s, {found}")
         await asyncio.sleep(_POLL_S)

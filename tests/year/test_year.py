@@ -8,7 +8,7 @@ from year.scenario import COMMANDS, Script
 
 
 def test_no_record_is_lost_in_a_simulated_year_of_two_commands():
-    result = simulate(Script(0, listed=("back_up", "recover_survivor")))
+    result = simulate(Script(0, listed=("erase_stream", "restore_cluster")))
     assert result.days >= 365
 
 
@@ -30,6 +30,6 @@ def test_a_seed_repeats_its_year_in_every_process():
 @pytest.mark.cluster
 @pytest.mark.timeout(900)
 def test_no_record_is_lost_by_real_processes(tmp_path):
-    commands = ("undelete_topic", "back_up", "kill_node", "recover_survivor")
+    commands = ("back_up", "erase_stream", "kill_node", "restore_point_in_time", "recover_survivor")
     result = run_with_processes(Script(0, listed=commands), tmp_path)
     assert result.counts["audits"] > len(commands)

@@ -29,6 +29,7 @@ _EVENT_TYPE: Final = "noted"
 _KEYS: Final = 8
 _STREAMS: Final = 4
 _MOST_RECORDS: Final = 4
+_LARGE_BYTES: Final = 200_000
 _WAIT_S: Final = 1.0
 
 
@@ -54,6 +55,14 @@ class Workload:
         async with site.new_client() as client, asyncio.TaskGroup() as tasks:
             for topic in ledger.existing:
                 tasks.create_task(writers.get(topic.kind, self._produce)(site, client, topic))
+
+    async def write_large_price(self, site: Site, ledger: Ledger) -> None:
+        """Append more than a segment has allocated in advance. Compaction removes it later."""
+        content = Content(b"key-0", self._new_values()[0].ljust(_LARGE_BYTES))
+        sent_ms = self._world.now_ms()
+        async with site.new_client() as client, client.producer(PRICES) as producer:
+            sent = await producer.send(content.value, key=content.key)
+        self._enter(ledger.topics[PRICES], 0, sent.offset, content, sent_ms)
 
     def close_stream(self, stream: bytes) -> None:
         """Append no further event to a stream."""

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -51,6 +52,9 @@ class Host(Protocol):
     async def lose(self) -> None:
         """Kill the node, and destroy its disk."""
 
+    def full_disk(self) -> AbstractContextManager[None]:
+        """In the block, another program has taken all free space."""
+
 
 class World(Protocol):
     """
@@ -58,14 +62,19 @@ class World(Protocol):
         day_s: the length of a day of the scenario, on the clocks of the nodes.
         patience_s: the time limit for anything that has to happen.
         directory: for the files of keys and settings.
+        can_fill_disks: false if the hosts have no disks of their own, which need root.
     """
 
     day_s: int
     patience_s: float
     directory: Path
+    can_fill_disks: bool
 
     def now_ms(self) -> int:
         """The time on the clocks of the nodes."""
+
+    def awake_s(self) -> float:
+        """A monotonic time for limits, without the days that ``pass_days`` has skipped."""
 
     async def pass_days(self, days: float) -> None:
         """Let time pass. No call may be in progress."""

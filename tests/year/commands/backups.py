@@ -8,7 +8,7 @@ from typing import Any, Final
 from sim.history import Violation
 from year.commands.topics import make_room_for_a_topic
 from year.ledger import Ledger
-from year.office import Backup, Office, Snapshot
+from year.office import Office, Snapshot
 from year.site import Site, succeeded
 from year.workload import PREFIX
 from year.world import Ended
@@ -23,41 +23,57 @@ _NOT_IN_BACKUP: Final = re.compile(r"(?P<topic>\S+): this deleted topic is not i
 async def back_up(office: Office) -> None:
     """Take a backup while the programs write, drop the old ones, and verify all that are left."""
     began_ms, keep = office.world.now_ms(), f"--keep={_KEEP_DAYS * office.world.day_s}s"
-    ended = await office.under_load(try_backup(office, keep))
-    enter_backup(office, succeeded(("cluster", "backup"), ended).document, began_ms)
-    if unexpected := await _verify(office) - office.damaged_backups:
-        raise Violation(f"--verify finds damage in {sorted(unexpected)}")
+    ended = await office.under_load(_run_backup(office, keep))
+    taken = succeeded(("cluster", "backup"), ended).document
+    _enter_backup(office, taken["backup"], began_ms)
+    for dropped in taken["dropped"]:
+        office.backups.pop(dropped, None)
+        office.counts["backups dropped"] += 1
+    listed = await _verify(office)
+    if faulty := [listed[each] for each in office.backups if not _is_verified(listed[each])]:
+        raise Violation(f"--verify finds faults without a cause: {faulty}")
+    oldest_ms = min(each["time_ms"] for each in listed.values())
+    if taken["dropped"] and oldest_ms > office.world.now_ms() - office.days_ms(_KEEP_DAYS):
+        raise Violation(f"--keep has dropped {taken['dropped']}, which a point in time needs")
 
 
-async def try_backup(office: Office, *flags: str, timeout_s: float | None = None) -> Ended:
+async def back_up_if_possible(office: Office, timeout_s: float) -> None:
+    """A backup may fail. If it does not, it owes everything, and a later restore may use it."""
+    began_ms = office.world.now_ms()
+    ended = await _run_backup(office, timeout_s=timeout_s)
+    if ended.code == 0:
+        _enter_backup(office, ended.document["backup"], began_ms)
+    else:
+        # It may be listed as one that lacks records. A restore to a time near it is then refused.
+        office.backups.clear()
+
+
+async def _run_backup(office: Office, *flags: str, timeout_s: float | None = None) -> Ended:
     backup = "cluster", "backup", office.backup_location, f"--keys={office.backup_keys}"
     return await office.site.run(*backup, "--max-age=off", *flags, timeout_s=timeout_s)
 
 
-def enter_backup(office: Office, taken: Any, began_ms: int) -> None:
+def _enter_backup(office: Office, backup: str, began_ms: int) -> None:
     """A backup owes all that was acknowledged before it began."""
-    now_ms, owed = office.world.now_ms(), office.ledger.copy()
+    owed = office.ledger.copy()
     owed.allow_cut(began_ms)
-    office.backups[taken["backup"]] = Backup(began_ms, now_ms, owed)
-    for dropped in taken["dropped"]:
-        del office.backups[dropped]
-        office.counts["backups dropped"] += 1
-    oldest = next(iter(office.backups.values()))
-    if taken["dropped"] and oldest.began_ms > now_ms - office.days_ms(_KEEP_DAYS):
-        raise Violation(f"--keep has dropped {taken['dropped']}, which a point in time needs")
+    office.backups[backup] = Snapshot(office.world.now_ms(), owed)
 
 
-async def _verify(office: Office) -> set[str]:
-    """Return the ids of the backups that are not verified."""
+async def _verify(office: Office) -> dict[str, Any]:
+    """Return what --verify says of each backup, by its id."""
     verify = "cluster", "backups", office.backup_location, "--verify", "--json"
     ended = await office.world.run(verify)
-    listed = ended.document["backups"] if ended.stdout else []
-    if [each["backup"] for each in listed] != list(office.backups):
-        raise Violation(f"the backups are not {list(office.backups)}: {ended}")
-    damaged = {each["backup"] for each in listed if each["damage"]}
-    if bool(damaged) != bool(ended.code):
+    listed = {it["backup"]: it for it in ended.document["backups"]} if ended.stdout else {}
+    if gone := office.backups.keys() - listed.keys():
+        raise Violation(f"the backups {sorted(gone)} are not listed: {ended}")
+    if all(map(_is_verified, listed.values())) != (ended.code == 0):
         raise Violation(f"the exit code of --verify does not agree with its list: {ended}")
-    return damaged
+    return listed
+
+
+def _is_verified(listed: Any) -> bool:
+    return not (listed["damage"] or listed["lacking"] or listed["unchecked"])
 
 
 async def damage_backup(office: Office) -> None:
@@ -70,21 +86,19 @@ async def damage_backup(office: Office) -> None:
     content = bytearray(await bucket.get(name))
     content[office.rng.randrange(len(content))] ^= 1
     await bucket.put(name, bytes(content))
-    office.damaged_backups = await _verify(office)
-    if list(office.backups)[-1] not in office.damaged_backups:
+    newest = list(office.backups)[-1]
+    if _is_verified((await _verify(office))[newest]):
         raise Violation(f"--verify does not find the damage of {name}")
     office.counts["faults that a tool has reported"] += 1
+    office.backups.clear()
     await back_up(office)
-    # An earlier time may need the damaged backup.
-    office.moments.clear()
 
 
 async def restore_cluster(office: Office) -> None:
-    """The cluster, its bucket and its keys are lost. One of the verified backups replaces them."""
+    """The cluster, its bucket and its keys are lost. One of the last backups replaces them."""
     if not office.backups or office.rng.random() < 0.5:
         await back_up(office)
-    verified = [each for each in office.backups if each not in office.damaged_backups]
-    backup = office.rng.choice(verified[-2:])
+    backup = office.rng.choice(list(office.backups)[-2:])
     await _replace_cluster(office, office.backups[backup].ledger, f"--backup={backup}")
 
 
@@ -101,7 +115,7 @@ async def _choose_moment(office: Office) -> Snapshot:
     await office.audit()
     await back_up(office)
     oldest = next(iter(office.backups.values()))
-    return office.rng.choice([it for it in office.moments if it.time_ms > oldest.ended_ms][-6:])
+    return office.rng.choice([it for it in office.moments if it.time_ms > oldest.time_ms][-6:])
 
 
 def _at(moment: Snapshot) -> str:
@@ -125,7 +139,7 @@ async def _replace_cluster(office: Office, owed: Ledger, choice: str) -> None:
     office.ledger = owed.copy()
     _give_up_what_is_named(office, office.ledger, restored["notes"])
     # The new cluster must not depend on the backups.
-    await _empty(office, office.backup_location)
+    await empty(office, office.backup_location)
     office.begin_backups()
     for host in site.hosts:
         site.start(host)
@@ -135,12 +149,12 @@ async def _replace_cluster(office: Office, owed: Ledger, choice: str) -> None:
 async def _destroy(office: Office, site: Site) -> None:
     for host in list(site.hosts):
         await site.lose(host)
-    await _empty(office, site.bucket)
+    await empty(office, site.bucket)
 
 
-async def _empty(office: Office, location: str) -> None:
+async def empty(office: Office, location: str, folder: str = "") -> None:
     bucket = office.world.bucket(location)
-    for each in await bucket.list(""):
+    for each in await bucket.list(folder):
         await bucket.delete(each.name)
 
 

@@ -2,8 +2,12 @@
 
 from typing import Final
 
+from quorumlog.protocol.workers import machine_of
 from sim.history import Violation
+from year.commands.topics import delete_topic
+from year.ledger import Kind
 from year.office import Office
+from year.workload import PRICES
 from year.world import MOST_WORKERS, Host
 
 _REPLICAS: Final = 3
@@ -27,6 +31,39 @@ async def kill_all_nodes(office: Office) -> None:
     for host in office.site.hosts:
         office.site.start(host)
     await office.site.wait_until_up()
+
+
+async def fill_disk(office: Office) -> None:
+    """Another program fills a disk. The node must not purge the history of a deleted topic."""
+    await delete_topic(office)
+    host = await _host_with_prices(office)
+    await office.site.wait_until_it_can_stop(host)
+    for topic in office.ledger.deleted:
+        if topic.kind is Kind.COMPACTED:  # it has no objects, so the node may purge it
+            topic.kept_until_ms = office.world.now_ms()
+
+    async def obstacle() -> str | None:
+        # This may take several attempts, because the node frees space when it seals a segment.
+        with host.full_disk():
+            await office.workload.write_large_price(office.site, office.ledger)
+            await office.write()
+            if "DiskFull" not in await office.problems():
+                return f"`cluster status` does not report that the disk of {host.name} is full"
+            await office.world.pass_days(1)
+        return None
+
+    await office.until(obstacle)
+    office.counts["faults that a tool has reported"] += 1
+    await office.expect_no_problem("DiskFull", f"the disk of {host.name} has space")
+
+
+async def _host_with_prices(office: Office) -> Host:
+    async with office.site.new_client() as client:
+        (partition,) = (await client.describe_topic(PRICES)).partitions
+        names = {each.id: each.name for each in (await client.cluster_status()).nodes}
+    replicas = set(partition.replicas) & set(partition.wanted or partition.replicas)
+    name = names[machine_of(office.rng.choice(sorted(replicas)))]
+    return next(each for each in office.site.hosts if each.name == name)
 
 
 async def change_workers(office: Office) -> None:

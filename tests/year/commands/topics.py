@@ -40,7 +40,7 @@ async def _create(
     else:
         flags.append(f"--local-retention-ms={office.days_ms(_LOCAL_DAYS)}")
     if kind is Kind.EVENTS:
-        flags += ["--key-index=on", *lags]
+        flags += ["--key-index=on", "--cleanup=scavenge", *lags]
     await office.site.succeed("topic", "create", name, *flags)
     office.ledger.topics[name] = topic
     return topic
