@@ -210,6 +210,7 @@ async def test_the_last_key_file_alone_reads_what_three_nodes_restore(site):
     assert not any(b"secret" in each for each in site.bucket.objects.values())
 
 
+@pytest.mark.slow
 @with_bucket
 async def test_a_repeated_restore_continues_with_the_objects_that_are_missing(site):
     await fill(site)
@@ -230,6 +231,7 @@ async def test_a_repeated_restore_continues_with_the_objects_that_are_missing(si
     assert not present & set(written)
 
 
+@pytest.mark.slow
 @with_bucket
 async def test_an_event_store_is_restored_alone_and_owns_its_objects(site):
     await fill(site, key_index=True)
@@ -253,6 +255,7 @@ async def test_an_event_store_is_restored_alone_and_owns_its_objects(site):
     await site.cluster.until(lambda: not objects_in(site.objects))
 
 
+@pytest.mark.slow
 @with_bucket
 async def test_a_deleted_topic_is_backed_up_with_its_objects(site):
     await fill(site)
@@ -267,6 +270,7 @@ async def test_a_deleted_topic_is_backed_up_with_its_objects(site):
     assert await site.values("again") == values(0, COUNT)
 
 
+@pytest.mark.slow
 @with_bucket
 async def test_trimmed_records_stay_deleted_and_leave_the_backups(site):
     await fill(site)
@@ -336,6 +340,7 @@ async def test_a_point_in_time_may_lie_inside_any_object(site, has_earlier):
     assert await site.client.checkpoints("then") == {"reader": {0: 2 * COUNT + 3}}
 
 
+@pytest.mark.slow
 @with_bucket
 async def test_a_point_in_time_has_the_records_that_were_trimmed_after_it(site):
     await fill(site)
@@ -380,6 +385,7 @@ async def test_each_object_is_copied_once_and_inside_the_store_if_possible(site,
     assert not any(f'"{name}"' in text for name in names), "the manifest names only the lists"
 
 
+@pytest.mark.slow
 @with_bucket
 async def test_a_failed_backup_keeps_the_objects_that_it_has_copied(site):
     await fill(site)
@@ -400,6 +406,7 @@ async def test_a_failed_backup_keeps_the_objects_that_it_has_copied(site):
 
 
 @pytest.mark.parametrize("is_list", [False, True], ids=["object", "list"])
+@pytest.mark.slow
 @with_bucket
 async def test_damage_to_a_copy_is_found_and_the_next_backup_replaces_it(site, is_list):
     await fill(site)
@@ -421,6 +428,7 @@ async def test_damage_to_a_copy_is_found_and_the_next_backup_replaces_it(site, i
     assert await restored_values(site) == values(0, COUNT)
 
 
+@pytest.mark.slow
 @with_bucket
 async def test_a_point_in_time_passes_over_a_backup_that_is_known_to_be_damaged(site):
     await fill(site)
@@ -434,6 +442,7 @@ async def test_a_point_in_time_passes_over_a_backup_that_is_known_to_be_damaged(
     assert await restored_values(site, time_ms=time_ms) == values(0, COUNT)
 
 
+@pytest.mark.slow
 @with_bucket
 async def test_objects_that_are_deleted_during_a_backup_do_not_count_as_lacking(site):
     await fill(site)
@@ -505,6 +514,7 @@ async def test_a_backup_names_an_unreadable_original_and_has_the_rest(site, faul
     assert await restored_values(site) == values(0, COUNT)
 
 
+@pytest.mark.slow
 @with_bucket
 async def test_a_copy_outlives_the_loss_of_its_original(site):
     await fill(site)
@@ -525,6 +535,7 @@ async def test_an_outage_of_the_nodes_bucket_fails_the_backup_and_is_no_loss(sit
 
 
 @pytest.mark.parametrize("old_nodes", [2, 3])
+@pytest.mark.slow
 @with_bucket
 async def test_objects_are_lacking_only_if_all_nodes_run_release_0_3(site, old_nodes):
     await fill(site)
@@ -575,6 +586,7 @@ async def test_a_backup_of_0_3_says_what_it_lacks_and_takes_it_from_the_old_buck
     assert await restored_values(site, keys=BACKUP_KEYS) == values(0, COUNT)
 
 
+@pytest.mark.slow
 @with_bucket
 async def test_a_point_between_backups_of_0_3_needs_the_old_bucket_or_consent(site):
     await site.client.create_topic(TOPIC, config={"local_retention_ms": 200})

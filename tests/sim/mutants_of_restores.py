@@ -47,7 +47,8 @@ def _over_the_network(drawn: Swarm) -> Swarm:
     return replace(_with(kinds=TELLERS)(drawn), backs_up_cluster=True, fault_duration_s=2.0)
 
 
-def _with_bucket(drawn: Swarm) -> Swarm:
+def with_bucket(drawn: Swarm) -> Swarm:
+    """Use topics that upload their records, and delete none."""
     plain = replace(_over_the_network(drawn), retention_records=-1, retention_ms=-1, trims=False)
     return replace(plain, tiers=True, fault_duration_s=4.0, records_per_producer=200)
 
@@ -162,7 +163,7 @@ RESTORE_MUTANTS: Final = (
         )
     ),
     *(
-        Mutant(*bug, _WITHIN, _with_bucket)
+        Mutant(*bug, _WITHIN, with_bucket)
         for bug in (
             (
                 "backup copies only the newest objects",

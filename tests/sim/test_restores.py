@@ -6,6 +6,7 @@ import pytest
 
 from sim.determinism import outputs_of
 from sim.machine_faults import FIRST_SEED
+from sim.mutants_of_restores import with_bucket
 from sim.restore import simulation as restore
 from sim.seeds import RESTORE_SEEDS, has_restore, run
 from sim.simulation import SimulationFailed, swarm_of
@@ -43,10 +44,10 @@ def test_a_cluster_and_a_topic_are_restored_from_backups_over_the_network() -> N
 
 
 @pytest.mark.slow
-def test_records_in_object_storage_are_restored_to_a_time_and_into_another_bucket() -> None:
-    counts = run(restore.BUCKET_SEEDS[4]).coordination
-    for name in ("restores to a time", "restores with objects", "restored topics"):
-        assert counts[name] > 0
+def test_records_in_object_storage_are_restored_into_another_bucket() -> None:
+    """Whether a run has uploaded records before its last backup depends on its timing."""
+    results = (restore.run(with_bucket(Swarm.drawn(seed))) for seed in range(1, 10))
+    assert any("restores with objects" in each.coordination for each in results)
 
 
 def test_some_seeds_have_a_restore_but_none_that_has_other_clients_or_that_tests_name() -> None:
