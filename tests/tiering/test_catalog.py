@@ -3,7 +3,8 @@
 import pytest
 
 from quorumlog.broker.tiering.catalog import Catalog, Erasure
-from quorumlog.broker.tiering.objects import Extent
+from quorumlog.broker.tiering.objects import Extent, encode_object
+from quorumlog.log.batch import gap_batch
 
 
 def extents(count, size_bytes=100):
@@ -27,6 +28,14 @@ def test_a_replacement_lists_its_objects_at_their_numbers(first_number):
     listed = [each for page in (*pages.values(), catalog.recent) for each in page]
     assert [each.crc for each in listed[first_number % 3 :]] == list(range(first_number, 8))
     assert catalog.object_name(7, kept[-1]).startswith("new/2/00000002/0000000007-")
+
+
+@pytest.mark.parametrize("blocks", [1, 2, 3])
+def test_no_two_attempts_give_an_object_the_same_name(blocks):
+    batches = [gap_batch(n + 1, 1, n, 1, 1, 0) for n in range(blocks)]
+    attempts = [0, *(1 << bit for bit in range(32))]
+    written = [encode_object(batches, None, 1, each)[1] for each in attempts]
+    assert len({uploaded(1).object_name(0, each) for each in written}) == len(attempts)
 
 
 def test_no_two_attempts_have_a_page_in_common():

@@ -324,3 +324,35 @@ async def test_a_cleanup_that_cannot_reach_the_objects_is_refused_or_reported(mo
         await asyncio.sleep(ROUND_S)
         assert store.with_events_of("gone") == []
         assert store.status().obstacle is None
+
+
+@pytest.mark.parametrize("next_leader", "ab")
+@simulated
+async def test_the_late_removal_of_an_uncommitted_upload_spares_its_repetition(next_leader):
+    async with Store() as store:
+        await store.opened(**SCAVENGE)
+        bucket, first_new = store.bucket, store.catalog().next_number
+        put, late_removals = bucket.put, []
+
+        async def put_without_answer(name, data):
+            await put(name, data)
+            number = name.rpartition("/")[2].partition("-")[0]
+            if number.isdigit() and int(number) >= first_new:
+                raise Unavailable("the answer was lost")
+
+        async def delete_later(name):
+            late_removals.append(name)
+
+        bucket.put, bucket.delete = put_without_answer, delete_later
+        await store.add(40, "kept")
+        await store.delete_stream("gone")
+        await asyncio.sleep(ROUND_S)
+        assert any(f"/{first_new:010d}-" in name for name in late_removals)
+        await store.lead("t", next_leader)
+        bucket.put = put
+        await asyncio.sleep(3)
+        assert store.catalog().next_number > first_new
+        for name in late_removals:
+            bucket.objects.pop(name, None)
+        records = await store.read(node=next_leader)
+        assert sum(each.key == b"kept" for each in records) == 120

@@ -10,7 +10,7 @@ from quorumlog.replication.log_trimming import free_index_of
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.tasks import shielded
 
-_HALF: Final = 1 << 32
+_HALF: Final = 1 << 16
 
 
 class CatalogWriter:
@@ -32,7 +32,8 @@ class CatalogWriter:
 
     @property
     def attempt(self) -> int:
-        """A number of 64 bits that no other leader of the partition uses."""
+        """A number of 32 bits, the size of the checksum in a name. It comes again only after
+        65,536 terms or attempts, so much later than any request to the bucket."""
         return self._replica.core.term % _HALF * _HALF + self._attempts % _HALF
 
     def begin_attempt(self) -> int:

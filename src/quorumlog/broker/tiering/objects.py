@@ -51,7 +51,8 @@ class Extent(NamedTuple):
     Attributes:
         min_ms, max_ms: no event time of a record is outside of them.
         position: the size of the earlier blocks of the object, or objects of the partition.
-        head_bytes: the size of the head of an object; 0 in a block.
+        head_bytes: the size of the head of an object. In its first block, the attempt that has
+            written it (:func:`encode_object`), and 0 in the others.
         crc: of a block as it is stored, or of the head of an object.
     """
 
@@ -99,16 +100,19 @@ def decode_extents(encoded: Buffer) -> tuple[Extent, ...]:
 def encode_object(
     batches: Iterable[Batch], keys: "KeyRing | None", block_bytes: int, attempt: int = 0
 ) -> tuple[bytes, Extent]:
-    """An object with ``batches``, at least one, and its extent at position 0. ``attempt`` has 64
-    bits, and only changes the checksum, and with it the name of the object."""
-    return encode_blocks(map(_block_of, _in_blocks(batches, block_bytes)), keys, attempt)
+    """An object with ``batches``, at least one, and its extent at position 0.
+
+    ``attempt`` has 32 bits. Objects that differ only in it have different checksums, and so
+    different names. It cannot be in the segment header: that ends with a CRC of its own, so a CRC
+    over all of it is the same for every header."""
+    first, *others = map(_block_of, _in_blocks(batches, block_bytes))
+    marked = Block(first.extent._replace(head_bytes=attempt), first.batches)
+    return encode_blocks([marked, *others], keys)
 
 
-def encode_blocks(
-    blocks: Iterable[Block], keys: "KeyRing | None", attempt: int = 0
-) -> tuple[bytes, Extent]:
+def encode_blocks(blocks: Iterable[Block], keys: "KeyRing | None") -> tuple[bytes, Extent]:
     """As :func:`encode_object`. The positions, sizes and checksums of ``blocks`` are ignored."""
-    cipher, header = _new_cipher(keys, attempt)
+    cipher, header = _new_cipher(keys)
     stored: list[bytes] = []
     extents: list[Extent] = []
     for block in blocks:
@@ -257,10 +261,8 @@ def _joined(bounds: Iterable[Bounds]) -> Bounds:
     return min(lowest), max(highest)
 
 
-def _new_cipher(
-    keys: "KeyRing | None", attempt: int = 0
-) -> tuple[SegmentCipher | None, SegmentHeader]:
-    return SegmentCipher.create(keys, SegmentHeader(Index(attempt), Offset(0), Term(0), 0, 0))
+def _new_cipher(keys: "KeyRing | None") -> tuple[SegmentCipher | None, SegmentHeader]:
+    return SegmentCipher.create(keys, SegmentHeader(Index(0), Offset(0), Term(0), 0, 0))
 
 
 def _encode_head(
