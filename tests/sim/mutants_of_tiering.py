@@ -37,7 +37,7 @@ async def _nothing(self: Any) -> None:
 
 def _deletions_forgotten(may_have_deleted: Any) -> Any:
     def wrong(self: Any, ranges: Any, before_index: int) -> Any:
-        self.forget_deleted(before_index, with_holes=False)
+        self.forget_deleted(self.covered_index + 1, with_holes=True)
         return may_have_deleted(self, ranges, before_index)
 
     return wrong
@@ -98,7 +98,7 @@ TIERING_MUTANTS: Final = (
         KeyIndex,
         "may_have_deleted",
         _deletions_forgotten,
-        25,
+        15,
         _erased,
     ),
 )
