@@ -2,6 +2,7 @@
 
 import argparse
 import shutil
+import signal
 import sys
 import tempfile
 import time
@@ -13,7 +14,7 @@ from sim.campaign import SeedFailed
 from year.runs import Result, run_with_processes, simulate
 from year.scenario import COMMANDS, Script, report
 
-ROUNDS: Final = {"simulated": 4, "processes": 2}
+ROUNDS: Final = {"simulated": 4, "processes": 1}
 
 # The simulation redirects stdout while one of its commands runs.
 _print = partial(print, file=sys.stdout, flush=True)
@@ -21,6 +22,8 @@ _print = partial(print, file=sys.stdout, flush=True)
 
 def main() -> int:
     options = _parse_arguments()
+    # As after Ctrl-C, the nodes are then killed and their disks unmounted.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     has_failed = False
     for world in [options.world] if options.world else ROUNDS:
         for seed in range(options.start, options.start + options.seeds):

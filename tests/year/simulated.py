@@ -60,7 +60,7 @@ class SimulatedWorld:
     """Implements :class:`year.world.World`."""
 
     day_s = 86_400
-    patience_s = 180.0
+    patience_s = 90.0
     can_fill_disks = True
 
     def __init__(self, seed: int, directory: Path, echo: Callable[[str], None] | None) -> None:

@@ -3,6 +3,8 @@
 import pytest
 
 from sim.determinism import outputs_of
+from sim.mutant import find_failing_seed
+from year.mutants import MUTANTS
 from year.runs import run_with_processes, simulate
 from year.scenario import COMMANDS, Script
 
@@ -33,3 +35,17 @@ def test_no_record_is_lost_by_real_processes(tmp_path):
     commands = ("back_up", "erase_stream", "kill_node", "restore_point_in_time", "recover_survivor")
     result = run_with_processes(Script(0, listed=commands), tmp_path)
     assert result.counts["audits"] > len(commands)
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_the_function_of_each_mutant_exists(mutant):
+    with mutant.applied():
+        pass
+
+
+@pytest.mark.mutants
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_the_ledger_finds_every_known_bug(mutant):
+    found = find_failing_seed(mutant, lambda mutant, seed: simulate(mutant.shape(Script(seed))))
+    assert found is not None
+    print(f"{mutant.name}: seed {found[0]} of {mutant.within}: {found[1]}")

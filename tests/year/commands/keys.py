@@ -15,8 +15,9 @@ async def rotate_keys(office: Office) -> None:
 
 
 async def drop_unused_keys(office: Office) -> None:
-    """Keep the keys that the backups name, that objects use, or without which a segment is shut."""
-    listed = await office.run_locally("cluster", "backups", office.backup_location, "--json")
+    """Keep the keys that the backups name, that objects use, or that a segment needs."""
+    # The exit code is 1 if an earlier command has damaged a backup.
+    listed = await office.world.run(["cluster", "backups", office.backup_location, "--json"])
     of_backups = {each["key"] for each in listed.document["backups"]}
     unused = _inactive_keys(office.backup_keys) - of_backups
     _copy_without(office.backup_keys, unused, office.backup_keys)

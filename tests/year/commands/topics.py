@@ -151,22 +151,20 @@ async def erase_stream(office: Office) -> None:
     """Delete the oldest stream, and wait until no reader gets its events any more."""
     topic = office.ledger.topics[ACCOUNTS]
     streams = (entry.content.key for _, entry in sorted(topic.partitions[0].items()))
-    stream = next((each for each in streams if each not in topic.erased), None)
-    if stream is None:
-        await office.write()
-        return await erase_stream(office)
+    stream = next(each for each in streams if each not in topic.erased)
     office.workload.close_stream(stream)
     topic.erased.add(stream)
     async with office.site.new_client() as client:
         await client.event_store(ACCOUNTS).delete(stream.decode())
 
     async def obstacle() -> str | None:
-        await office.world.pass_days(0.1)
         async with office.site.new_client() as client:
             events = await read_events(client, ACCOUNTS)
         if left := sum(each.key == stream for each in events.values()):
             return f"{left} events of the deleted stream {stream.decode()} can still be read"
         return None
 
+    # Once for the deletion to be sealed, and once for it to be old enough.
+    await office.world.pass_days(3)
     await office.world.pass_days(3)
     await office.until(obstacle)
