@@ -80,6 +80,10 @@ async def test_an_object_of_another_store_is_not_copied(bucket):
     assert not await bucket.copy_from(SimpleNamespace(), "a", "b")
 
 
+async def test_a_folder_that_this_machine_has_not_mounted_is_not_copied_from(opened, tmp_path):
+    assert not await opened(tmp_path).copy_from(opened(tmp_path / "of-the-nodes"), "a", "b")
+
+
 async def test_damage_to_a_file_does_not_reach_its_copy(opened, tmp_path):
     bucket = opened(tmp_path)
     await bucket.put("a", b"original")

@@ -79,8 +79,8 @@ class FolderBucket:
         # Not a link, which damage to the original would reach too.
         try:
             data = await source.get(source_name)
-        except FileNotFoundError:
-            return False
+        except (FileNotFoundError, Unavailable):
+            return False  # this machine may not have that folder, or may not read it
         await self.put(name, data)
         return True
 
