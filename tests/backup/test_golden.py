@@ -9,7 +9,7 @@ from pathlib import Path
 
 from quorumlog.log.backup.key_files import KeyFiles
 from quorumlog.log.key_ring import KeyRing
-from quorumlog.node.backup.cluster.manifest import Manifest
+from quorumlog.node.backup.cluster.manifest import Manifest, encode_list
 from support.cluster_backups import at_a_site, restore_node, stored_values
 
 GOLDEN = Path(__file__).parent / "golden" / "v1"
@@ -69,6 +69,17 @@ async def test_backups_of_format_2_are_restored(site):
     site.bucket.objects = golden_objects(GOLDEN_V2)
     await site.restore_topic("orders", "orders", keys=KEYS)
     assert await site.values("orders") == UPLOADED
+    restored, _ = await restore_node(site.archive, keys=KEYS, bucket=site.objects)
+    assert (restored.topics, restored.is_consistent) == (1, True)
+
+
+@at_a_site
+async def test_this_release_writes_the_same_lists(site):
+    site.bucket.objects = golden_objects(GOLDEN_V2)
+    (backup,) = await site.archive.ids()
+    (listed,) = (await site.archive.load(backup)).logs[1].lists
+    written = encode_list(await site.archive.copies_in(listed))
+    assert gzip.decompress(written) == gzip.decompress(await site.archive.get(listed.stored))
 
 
 def test_this_release_writes_the_same_manifests():
