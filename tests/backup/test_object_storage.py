@@ -2,10 +2,12 @@
 
 import asyncio
 import gzip
+import itertools
 import random
 from contextlib import closing
 from dataclasses import replace
-from unittest.mock import patch
+from functools import partial
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -29,7 +31,8 @@ from quorumlog.log.log import Log
 from quorumlog.log.records import decode_records
 from quorumlog.node.backup.cluster import new_objects, object_copy
 from quorumlog.node.backup.cluster.lacking import LackingSearch
-from quorumlog.node.backup.cluster.manifest import Offsets
+from quorumlog.node.backup.cluster.manifest import Offsets, object_name
+from quorumlog.node.backup.cluster.object_copy import Copying, ObjectCopies
 from quorumlog.node.backup.cluster.plan import Plan
 from quorumlog.protocol._pb import backup_pb2 as pb
 from sim.restore.over_the_network import SimBucket, damage_of
@@ -293,7 +296,7 @@ async def test_trimmed_records_stay_deleted_and_leave_the_backups(site):
 @with_bucket
 async def test_an_erased_stream_leaves_the_next_backup(site):
     await fill(site, key_index=True, cleanup="scavenge", max_compaction_lag_ms=1000)
-    await site.back_up()
+    first = (await site.back_up()).manifest
     await site.client.truncate_key(TOPIC, b"key", 30)
     await append(site, COUNT, COUNT + 1)
     await site.cluster.until(
@@ -305,6 +308,23 @@ async def test_an_erased_stream_leaves_the_next_backup(site):
     await site.restore_topic(TOPIC, "copy")
     found = [(each.version, each.value) async for each in site.client.read_key("copy", b"key")]
     assert found == list(enumerate(values(30, COUNT + 1), 30))
+
+    # The log of another leader may begin earlier than the copies end.
+    calls, group, numbers = site.calls(), group_of(site), itertools.count(1000)
+    await calls.describe()
+
+    def new_name(group):
+        return object_name(first.id, group, next(numbers))
+
+    async def store(group, data, end):
+        return await site.archive.put(new_name(group), data, end)
+
+    copies = ObjectCopies(Copying(calls, site.archive, None, new_name, store, None), group, None)
+    copies.continue_from(first.logs[group].uploaded, lambda stored: False)
+    await copies.update(partial(calls.read, group), SEGMENT_RECORDS)
+    await copies.save(SEGMENT_RECORDS)
+    stored = (site.bucket.objects[each.stored.name] for each in copies.saved.copies)
+    assert not any(b"secret 020" in each for each in stored)
 
 
 # -- points in time ----------------------------------------------------------------------------
@@ -353,6 +373,27 @@ async def test_a_point_in_time_has_the_records_that_were_trimmed_after_it(site):
     # Now only the chunks of the first backup have the offsets from COUNT on.
     await site.client.delete_before(TOPIC, 0, 2 * COUNT - 5)
     await append(site, 3 * COUNT, 3 * COUNT + 1)
+    await site.back_up()
+    assert await restored_values(site, time_ms=time_ms) == values(0, 3 * COUNT)
+
+
+@pytest.mark.slow
+@with_bucket
+async def test_a_point_in_time_has_the_records_that_were_erased_after_it(site):
+    config = {"key_index": True, "cleanup": "scavenge", "max_compaction_lag_ms": 1000}
+    await fill(site, **config)
+    await site.client.alter_topic(TOPIC, config={"local_retention_ms": 3_600_000})
+    await produce(site, COUNT, 2 * COUNT)
+    await site.back_up()
+    await site.client.alter_topic(TOPIC, config={"local_retention_ms": 200})
+    await append(site, 2 * COUNT, 3 * COUNT)
+    time_ms = await site.moment()
+    # Now only the chunks of the first backup have the records from COUNT on.
+    await site.client.truncate_key(TOPIC, b"key", 2 * COUNT - 10)
+    await append(site, 3 * COUNT, 3 * COUNT + 1)
+    await site.cluster.until(
+        lambda: not any(b"secret 050" in each for each in site.objects.objects.values())
+    )
     await site.back_up()
     assert await restored_values(site, time_ms=time_ms) == values(0, 3 * COUNT)
 
@@ -525,6 +566,48 @@ async def test_a_copy_outlives_the_loss_of_its_original(site):
     assert await restored_values(site) == values(0, COUNT + 5)
 
 
+@pytest.mark.parametrize(
+    ("options", "fault"),
+    [
+        ({"is_full": True}, "object"),
+        ({"keys": BACKUP_KEYS}, "object"),
+        pytest.param({"is_full": True}, "page", marks=pytest.mark.slow),
+    ],
+    ids=["full", "new key", "lost page"],
+)
+@with_bucket
+async def test_a_backup_that_copies_everything_takes_a_lost_object_from_the_last_one(
+    site, options, fault
+):
+    await fill(site)
+    first = (await site.back_up()).manifest
+    if fault == "object":
+        del site.objects.objects[middle_object(site)]
+    else:
+        # The nodes would still have a deleted page in their caches.
+        calls = site.calls()
+        calls.list_objects = AsyncMock(side_effect=StorageError("the page is missing"))
+        site.calls = lambda: calls
+    assert (await site.back_up(**options)).lacking == []
+    for stored in first.objects():
+        site.bucket.objects.pop(stored.name, None)
+    assert await restored_values(site, keys=options.get("keys")) == values(0, COUNT)
+
+
+@with_bucket
+async def test_a_backup_that_lacks_records_drops_no_earlier_one_without_consent(site):
+    await fill(site)
+    first = (await site.back_up(keys=BACKUP_KEYS)).manifest
+    del site.objects.objects[middle_object(site)]
+    # Without the key, the copy of the lost object cannot be used.
+    assert (await site.back_up(is_full=True)).lacking
+    await asyncio.sleep(2)
+    taken = await site.back_up(keep_s=0)
+    assert taken.dropped == []
+    assert any("no backup was dropped" in each for each in taken.notes)
+    assert first.id in (await site.back_up(keep_s=0, allow_missing=True)).dropped
+
+
 @with_bucket
 async def test_an_outage_of_the_nodes_bucket_fails_the_backup_and_is_no_loss(site):
     await fill(site)
@@ -630,6 +713,13 @@ async def test_a_node_reads_and_writes_only_the_objects_of_the_named_partition(s
     assert (await read()).blocks
     with pytest.raises(StorageError, match="has no objects in the folder 'another-cluster"):
         await read(catalog=foreign.encode())
+    # In a restored cluster, this could be a partition that only its origin has.
+    unknown = catalog._replace(folders=((0, f"{calls.cluster_id}/1000"),)).encode()
+    request = pb.ListObjectsRequest(
+        cluster_id=calls.cluster_id, group=1000, catalog=unknown, page=catalog.recent_page
+    )
+    with pytest.raises(NotFound, match="no partition with group 1000"):
+        await calls.call("ListObjects", request, pb.ListObjectsResponse)
     for changes in ({"catalog": b"?"}, {"extent": b"?"}, {"block": 1000}):
         with pytest.raises(InvalidArgument):
             await read(**changes)

@@ -16,7 +16,7 @@ from quorumlog.broker.partition.uploaded import catalog_of
 from quorumlog.broker.tiering.catalog import Catalog, partition_folder
 from quorumlog.broker.tiering.objects import Block, Extent, decode_blocks, decode_head
 from quorumlog.broker.tiering.reader import BucketReader, ListedObject
-from quorumlog.errors import ConfigError, InvalidArgument, StorageError
+from quorumlog.errors import ConfigError, InvalidArgument, NotFound, StorageError
 from quorumlog.replication.host import GroupHost
 from quorumlog.types import GroupId
 
@@ -25,7 +25,8 @@ UNREADABLE: Final = (FileNotFoundError, StorageError, ConfigError)
 
 
 class ObjectReading:
-    """Its methods raise ``UNREADABLE``, and Unavailable if the bucket fails."""
+    """Its methods raise ``UNREADABLE``, Unavailable if the bucket fails, and NotFound if the
+    metadata of this node does not have the group."""
 
     def __init__(
         self, host: GroupHost, metadata: Callable[[], MetadataState], reader: BucketReader
@@ -84,6 +85,9 @@ class ObjectReading:
     def _check_folders(self, group: GroupId, catalog: Catalog) -> None:
         """Other clusters may share the bucket, and the caller has no rights in them."""
         metadata = self._metadata()
+        # The origin of a restored cluster has partitions that were not in the backup.
+        if metadata.group(group) is None and not metadata.is_kept(group):
+            raise NotFound(f"there is no partition with group {group}")
         known = {partition_folder(metadata.cluster_id, group)}
         if metadata.restored is not None:
             known.add(partition_folder(metadata.restored.cluster_id, group))

@@ -110,6 +110,9 @@ class Offsets(NamedTuple):
     def __str__(self) -> str:
         return f"[{self.start}, {self.end})"
 
+    def overlaps(self, other: "Offsets") -> bool:
+        return self.start < other.end and other.start < self.end
+
 
 def holes_in(wanted: Offsets, present: Iterable[Offsets]) -> list[Offsets]:
     """The parts of ``wanted`` that are in none of ``present``, which are sorted."""

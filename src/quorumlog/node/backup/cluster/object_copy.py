@@ -3,10 +3,13 @@
 A copy has the format of the bucket, and the key of the backup. If the original has that key too, a
 node checks it, and the store copies it. Otherwise a node decrypts it, and this process encrypts it.
 Later backups use the same copy, until the partition deletes or rewrites the original.
+
+A backup that copies everything again takes an object whose original is lost from the last backup.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Final, NamedTuple
@@ -35,6 +38,7 @@ from quorumlog.node.backup.cluster.manifest import (
     holes_in,
 )
 from quorumlog.node.backup.cluster.objects import has_active_key
+from quorumlog.node.backup.cluster.pieces import piece_of
 from quorumlog.ports import Bucket
 from quorumlog.protocol._pb import backup_pb2 as pb
 from quorumlog.runtime.tasks import for_each
@@ -84,15 +88,19 @@ class ObjectCopies:
         failure: why the last object or page that no node can read is not copied.
     """
 
-    def __init__(self, copying: Copying, group: GroupId) -> None:
+    def __init__(self, copying: Copying, group: GroupId, last: Uploaded | None) -> None:
+        """``last`` is what the last complete backup has, whether this one continues it or not."""
         self.saved: Uploaded | None = None
         self.failure = ""
         self._copying = copying
         self._group = group
+        self._last = last
         self._start_offset: int | None = None
         self._generation = 0
         self._copies: dict[int, ObjectCopy] = {}
         """By the index at which they end. An object may have only commands, and so no offset."""
+        self._unreadable: set[tuple[int, int]] = set()
+        """The number and the checksum of each original that no node could read."""
         self._updated_for: int | None = None
         self._has_other_key = False
         self._saving = asyncio.Lock()
@@ -125,6 +133,8 @@ class ObjectCopies:
         while catalog is not None:
             self.failure = ""
             self._forget_before(catalog.start_offset)
+            if not self._copies:
+                self._generation = catalog.generation.number
             await self._copy_pages(catalog, end_offset)
             if not self.failure:
                 self._generation = catalog.generation.number
@@ -133,6 +143,7 @@ class ObjectCopies:
             newer = await catalog_at_node(read) or catalog
             self._forget_before(newer.start_offset)
             if newer.generation == catalog.generation:
+                await self._copy_from_last_backup(catalog, end_offset)
                 break
             catalog = newer
         self._updated_for = end_offset
@@ -170,17 +181,19 @@ class ObjectCopies:
             except StorageError as error:
                 self.failure = str(error)
                 continue
-            # The object that begins at `end_offset` may have commands from before the log's start.
-            wanted = [
-                each
-                for each in originals
-                if each.extent.base_offset <= end_offset
-                and each.extent.next_offset > catalog.start_offset
-            ]
+            wanted = [each for each in originals if self._is_wanted(each, end_offset)]
             await for_each(wanted, self._update_object, _OBJECTS_AT_ONCE)
             earlier = range(catalog.first_number, page * catalog.page_objects)
             if not is_rewritten and copied_numbers.issuperset(earlier):
                 return
+
+    def _is_wanted(self, original: _Original, end_offset: int) -> bool:
+        extent = original.extent
+        if extent.next_offset <= original.catalog.start_offset:
+            return False
+        # The object that begins at `end_offset` may have commands from before the log's start.
+        # A later one has a copy if another leader's log began later, and that must be current too.
+        return extent.base_offset <= end_offset or extent.next_index in self._copies
 
     async def _list(self, catalog: Catalog, page: int) -> list[_Original]:
         first_number = max(page * catalog.page_objects, catalog.first_number)
@@ -200,27 +213,63 @@ class ObjectCopies:
         self._copies.pop(end, None)
         async with self._copying.slots:
             copy = await self._copy(original)
-        if copy is not None:
-            self._copies[end] = copy
-            self._copying.copied_bytes += copy.stored.size_bytes
+        if copy is None:
+            self._unreadable.add((original.number, original.extent.crc))
+        else:
+            self._add(copy)
+
+    def _add(self, copy: ObjectCopy) -> None:
+        self._copies[copy.stored.end.next_index] = copy
+        self._copying.copied_bytes += copy.stored.size_bytes
+
+    async def _copy_from_last_backup(self, catalog: Catalog, end_offset: int) -> None:
+        """Copy the lacking objects that the last backup has, unless an erasure has rewritten them.
+        Otherwise their only copies would be dropped with that backup."""
+        last, copying = self._last, self._copying
+        if last is None:
+            return
+        holes = [each for each in self.lacking(end_offset) if each not in last.lacking]
+
+        def fills_a_hole(copy: ObjectCopy) -> bool:
+            is_same = (copy.original_number, copy.original_crc) in self._unreadable
+            # Of the objects in a lost page, only the generation is known.
+            is_same = is_same or last.generation == catalog.generation.number
+            return is_same and any(copy.offsets.overlaps(each) for each in holes)
+
+        async def copy_again(copy: ObjectCopy) -> None:
+            # It may be damaged too, or have a key that this backup was not given.
+            with suppress(StorageError):
+                async with copying.slots:
+                    blocks = await piece_of(copy, copying.archive, copying.keys).blocks()
+                    self._add(await self._write(blocks, copy.original_number, copy.original_crc))
+
+        for listed in last.lists if holes else ():
+            with suppress(StorageError):
+                copies = await copying.archive.copies_in(listed)
+                await for_each(filter(fills_a_hole, copies), copy_again, _OBJECTS_AT_ONCE)
 
     # -- one object ----------------------------------------------------------------------------
 
     async def _copy(self, original: _Original) -> ObjectCopy | None:
         """None: no node can read it."""
-        name = self._copying.new_name(self._group)
+        number, crc = original.number, original.extent.crc
         if self._copying.open_bucket is not None and not self._has_other_key:
             checked = await self._read(original, check=True)
             if checked is None:
                 return None
+            name = self._copying.new_name(self._group)
             if await self._copy_in_store(original, checked, name):
-                return _copy_of(original, name, checked.crc, original.extent)
+                return _copy_of(name, checked.crc, original.extent, number, crc)
         blocks = await self._read_blocks(original)
-        if blocks is None:
-            return None
+        return None if blocks is None else await self._write(blocks, number, crc)
+
+    async def _write(
+        self, blocks: Sequence[Block], original_number: int, original_crc: int
+    ) -> ObjectCopy:
+        name = self._copying.new_name(self._group)
         data, extent = encode_blocks(blocks, self._copying.keys)
         stored = await self._copying.archive.put(name, data, Position())
-        return _copy_of(original, name, stored.crc, extent)
+        return _copy_of(name, stored.crc, extent, original_number, original_crc)
 
     async def _copy_in_store(
         self, original: _Original, checked: pb.ReadObjectResponse, name: str
@@ -271,16 +320,18 @@ class ObjectCopies:
             return None
 
 
-def _copy_of(original: _Original, name: str, crc: int, extent: Extent) -> ObjectCopy:
-    """``crc`` and ``extent`` are those of the copy."""
+def _copy_of(
+    name: str, crc: int, extent: Extent, original_number: int, original_crc: int
+) -> ObjectCopy:
+    """``name``, ``crc`` and ``extent`` are those of the copy."""
     end = Position(extent.next_index, extent.next_offset, 0, extent.last_timestamp_ms)
     return ObjectCopy(
         Stored(name, extent.size_bytes, crc, end),
         base_offset=extent.base_offset,
         head_bytes=extent.head_bytes,
         head_crc=extent.crc,
-        original_number=original.number,
-        original_crc=original.extent.crc,
+        original_number=original_number,
+        original_crc=original_crc,
     )
 
 

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorumlog.broker.partition.snapshot import PartitionState
+from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.objects import Block, Extent
 from quorumlog.errors import Corrupt, NotFound
 from quorumlog.log.batch import Batch, gap_batch, iterate_batches, join_batches
@@ -97,7 +98,8 @@ class PartitionAtPoint:
             )
         if starts.catalog is not None:
             self.first_offset = starts.catalog.start_offset
-            self._choose(uploads, origins)
+            rewritten = [it for it in uploads if await self._is_rewritten(it, starts.catalog)]
+            self._choose(uploads, rewritten, origins)
 
     async def parts(self) -> AsyncIterator[list[Batch]]:
         async for batches in self.log.parts():
@@ -186,8 +188,23 @@ class PartitionAtPoint:
         self._is_readable.update((each, each not in failed) for each in unread)
         return [each for each in pieces if self._is_readable[each]]
 
-    def _choose(self, uploads: Mapping[LogEntry, UploadedPart], origins: list[Position]) -> None:
-        """Choose the start of the local log among ``origins``, and the pieces before it."""
+    async def _is_rewritten(self, entry: LogEntry, at_point: Catalog) -> bool:
+        """Whether an erasure has replaced objects between the point and the copy ``entry``."""
+        if entry == self.log.base and not self.log.is_base_later:
+            return False
+        at_end = await catalog_in_backup(entry, self._point.read) or at_point
+        # The last pass of a backup copies objects after the end of the log.
+        copied = 0 if entry.uploaded is None else entry.uploaded.generation
+        return max(at_end.generation.number, copied) > at_point.generation.number
+
+    def _choose(
+        self,
+        uploads: Mapping[LogEntry, UploadedPart],
+        rewritten: Sequence[LogEntry],
+        origins: list[Position],
+    ) -> None:
+        """Choose the start of the local log among ``origins``, and the pieces before it. The
+        pieces of the ``rewritten`` copies may lack records that the partition had at the point."""
         log, first_offset = self.log, self.first_offset
         if log.base is not None and log.base in uploads:
             # Retention may have deleted objects while the backup was running.
@@ -198,12 +215,17 @@ class PartitionAtPoint:
                     f"{self.name}: left out the offsets {deleted}, which were deleted during the "
                     "next backup"
                 )
+        if log.base in rewritten:
+            self._notes.append(
+                f"{self.name}: may lack records that were erased during the next backup"
+            )
         # Of two pieces with the same offsets, the older one has what was erased after the point.
-        offered = [piece for part in uploads.values() for piece in part.pieces]
-        offered.sort(key=lambda each: each.end)
+        offered = _pieces_in(uploads.values())
         self.holes = self._holes_before(log.start, offered)
         # Records that only the chunks of a backup have must stay in the local log.
-        if origins and self._holes_before(origins[-1], offered) == self.holes:
+        exact = _pieces_in(part for entry, part in uploads.items() if entry not in rewritten)
+        exact_holes = self._holes_before(log.start, exact)
+        if origins and self._holes_before(origins[-1], exact) == exact_holes:
             log.begin_at(origins[-1])
         self.has_uploads = first_offset < log.start.next_offset
         self.pieces = _covering(offered, self.first_offset, log.start)
@@ -257,6 +279,10 @@ async def _scan(log: LogAtPoint) -> tuple[Starts, list[Position]]:
         if each.next_offset <= starts.local_offset and each.next_index <= starts.last_index
     ]
     return starts, origins
+
+
+def _pieces_in(parts: Iterable[UploadedPart]) -> list[Piece]:
+    return sorted((piece for part in parts for piece in part.pieces), key=lambda each: each.end)
 
 
 def _covering(offered: Sequence[Piece], first_offset: int, origin: Position) -> list[Piece]:

@@ -96,8 +96,8 @@ async def find_originals(
     reader = BucketReader(storage, lambda: "")
 
     async def look_for(listed: ListedObject) -> None:
-        extent = listed.extent
-        if not any(it.start < extent.next_offset and extent.base_offset < it.end for it in wanted):
+        offsets = Offsets(listed.extent.base_offset, listed.extent.next_offset)
+        if not any(map(offsets.overlaps, wanted)):
             return
         try:
             located = await reader.located(listed)

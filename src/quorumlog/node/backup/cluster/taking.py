@@ -66,7 +66,7 @@ class Options:
         keep_s: drop the backups that no restore to this long ago needs. None: drop none.
         max_age_s: the cluster reports a problem if no further backup follows in this time.
         open_bucket: lets the store copy objects from the nodes' bucket. None: nodes read them.
-        allow_missing: a backup that lacks records counts for ``max_age_s`` too.
+        allow_missing: a backup that lacks records counts for ``max_age_s`` and ``keep_s`` too.
     """
 
     keys: KeyRing | None = None
@@ -105,8 +105,11 @@ async def back_up_cluster(
     await calls.describe()
     known, unfinished = await archive.ids(), await archive.ids(UNFINISHED)
     sizes = await archive.sizes()
-    backup = _Backup(calls, archive, options, known[-1] if known else "", rng)
-    base = await _find_base(archive, calls.cluster_id, known, unfinished)
+    previous = known[-1] if known else ""
+    complete = await _newest(archive, calls.cluster_id, known, COMPLETE)
+    begun = await _newest(archive, calls.cluster_id, unfinished, UNFINISHED)
+    backup = _Backup(calls, archive, options, previous, complete, rng)
+    base = _base_of(previous, complete, begun)
     if base is not None and not options.is_full:
         await backup.continue_from(base, sizes)
     manifest = await backup.copy()
@@ -114,8 +117,9 @@ async def back_up_cluster(
 
     notes, dropped = [*backup.notes.values(), *backup.findings], []
     lacking = backup.lacking(manifest)
+    is_accepted = not lacking or options.allow_missing
     try:
-        if lacking and not options.allow_missing:
+        if not is_accepted:
             notes.append("this backup does not count for the age that the cluster reports")
         elif not calls.metadata.has_level(LEVEL_0_3):
             notes.append("the cluster reports the age of its backups only at feature level 0.3")
@@ -131,7 +135,9 @@ async def back_up_cluster(
     except QuorumlogError as error:
         notes.append(f"the progress of unfinished backups was not deleted: {error}")
     try:
-        if options.keep_s is not None:
+        if options.keep_s is not None and not is_accepted:
+            notes.append("no backup was dropped, because an earlier one may have those records")
+        elif options.keep_s is not None:
             time_ms = manifest.started_ms - 1000 * options.keep_s
             dropped = await archive.drop_before(time_ms, [*known, manifest.id], sizes)
     except QuorumlogError as error:
@@ -139,27 +145,25 @@ async def back_up_cluster(
     return Taken(manifest, dropped, notes, lacking)
 
 
-async def _find_base(
-    archive: Archive, cluster_id: str, known: Sequence[str], unfinished: Sequence[str]
+async def _newest(
+    archive: Archive, cluster_id: str, backups: Sequence[str], folder: str
 ) -> Manifest | None:
-    """The newest backup, or an unfinished one that continues it. None: there is none, or it is
-    damaged. Raises WrongCluster."""
+    """The last of ``backups`` whose manifest is intact. Raises WrongCluster."""
+    for backup in reversed(backups):
+        with suppress(Corrupt, NotFound):
+            manifest = await archive.load(backup, folder)
+            if manifest.cluster_id != cluster_id:
+                raise WrongCluster(
+                    f"{archive.location} has backups of cluster {manifest.cluster_id}, and this is "
+                    f"cluster {cluster_id}: name another folder. A restored cluster has a new id"
+                )
+            return manifest
+    return None
 
-    async def newest(backups: Sequence[str], folder: str) -> Manifest | None:
-        for backup in reversed(backups):
-            with suppress(Corrupt, NotFound):
-                manifest = await archive.load(backup, folder)
-                if manifest.cluster_id != cluster_id:
-                    raise WrongCluster(
-                        f"{archive.location} has backups of cluster {manifest.cluster_id}, and "
-                        f"this is cluster {cluster_id}: name another folder. A restored cluster "
-                        "has a new id"
-                    )
-                return manifest
-        return None
 
-    previous = known[-1] if known else ""
-    complete, begun = await newest(known, COMPLETE), await newest(unfinished, UNFINISHED)
+def _base_of(previous: str, complete: Manifest | None, begun: Manifest | None) -> Manifest | None:
+    """The backup ``previous``, or an unfinished one that continues it. None: there is none, or it
+    is damaged."""
     if begun is not None and begun.previous == previous:
         return begun
     return complete if complete is not None and complete.id == previous else None
@@ -179,8 +183,10 @@ class _Backup:
         archive: Archive,
         options: Options,
         previous: str,
+        last: Manifest | None,
         rng: Random,
     ) -> None:
+        """``last`` is the newest complete backup whose manifest is intact."""
         self.notes: dict[GroupId, str] = {}
         self.findings: list[str] = []
         self.saved: set[str] = set()
@@ -189,6 +195,7 @@ class _Backup:
         self._keys = options.keys
         self._key_name = "" if options.keys is None else options.keys.active
         self._previous = previous
+        self._last_logs = {} if last is None else last.logs
         self._id = new_id(calls.time_ms, previous, rng)
         self._started_ms = self._point_ms = calls.time_ms
         self._copies: dict[GroupId, LogCopy] = {}
@@ -328,7 +335,9 @@ class _Backup:
 
     def _objects_of(self, group: GroupId) -> ObjectCopies:
         if group not in self._objects:
-            self._objects[group] = ObjectCopies(self._copying, group)
+            last = self._last_logs.get(group)
+            uploaded = None if last is None else last.uploaded
+            self._objects[group] = ObjectCopies(self._copying, group, uploaded)
         return self._objects[group]
 
     async def _update_deleted(self, group: GroupId, copy: LogCopy, name: str) -> bool:
