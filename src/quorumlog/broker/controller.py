@@ -471,6 +471,7 @@ class Controller:
                 host=self._host,
                 metadata=self.metadata,
                 storage=self.bucket_reader.storage,
+                bucket=self.bucket,
                 propose=self.propose,
             ),
             self._rates,

@@ -127,6 +127,11 @@ class BucketIdentity:
         return self.is_confirmed and self._own.fault is None
 
     @property
+    def may_have_objects(self) -> bool:
+        """Whether anything suggests that the cluster has a bucket, also before the first survey."""
+        return self._is_used() or any(self._running_tokens().values())
+
+    @property
     def fault(self) -> BucketFault | None:
         """What an operator has to correct on this node."""
         is_harmless = self._own.fault is BucketFault.NO_BUCKET and not self._is_needed

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.deleted import DeletedTopic, is_staged
 from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.broker.reconcilers.bucket_identity import BucketIdentity
 from quorumlog.broker.tiering.registry import Registry
 from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import ConfigError, StorageError, Unavailable
@@ -27,12 +28,14 @@ class PurgeReconciler:
         host: GroupHost,
         metadata: MetadataState,
         storage: ObjectStorage,
+        bucket: BucketIdentity,
         propose: Callable[[metadata_pb2.Command], Awaitable[object]],
     ) -> None:
         self._node_id = node_id
         self._host = host
         self._metadata = metadata
         self._storage = storage
+        self._bucket = bucket
         self._propose = propose
         self._uploaded: dict[GroupId, bool] = {}
         """By the first group of a deleted topic, whether it has uploaded records."""
@@ -70,15 +73,20 @@ class PurgeReconciler:
     async def _without_uploaded(self, topics: list[DeletedTopic]) -> list[DeletedTopic]:
         """The topics that have no local retention, and are known to have uploaded nothing.
 
-        Their replicas are closed, and their settings do not tell whether they once had one. So
-        this asks the bucket, once for each topic."""
-        topics = [each for each in topics if not each.topic.config._is_tiered]
-        if self._storage.config.bucket is None:
+        Their settings do not tell whether they once had one, and this node has the files of only
+        some partitions. So this also asks the cluster's bucket, once for each topic. A node
+        without that bucket cannot rule out any."""
+        access = self._bucket.access()
+        topics = [each for each in topics if not access.is_needed_by(each.topic)]
+        if not self._bucket.may_have_objects:
             return topics
         unknown = [each for each in topics if each.first_group not in self._uploaded]
         if unknown:
+            if not self._bucket.is_confirmed:
+                return []
             try:
                 groups = set(await Registry(self._storage, self._metadata.cluster_id).partitions())
+                await self._bucket.check_is_unchanged()
             except (Unavailable, StorageError, ConfigError) as error:
                 self._storage.failed(error)
                 return []
