@@ -78,6 +78,17 @@ class Store(Tiered):
         text = f"event of {stream} ".encode()
         return [name for name, data in self.bucket.objects.items() if text in data]
 
+    def move_to_former_folder(self):
+        """As if the cluster had been recovered from an earlier one. Returns the folder."""
+        own, former = (f"{each}/{self.group('t')}" for each in ("cluster-1", "earlier"))
+        objects = self.bucket.objects
+        for name in [each for each in objects if each.startswith(f"{own}/")]:
+            objects[name.replace(own, former)] = objects.pop(name)
+        for node in "abc":
+            machine = self.replica(node).state_machine
+            machine.catalog = machine.catalog._replace(folders=((0, former),))
+        return former
+
     def status(self, node="a"):
         return self.nodes[node].controller.erasure_status(self.group("t"))
 
@@ -258,13 +269,7 @@ async def test_an_erasure_that_is_stuck_says_why_and_continues_later(obstacle):
 async def test_the_folder_of_an_earlier_cluster_is_copied_and_reported():
     async with Store() as store:
         await store.opened()
-        own, former = (f"{each}/{store.group('t')}" for each in ("cluster-1", "earlier"))
-        objects = store.bucket.objects
-        for name in [each for each in objects if each.startswith(f"{own}/")]:
-            objects[name.replace(own, former)] = objects.pop(name)
-        for node in "abc":
-            machine = store.replica(node).state_machine
-            machine.catalog = machine.catalog._replace(folders=((0, former),))
+        former, objects = store.move_to_former_folder(), store.bucket.objects
         before = {name: data for name, data in objects.items() if name.startswith(former)}
         await store.alter(**SCAVENGE)
         await asyncio.sleep(ROUND_S)
@@ -277,6 +282,55 @@ async def test_the_folder_of_an_earlier_cluster_is_copied_and_reported():
         await asyncio.sleep(15)
         assert store.status() == (offset + 1, None, ())
         assert await store.count("kept", "b") == 80
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_former_folder_does_not_count_as_removed_while_the_bucket_is_not_mounted():
+    async with Store() as store:
+        await store.opened()
+        former = store.move_to_former_folder()
+        await store.alter(**SCAVENGE)
+        await asyncio.sleep(ROUND_S)
+        assert store.catalog().erasure.former_folders == (former,)
+        store.bucket.objects.clear()
+        await asyncio.sleep(25)
+        assert store.catalog().erasure.former_folders == (former,)
+
+
+@pytest.mark.slow
+@simulated
+async def test_an_erasure_that_outlasts_the_deletion_of_its_topic_stays_the_only_one():
+    async with Store() as store:
+        await store.opened(**SCAVENGE)
+        await store.add(1, "second", "kept")
+        await store.add(40, "kept")
+        await store.delete_stream("gone")
+        await asyncio.sleep(ROUND_S)
+        (affected,) = store.with_events_of("second")
+        put, is_answered = store.bucket.put, asyncio.Event()
+
+        async def answer_late_once(name, data):
+            await put(name, data)
+            if name[:-8] == affected[:-8]:
+                store.bucket.put = put
+                await is_answered.wait()
+
+        store.bucket.put = answer_late_once
+        await store.delete_stream("second")
+        await asyncio.sleep(ROUND_S)
+        # The nodes are too busy to close the replicas before the topic is back.
+        for node in store.nodes.values():
+            node.controller._local_replicas.reconcile = AsyncMock(return_value=None)
+        await store.propose(set_cluster={"keep_deleted_s": 60})
+        await store.admin()._topics.delete("t", 0)
+        await asyncio.sleep(2)
+        await store.admin()._topics.undelete("t", 0, "")
+        await asyncio.sleep(ROUND_S)
+        is_answered.set()
+        await asyncio.sleep(ROUND_S)
+        assert store.with_events_of("second") == []
+        assert await store.count("kept") == 121
 
 
 @pytest.mark.slow

@@ -473,6 +473,7 @@ class _Leader:
             return
         remaining = [each for each in erasure.former_folders if await self._storage.names_in(each)]
         if len(remaining) < len(erasure.former_folders):
+            await self._storage.check_may_change()  # in another bucket, every folder is empty
             await self._commit_erasure(erasure._replace(former_folders=tuple(remaining)))
         interval_s = _FOLDER_CHECK_INTERVALS * self._context.config.interval_s
         self._folder_check_s = self._now_s() + interval_s

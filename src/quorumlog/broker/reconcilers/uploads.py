@@ -157,9 +157,14 @@ class UploadReconciler:
 
     async def reconcile(self) -> float | None:
         self._ages.update()
-        # A task stays the only one of its group until it ends.
-        before, self._progress = self._progress, {}
-        self._progress.update((group, each) for group, each in before.items() if each.is_working)
+        # A task stays the only one of its group until it ends. And an open replica keeps its
+        # writer, also while its topic is deleted: a second lock would not hold an erasure back.
+        before = self._progress
+        self._progress = {
+            group: each
+            for group, each in before.items()
+            if each.is_working or self._host.replicas.get(group) is each.replica
+        }
         for partition in self._partitions:
             _, config, replica, machine = partition
             if not config._is_tiered and machine.catalog is None:

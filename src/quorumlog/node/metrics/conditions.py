@@ -49,7 +49,8 @@ _ERASURE_OBSTACLES: Final = {
     ),
     "objects": (
         "erasure cannot read, write or remove objects",
-        "See object_storage_failed and erasure_failed in the log of the partition's leader.",
+        "See object_storage_failed and erasure_failed in the log of the partition's leader, and "
+        "free space there if its disk is full.",
     ),
     "folder": (
         "the folder {folder} of an earlier cluster still has them",
