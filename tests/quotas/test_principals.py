@@ -129,6 +129,21 @@ async def test_a_caller_without_the_permission_does_not_use_up_a_prefix(nodes, o
 
 
 @in_module
+async def test_an_exhausted_read_rate_shows_only_to_callers_that_may_read(nodes, operator):
+    await operator.create_topic("slow.t")
+    await send(operator, "slow.t", [bytes(200_000)])
+    await operator.table("slow.table").put("k", b"v")
+    await set_everywhere(operator, "prefix:slow.", read_bytes_s=1024)
+    rules = ("read", "topic:slow.t"), ("read", "table:slow.table")
+    reader = Api(nodes[0].http_address, token=await token_for(operator, "slow", *rules))
+    stranger = Api(nodes[0].http_address, token=await token_for(operator, "not", ALL[2]))
+    await reader("GET /topics/slow.t/records")
+    for request in ("GET /topics/slow.t/records", "GET /tables/slow.table/keys/k"):
+        assert (await reader.error(request))[0] == 503
+        assert (await stranger.error(request))[0] == 403
+
+
+@in_module
 async def test_the_protocols_share_the_connections_of_a_principal(nodes, operator):
     node, token = nodes[0], await token_for(operator, "few", *ALL, ("describe", "cluster"))
     await set_everywhere(operator, "principal:few", connections=1)

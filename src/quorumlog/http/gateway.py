@@ -3,10 +3,12 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 
 from quorumlog.broker.access.callers import Caller, Credentials
+from quorumlog.broker.access.needs import permission_of
 from quorumlog.broker.quotas.connections import peer_at
 from quorumlog.broker.quotas.tenants import Tenants
 from quorumlog.client.client import AsyncClient
@@ -22,6 +24,7 @@ from quorumlog.http.routes import ROUTES
 from quorumlog.http.sessions import Pool, Session
 from quorumlog.net.http_server.messages import Refusal, Request, Response
 from quorumlog.net.http_server.preconditions import IF_MATCH, IF_NONE_MATCH, Preconditions
+from quorumlog.permissions.rules import READ
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.runtime.time_slices import SharedTimeSlices
 
@@ -100,7 +103,10 @@ class Gateway:
                 given = request, arguments, preconditions, body
                 call = Call(*given, session, events, stack, deadline, *shared)
                 if route.reads is not None:
-                    await rate.begin(principal, route.reads(call))
+                    read = route.reads(call)
+                    permission = permission_of(READ, route.read_kind, read)
+                    check = partial(tenants.gate.check, caller, *permission, name)
+                    await rate.begin(principal, read, check)
                 result = await route.handler(call)
         except TimeoutError:
             if not deadline.expired():

@@ -4,6 +4,8 @@ The gateway gets whole batches from the leaders, and may send only a small part 
 leaders do not count what it reads, and it counts what it sends.
 """
 
+from collections.abc import Callable
+
 from quorumlog.broker.quotas.rates import Rates
 from quorumlog.http.limits import CALL_TIMEOUT_S
 
@@ -16,15 +18,19 @@ class ReadRate:
         self._principal = ""
         self._name: str | None = None
 
-    async def begin(self, principal: str, name: str) -> None:
+    async def begin(self, principal: str, name: str, check_may_read: Callable[[], None]) -> None:
         """Wait until the earlier responses of the topic or table ``name`` are paid off.
 
         Raises:
             Overloaded: that would take too long.
+            PermissionDenied: from ``check_may_read``. A caller without the permission neither waits
+                nor learns of the quota.
         """
         self._principal, self._name = principal, name
         turn = self._rates.next_read(principal, name)
-        await turn.wait_or_refuse(CALL_TIMEOUT_S)
+        if turn.wait_s:
+            check_may_read()
+            await turn.wait_or_refuse(CALL_TIMEOUT_S)
 
     def count_response(self, size_bytes: int) -> None:
         """The next request waits for it."""

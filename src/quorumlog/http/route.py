@@ -18,6 +18,7 @@ from quorumlog.http.schemas import Schema
 from quorumlog.http.sessions import Session
 from quorumlog.net.http_server.messages import Request
 from quorumlog.net.http_server.preconditions import Preconditions
+from quorumlog.permissions.rules import TABLE, TOPIC
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.time_slices import SharedTimeSlices
 from quorumlog.types import MAX_BATCH_BYTES
@@ -120,6 +121,11 @@ class Route:
     body_bytes: int | None
     has_etag: bool
     reads: Callable[[Call], str] | None
+
+    @property
+    def read_kind(self) -> str:
+        """The kind of the resource that ``reads`` names."""
+        return TABLE if self.path.startswith("/v1/tables/") else TOPIC
 
     @property
     def is_for_anyone(self) -> bool:
