@@ -34,6 +34,8 @@ async def check_objects(broker: Broker, request: pb.CheckObjectsRequest) -> pb.C
         return pb.CheckObjectsResponse(all_groups=groups)
     if not broker.bucket.is_confirmed:
         await broker.bucket.settled_access()
+        # A cluster without any bucket has had no reason to read the files of its deleted topics.
+        await broker.bucket.kept.update()
     loop = asyncio.get_running_loop()
     end_s = loop.time() + _BUDGET_S
     parts: list[pb.CheckObjectsResponse.Part] = []

@@ -163,7 +163,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has found missing or damaged objects in the bucket."
-          description: "Run `quorumlog cluster check-objects`. Put the objects back, or trim their records."
+          description: "Run `quorumlog cluster check-objects` for their names, and for what to do."
 
       - alert: QuorumlogClocksDisagree
         expr: max by (job, instance) (abs(quorumlog_peer_clock_offset_seconds)) > 5

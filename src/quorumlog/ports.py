@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final, NamedTuple, Protocol, TypeVar
 
-from quorumlog.errors import Unavailable
+from quorumlog.errors import StorageError, Unavailable
 from quorumlog.types import Buffer, GroupId, NodeId
 
 T = TypeVar("T")
@@ -197,6 +197,10 @@ class BucketRefused(Unavailable):
     wrong, the bucket does not exist, or it locks the object. Nodes treat it as any other outage."""
 
 
+class ObjectArchived(StorageError):
+    """The object exists, but an operator has to restore it before it can be read."""
+
+
 class Bucket(Protocol):
     """Object storage. A name consists of parts that are joined with ``/``.
 
@@ -214,7 +218,7 @@ class Bucket(Protocol):
 
         Raises:
             FileNotFoundError: the store says that there is no such object.
-            StorageError: the object is archived, and an operator has to restore it.
+            ObjectArchived: an operator has to restore it.
         """
         ...
 

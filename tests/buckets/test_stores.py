@@ -261,6 +261,8 @@ async def test_azure_has_the_history_and_the_backups_of_a_cluster(azure, opened,
         cluster.start()
         read = run(cluster.servers, "consume", "t", "--timeout", "3")
         assert "is archived: restore it" in read.stderr
+        checked = run(cluster.servers, "cluster", "check-objects")
+        assert (checked.returncode, f"{name} is archived\n" in checked.stdout) == (1, True)
         azure.set_tier(f"{history}/{name}", "Hot")
         assert succeed(cluster.servers, "consume", "t") == "old\n"
 

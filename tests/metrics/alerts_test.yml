@@ -403,7 +403,7 @@ tests:
           - exp_labels: {job: quorumlog, instance: a, severity: critical}
             exp_annotations:
               summary: "a has found missing or damaged objects in the bucket."
-              description: "Run `quorumlog cluster check-objects`. Put the objects back, or trim their records."
+              description: "Run `quorumlog cluster check-objects` for their names, and for what to do."
       - eval_time: 11m
         alertname: QuorumlogObjectsLost
         exp_alerts: []

@@ -5,7 +5,9 @@ import asyncio
 import pytest
 
 from quorumlog.broker.reconcilers import object_check
-from quorumlog.errors import StorageError
+from quorumlog.cli.check_objects import print_report
+from quorumlog.errors import StorageError, Unavailable
+from quorumlog.ports import ObjectArchived
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from support.changing_buckets import KEYS, ChangingBuckets, CountingBucket
 from support.virtual_time import simulated
@@ -19,6 +21,18 @@ HARMS = {
 
 def lost_in(report):
     return [each.name for partition in report.failures for each in partition.lost]
+
+
+def refuse(bucket, name, error):
+    """Let each read of this object raise ``error``."""
+    get = bucket.get
+
+    async def refusing_get(wanted, *arguments):
+        if wanted == name:
+            raise error
+        return await get(wanted, *arguments)
+
+    bucket.get = refusing_get
 
 
 def end_of(name):
@@ -123,6 +137,61 @@ async def test_a_reader_that_misses_an_object_starts_a_check():
             await cluster.count_readable()
         await asyncio.sleep(2)
         assert cluster.count_lost() == 1
+
+
+@pytest.mark.parametrize("position", [150, -1], ids=["head", "records"])
+@simulated
+async def test_damage_that_a_reader_finds_is_a_problem_until_it_is_repaired(position):
+    async with ChangingBuckets("a") as cluster:
+        await cluster.tiered(on="a")
+        name = cluster.bucket.with_records()[5]
+        intact = cluster.bucket.objects[name]
+        damaged = bytearray(intact)
+        damaged[position] ^= 1
+        cluster.bucket.objects[name] = bytes(damaged)
+        with pytest.raises(StorageError):
+            await cluster.count_readable()
+        await asyncio.sleep(2)
+        assert cluster.count_lost() == 1
+        assert lost_in(await cluster.checked()) == [name]
+        cluster.bucket.objects[name] = intact
+        await asyncio.sleep(15)
+        assert (cluster.count_lost(), await cluster.count_readable()) == (0, 100)
+
+
+@pytest.mark.parametrize("is_page", [False, True])
+@simulated
+async def test_the_command_advises_no_trim_of_an_archived_object(is_page, capsys):
+    async with ChangingBuckets("a") as cluster:
+        await cluster.tiered(on="a")
+        name = "cluster-1/1/00000000/catalog" if is_page else cluster.bucket.with_records()[5]
+        refuse(cluster.bucket, name, ObjectArchived("restore it"))
+        report = await cluster.checked()
+        assert (report.is_intact, cluster.count_lost()) == (False, 1)
+        print_report(report)
+        output = capsys.readouterr().out
+        assert f"t/0 has 1 archived object:\n  {name} is archived\n  Restore" in output
+        assert "trim" not in output
+
+
+@simulated
+async def test_an_object_that_the_store_refuses_does_not_stop_the_check_of_other_partitions():
+    async with ChangingBuckets("a") as cluster:
+        await cluster.tiered(on="a")
+        await cluster.tiered("other", on="a")
+        names = cluster.bucket.with_records()
+        refuse(cluster.bucket, names[0], Unavailable("access denied"))
+        del cluster.bucket.objects[names[-5]]
+        await cluster.restart_with("a")
+        assert cluster.count_lost() == 1
+
+
+@simulated
+async def test_a_cluster_without_a_bucket_passes_with_a_deleted_topic():
+    async with ChangingBuckets("a", a={"bucket": None}) as cluster:
+        await cluster.create("t")
+        await cluster.propose(delete_topic={"name": "t", "kept_until_ms": 10**15})
+        assert (await cluster.checked()).is_intact
 
 
 @simulated

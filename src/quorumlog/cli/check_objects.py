@@ -1,16 +1,17 @@
 """``quorumlog cluster check-objects``."""
 
 import dataclasses
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 import click
 
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import byte_size, plural, print_json
+from quorumlog.protocol.names import ARCHIVED
 
 if TYPE_CHECKING:
-    from quorumlog.client.object_check import ObjectReport, PartitionReport
+    from quorumlog.client.object_check import LostObject, ObjectReport, PartitionReport
 
 _MAX_NAMED: Final = 5
 
@@ -40,11 +41,11 @@ def check_objects(context: CliContext, wait_s: float) -> int:
     if context.json:
         print_json(dataclasses.asdict(report))
     else:
-        _print_report(report)
+        print_report(report)
     return 0 if report.is_intact else 1
 
 
-def _print_report(report: "ObjectReport") -> None:
+def print_report(report: "ObjectReport") -> None:
     print(f"checked {plural(report.objects, 'object')} ({byte_size(report.size_bytes)})")
     own = {report.cluster_id: f"{report.cluster_id} (this cluster)"}
     print(f"folders in use: {_counts(report.folders, own)}")
@@ -66,13 +67,28 @@ def _print_failure(partition: "PartitionReport") -> None:
     name = f"{partition.topic}/{partition.partition}{' (deleted)' if partition.is_deleted else ''}"
     if partition.error:
         print(f"{name} could not be checked: {partition.error}")
-    if not partition.lost:
-        return
-    print(f"{name} has lost {plural(len(partition.lost), 'object')}:")
-    for each in partition.lost[:_MAX_NAMED]:
+    archived = [each for each in partition.lost if each.cause == ARCHIVED]
+    lost = [each for each in partition.lost if each.cause != ARCHIVED]
+    if lost:
+        print(f"{name} has lost {plural(len(lost), 'object')}:")
+        _print_objects(lost)
+    if archived:
+        print(f"{name} has {plural(len(archived), 'archived object')}:")
+        _print_objects(archived)
+        # No trim is advised, because it could delete records that are only archived.
+        print("  Restore them with the tools of the provider, and run this command again.")
+    elif lost:
+        _print_last_resort(partition)
+
+
+def _print_objects(objects: Sequence["LostObject"]) -> None:
+    for each in objects[:_MAX_NAMED]:
         print(f"  {each.name} is {each.cause}")
-    if len(partition.lost) > _MAX_NAMED:
-        print(f"  and {len(partition.lost) - _MAX_NAMED:,} more, which --json names")
+    if len(objects) > _MAX_NAMED:
+        print(f"  and {len(objects) - _MAX_NAMED:,} more, which --json names")
+
+
+def _print_last_resort(partition: "PartitionReport") -> None:
     end = max(each.next_offset for each in partition.lost)
     if partition.is_deleted:
         print(f"  Put them back, or give up the topic: `quorumlog topic purge {partition.topic}`")

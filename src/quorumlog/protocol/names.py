@@ -27,6 +27,9 @@ _NAME = re.compile(r"[a-zA-Z0-9._-]+")
 STAGED: Final = "quorumlog-restoring."
 """Begins the name of a kept topic whose replicas are being written from a backup."""
 
+ARCHIVED: Final = "archived"
+"""The cause that ``CheckObjects`` gives for an object that its provider can restore."""
+
 
 def is_internal_table(name: str) -> bool:
     """Whether quorumlog creates a table with this name. Other topics can have any name."""

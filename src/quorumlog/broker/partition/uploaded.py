@@ -7,7 +7,14 @@ from typing import Final, TypeVar
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.tiering.catalog import NOT_ERASED, Catalog
 from quorumlog.broker.tiering.reader import BucketReader
-from quorumlog.errors import NotLeader, OffsetOutOfRange, StorageError, Unavailable
+from quorumlog.errors import (
+    KeyMissing,
+    NotLeader,
+    OffsetOutOfRange,
+    StorageError,
+    Unavailable,
+    WrongKey,
+)
 from quorumlog.log.batch import Batch
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.replication.replica import Replica
@@ -155,6 +162,10 @@ class UploadedRecords:
                 ) from None
             except FileNotFoundError as error:
                 await self._check_is_removed(catalog, error)
+            except StorageError as error:
+                if not isinstance(error, KeyMissing | WrongKey):
+                    self._reader.storage.on_lost(replica.group)
+                raise
 
     async def _check_is_removed(self, catalog: Catalog, error: FileNotFoundError) -> None:
         """Return if a command after ``catalog`` may have removed the missing object."""

@@ -238,7 +238,7 @@ class BucketIdentity:
             self._backoff.reset()
             self._drop_outdated_reports()
             self.update()
-        if self._is_used():
+        if self._is_used() or self.kept.loaded:
             await self.kept.update()
         now_s = self._host.clock.monotonic_s()
         if now_s < self._due_s:

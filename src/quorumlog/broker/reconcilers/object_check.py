@@ -49,6 +49,7 @@ class _Checked:
     Attributes:
         term: in which it leads the partition; 0 for a deleted one.
         quick_from: the next page of a quick check; None: none is due.
+        quick_after_s: the quick check has failed, and continues at this time.
         slow_from: the next page of the slow check.
         keys: by page, the ``key_ends`` of its last check.
         lost: by page, for the pages that have lost objects.
@@ -59,6 +60,7 @@ class _Checked:
     catalog: Catalog
     seen_s: float
     quick_from: int | None = 0
+    quick_after_s: float = 0.0
     slow_from: int = 0
     keys: dict[int, dict[str, int]] = field(default_factory=dict)
     lost: dict[int, list[LostObject]] = field(default_factory=dict)
@@ -159,7 +161,7 @@ class ObjectCheck:
             self._update_keys()
 
     def _suspect(self, group: GroupId) -> None:
-        """A reader has missed an object."""
+        """A reader could not read an object."""
         checked = self._checked.get(group)
         if checked is not None and checked.quick_from is None and not checked.lost:
             checked.quick_from = 0
@@ -248,8 +250,13 @@ class ObjectCheck:
     async def _take_turn(self, now_s: float) -> float | None:
         """Check at most one page. Returns the time until the next turn, if that is soon."""
         for group, checked in self._checked.items():
-            if checked.quick_from is not None:
-                found, checked.quick_from = await self.check(group, checked.quick_from)
+            if checked.quick_from is not None and now_s >= checked.quick_after_s:
+                try:
+                    found, checked.quick_from = await self.check(group, checked.quick_from)
+                except Unavailable:
+                    # The store may refuse only this partition's objects, and for a long time.
+                    checked.quick_after_s = now_s + _SLOWEST_S
+                    raise
                 self._slow_s = max(self._slow_s, now_s + self._request_interval_s())
                 return max(found.requests, 1) * _FASTEST_S
         if now_s >= self._lost_s:

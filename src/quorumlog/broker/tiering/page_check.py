@@ -1,7 +1,7 @@
 """Checks that the objects of one page of a catalog exist, and finds their folders and keys.
 
 It lists their folder for the sizes, and reads the head of each object, whose checksum is in the
-catalog. It does not read the records.
+catalog. Of the records, it reads only those that a reader has found damaged.
 """
 
 from collections import Counter
@@ -14,6 +14,8 @@ from quorumlog.broker.tiering.catalog import Catalog, cluster_of
 from quorumlog.broker.tiering.objects import Extent, decode_head, key_name_of
 from quorumlog.broker.tiering.reader import BucketReader, ListedObject, listed_objects
 from quorumlog.errors import KeyMissing, StorageError, WrongKey
+from quorumlog.ports import ObjectArchived
+from quorumlog.protocol.names import ARCHIVED
 from quorumlog.runtime.tasks import for_each
 
 _HEADS_AT_ONCE: Final = 8
@@ -22,7 +24,7 @@ _HEADS_AT_ONCE: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class LostObject:
-    """An object, or a page of the catalog, that is missing or damaged.
+    """An object, or a page of the catalog, that is missing, damaged or archived.
 
     Attributes:
         next_offset: the offset after its records. 0: unknown, because this page and the next one
@@ -142,7 +144,8 @@ async def _check_object(
                 raise FileNotFoundError(name)
             name, extent = successor
         head = await storage.get(name, 0, extent.head_bytes)
-        decode_head(head, name, storage.config.keys, extent.crc)
+        decoded = decode_head(head, name, storage.config.keys, extent.crc)
+        await reader.check_known_damage(name, extent, decoded)
     except (KeyMissing, WrongKey):
         found.missing_keys.add(key_name_of(head, name))
     except (FileNotFoundError, StorageError) as error:
@@ -158,4 +161,6 @@ def _count(found: PageFindings, name: str, key: str, next_offset: int) -> None:
 
 
 def _cause_of(error: Exception) -> str:
+    if isinstance(error, ObjectArchived):
+        return ARCHIVED
     return "missing" if isinstance(error, FileNotFoundError) else f"unreadable: {error}"

@@ -40,6 +40,8 @@ _MAX_AHEAD_BLOCKS: Final = 64
 _MAX_LOST_PAGES: Final = 32
 _CRC_DIGITS: Final = 8
 _MAX_REPLAYS: Final = 10_000
+_MAX_DAMAGED: Final = 10_000
+"""Beyond this number of objects with damaged blocks, the first one is forgotten."""
 _DECODED_FACTOR: Final = 6
 """An extent takes this many times its stored size in memory."""
 
@@ -83,6 +85,8 @@ class BucketReader:
         self._tasks = Tasks()
         self._replays: dict[tuple[str, int], int] = {}
         """By the folder and the offset at which a read has ended: the blocks read in a row."""
+        self._damaged: dict[str, Extent] = {}
+        """By the name of an object: its last block that a read has found damaged."""
 
     async def close(self) -> None:
         await self._tasks.close()
@@ -168,6 +172,16 @@ class BucketReader:
         stored = await self.storage.get(found.name, found.extent.head_bytes, size_bytes)
         blocks = decode_blocks(stored, found.name, found.head.cipher, found.blocks)
         return [batch for block in blocks for batch in iterate_batches(block.batches)]
+
+    async def check_known_damage(self, name: str, extent: Extent, head: Head) -> None:
+        """If a read has found a block of this object damaged, read that block again. Raises
+        StorageError while it is damaged."""
+        block = self._damaged.get(name)
+        if block is not None:
+            position = extent.head_bytes + block.position
+            stored = await self.storage.get(name, position, block.size_bytes)
+            decode_block(stored, name, head.cipher, block)
+            self._damaged.pop(name, None)
 
     # -- the catalog ---------------------------------------------------------------------------
 
@@ -331,14 +345,18 @@ class BucketReader:
                 self.cache.forget(found.name)  # so that the next read looks for a successor
                 raise
             return [
-                decode_block(
-                    raw[each.position - first : each.next_position - first],
-                    found.name,
-                    found.head.cipher,
-                    each,
-                )
+                self._decode(found, each, raw[each.position - first : each.next_position - first])
                 for each in blocks
             ]
+
+    def _decode(self, found: _Object, block: Extent, stored: bytes) -> bytes:
+        try:
+            return decode_block(stored, found.name, found.head.cipher, block)
+        except StorageError:
+            self._damaged[found.name] = block
+            if len(self._damaged) > _MAX_DAMAGED:
+                del self._damaged[next(iter(self._damaged))]
+            raise
 
     @contextmanager
     def _counting(self) -> Iterator[None]:

@@ -54,7 +54,8 @@ class ObjectStorage:
         failure: the text of the last failure.
         check_may_change: awaited before each upload and deletion. That of a node raises ConfigError
             if the bucket is not the cluster's, and Unavailable if that is not known.
-        on_lost: called with a partition of which a reader has missed an object.
+        on_lost: called with a partition of which a reader has found an object missing, damaged or
+            archived.
     """
 
     def __init__(self, config: TieringConfig) -> None:

@@ -9,8 +9,8 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from quorumlog.errors import QuorumlogError, StorageError, Unavailable
-from quorumlog.ports import BucketRefused
+from quorumlog.errors import QuorumlogError, Unavailable
+from quorumlog.ports import BucketRefused, ObjectArchived
 
 _MAX_CAUSE: Final = 400
 _STATUS: Final = re.compile(r"(?:status |\()code: ([0-9]{3})")
@@ -88,7 +88,7 @@ class Failure:
         """Return the error that :class:`~quorumlog.ports.Bucket` raises for it."""
         what = f"cannot {verb} {url}: {self.cause}"
         if self.code in _ARCHIVED and verb == "read":
-            return StorageError(
+            return ObjectArchived(
                 f"{what}. The object is archived: restore it with the tools of the provider, wait "
                 "until that is complete, and exclude this folder from the rules that archive"
             )

@@ -275,8 +275,7 @@ def _objects_lost(node: NodeFacts) -> Iterator[Finding]:
         which = "an object" if count == 1 else f"{count:,.0f} objects"
         yield Finding(
             f"{node.name} has found {which} missing or unreadable in the bucket",
-            "Run `quorumlog cluster check-objects` for the names and partitions. Put the objects "
-            "back, or trim their records.",
+            "Run `quorumlog cluster check-objects` for their names, and for what to do.",
         )
 
 

@@ -198,7 +198,7 @@ WRONG_BUCKET = _gauge(
 )
 LOST_OBJECTS = _gauge(
     "quorumlog_object_storage_lost_objects",
-    "Objects that are missing or damaged, of the partitions that this node checks.",
+    "Objects that are missing, damaged or archived, of the partitions that this node checks.",
 )
 
 CATALOG.begin_section("Gossip and peers")
