@@ -168,6 +168,16 @@ class Ledger:
     def copy(self) -> "Ledger":
         return Ledger({name: each.copy() for name, each in self.topics.items()})
 
+    def take_topics_of(self, earlier: "Ledger") -> None:
+        """Undo all changes of topics since ``earlier``, and keep the later records."""
+        later, self.topics = self.topics, earlier.copy().topics
+        for name in sorted(self.topics.keys() & later.keys()):
+            before = self.topics[name]
+            partitions = later[name].partitions[: len(before.partitions)]
+            self.topics[name] = replace(
+                later[name], partitions=partitions, kept_until_ms=before.kept_until_ms
+            )
+
     def allow_cut(self, time_ms: int) -> None:
         """Each partition may end before any record that was acknowledged from this time on."""
         for topic in self.topics.values():

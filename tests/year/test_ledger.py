@@ -3,7 +3,7 @@
 import pytest
 
 from sim.history import Violation
-from year.ledger import Content, Entry, Kind, TopicLedger
+from year.ledger import Content, Entry, Kind, Ledger, TopicLedger
 
 A, B, C = Content(b"a", b"1"), Content(b"b", b"2"), Content(b"a", b"3")
 TOMBSTONE = Content(b"a", None)
@@ -61,3 +61,11 @@ def test_a_restore_may_cut_only_what_was_named_and_only_once():
     assert topic.settle(0, end_offset=2) == 1
     with pytest.raises(Violation, match="lacks 1 acknowledged records up to offset 1"):
         topic.settle(0, end_offset=1)
+
+
+def test_metadata_that_goes_back_undoes_changes_of_topics_and_keeps_later_records():
+    later = topic_with(A, B, kept_until_ms=1)
+    later.partitions.append({})
+    ledger = Ledger({"t": later, "new": topic_with(C)})
+    ledger.take_topics_of(Ledger({"t": topic_with(A)}))
+    assert ledger == Ledger({"t": topic_with(A, B)})

@@ -17,6 +17,7 @@ _KEEP_DAYS: Final = 30
 _DATA_FOLDER: Final = "logs"
 
 _GOES_BACK: Final = re.compile(r"(?P<topic>\S+)/(?P<partition>\d+): goes back to (?P<time>\S+),")
+_METADATA_GOES_BACK: Final = "the metadata: goes back"
 _NOT_IN_BACKUP: Final = re.compile(r"(?P<topic>\S+): this deleted topic is not in the backup")
 
 
@@ -104,7 +105,7 @@ async def restore_cluster(office: Office) -> None:
 
 async def restore_point_in_time(office: Office) -> None:
     moment = await _choose_moment(office)
-    await _replace_cluster(office, moment.ledger, _at(moment))
+    await _replace_cluster(office, moment.ledger, _at(moment), _backup_before(office, moment))
 
 
 async def _choose_moment(office: Office) -> Snapshot:
@@ -118,11 +119,18 @@ async def _choose_moment(office: Office) -> Snapshot:
     return office.rng.choice([it for it in office.moments if it.time_ms > oldest.time_ms][-6:])
 
 
+def _backup_before(office: Office, moment: Snapshot) -> Ledger:
+    return [each.ledger for each in office.backups.values() if each.time_ms < moment.time_ms][-1]
+
+
 def _at(moment: Snapshot) -> str:
     return f"--at={datetime.fromtimestamp(moment.time_ms / 1000, UTC).isoformat()}"
 
 
-async def _replace_cluster(office: Office, owed: Ledger, choice: str) -> None:
+async def _replace_cluster(
+    office: Office, owed: Ledger, choice: str, earlier: Ledger | None = None
+) -> None:
+    """``earlier`` is the backup to which the metadata of a point in time may go back."""
     await _destroy(office, office.site)
     site = office.site = await office.new_site()
     keys = f"--keys={office.backup_keys}", f"--keys={site.keys}"
@@ -137,6 +145,9 @@ async def _replace_cluster(office: Office, owed: Ledger, choice: str) -> None:
     for number, plan in enumerate(restored["plans"], 1):
         await restore(number, f"--plan={plan}")
     office.ledger = owed.copy()
+    if earlier and any(each.startswith(_METADATA_GOES_BACK) for each in restored["notes"]):
+        office.ledger.take_topics_of(earlier)
+        office.counts["restores whose metadata went back"] += 1
     _give_up_what_is_named(office, office.ledger, restored["notes"])
     # The new cluster must not depend on the backups.
     await empty(office, office.backup_location)
@@ -163,11 +174,15 @@ async def restore_topic(office: Office) -> None:
     if office.rng.random() < 0.5:
         moment = await _choose_moment(office)
         owed, flags = moment.ledger.copy(), [_at(moment)]
+        # The metadata may go back to the backup before, so the topic has to be the same there.
+        before = {it.name: len(it.partitions) for it in _backup_before(office, moment).existing}
+        topics = [it for it in owed.existing if before.get(it.name) == len(it.partitions)]
     else:
         await back_up(office)
         owed, flags = list(office.backups.values())[-1].ledger.copy(), []
+        topics = owed.existing
     await make_room_for_a_topic(office)
-    topic, name = office.rng.choice(owed.existing), office.new_name(f"{PREFIX}copy")
+    topic, name = office.rng.choice(topics), office.new_name(f"{PREFIX}copy")
     flags += [f"--as={name}", f"--keys={office.backup_keys}"]
     restored = await office.under_load(
         office.site.succeed("topic", "restore", topic.name, office.backup_location, *flags)
