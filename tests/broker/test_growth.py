@@ -14,7 +14,9 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.growth import MAX_MOVING, WAITING_S, GrowthReconciler
 from quorumlog.broker.reconcilers.replacement import STALLED_S
 from quorumlog.broker.reports.led_groups import LedGroups
+from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.gossip_view import INELIGIBLE_TAG
+from quorumlog.ports import Space
 from quorumlog.protocol.names import LOCKS_TABLE, dead_letter_topic
 from quorumlog.types import GroupId, NodeId
 from support.metadata_leader import MetadataLeader, wait
@@ -41,6 +43,7 @@ class World(MetadataLeader):
             has_contact=self.has_contact,
             is_unreachable=self.unreachable.__contains__,
             led_groups=self.led_groups,
+            pick_by_room=self.pick_by_room,
             propose=self.propose,
             clock=self.clock,
         )
@@ -121,6 +124,14 @@ async def test_a_topic_grows_from_one_replica_to_three_but_not_to_two(
     assert world.nodes_of("t") + world.nodes_of("later") == ["abc"] * 3
     assert (world.nodes_of("chosen"), world.under_replicated()) == (["a"], 0)
     assert [each.replicas for each in world.metadata.topics()] == [1, 3, 3]
+
+
+async def test_a_topic_grows_to_the_nodes_that_have_room(world: World) -> None:
+    world.create("t", target_replicas=3)
+    world.disks[NodeId("b")] = Usage({}, Space(total_bytes=1 << 30, free_bytes=0))
+    world.join("bcd")
+    await world.settle()
+    assert world.nodes_of("t") == ["acd"]
 
 
 @pytest.mark.parametrize(("target", "counts"), [(2, [2, 2, 2, 2]), (5, [1, 3, 3, 5])])

@@ -1,6 +1,7 @@
 """A move checks the room on the disks before it begins and while it copies, and can be given up."""
 
 import asyncio
+import errno
 
 import pytest
 
@@ -11,7 +12,7 @@ from quorumlog.broker.admin.worker_count import WorkerCount
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.reconcilers.key_indexes import SqliteKeyStores
 from quorumlog.broker.reports.usage import Usage
-from quorumlog.broker.status.room import Shortage, find_shortages
+from quorumlog.broker.status.room import DiskRoom, Shortage
 from quorumlog.errors import InvalidArgument, UnsafeChange, UnusableDirectory
 from quorumlog.node.backup.copying import copy_node
 from quorumlog.node.backup.restore import restore
@@ -22,6 +23,10 @@ from sim.restore.backups import DATA
 from support.small_moves import MIB, PARTITION_BYTES, SmallDisks
 
 DISK_BYTES, MARGIN_BYTES = 800 * MIB, 100 * MIB
+
+
+def find_shortages(moving, reports):
+    return DiskRoom(moving, reports).shortages
 
 
 def move(group, *to, index=None):
@@ -42,6 +47,18 @@ def test_a_move_must_leave_an_eighth_of_a_small_disk_free_and_a_gibibyte_of_a_la
     }
     large = Usage({}, Space(1 << 40, 1224 * MIB))
     assert not find_shortages([move(1, "b")], {"a": SOURCE, "b": large})
+
+
+def test_a_small_replica_moves_to_a_large_disk_that_is_nearly_full():
+    source = Usage({1: MIB, 2: 50 * MIB})
+    for free_mib, waiting in ((900, set()), (850, {2}), (129, {2}), (128, {1, 2})):
+        reports = {"a": source, "b": Usage({}, Space(1 << 40, free_mib * MIB))}
+        assert find_shortages([move(1, "b"), move(2, "b")], reports).keys() == waiting
+
+
+def test_each_pick_takes_the_room_of_its_replica_and_without_room_the_first_node_waits():
+    room = DiskRoom([move(1, "b")], {"a": SOURCE, "b": disk(400), "c": disk(300)})
+    assert [room.pick(move(group), ["b", "c"]) for group in (2, 3, 2)] == ["c", "b", "b"]
 
 
 def test_earlier_moves_to_any_worker_of_a_machine_count_and_one_that_waits_holds_up_no_other():
@@ -137,6 +154,60 @@ def test_a_move_to_a_node_that_is_down_is_checked_when_the_node_returns():
         await cluster.until(cluster.waiting)
 
     SmallDisks(3).run(scenario)
+
+
+def silence_disk(monkeypatch, node):
+    def fail(replicas):
+        raise OSError(errno.EIO, "the disk fails")
+
+    monkeypatch.setattr(node.controller.usage, "_read", fail)
+
+
+def test_a_move_to_a_disk_that_does_not_report_is_a_problem(monkeypatch):
+    async def scenario(cluster):
+        (group,) = await started(cluster, "n1")
+        silence_disk(monkeypatch, cluster.nodes["n2"])
+        await cluster.assign(group, "n2")
+        await cluster.until(cluster.waiting)
+        assert cluster.waiting() == {"big/0": "the disk of n2 does not report its sizes in time"}
+        monkeypatch.undo()
+        await cluster.until(lambda: cluster.holders(group) == ("n2",) and not cluster.waiting())
+
+    SmallDisks(3).run(scenario)
+
+
+def test_a_partition_leaves_a_leader_whose_disk_does_not_report(monkeypatch):
+    async def scenario(cluster):
+        await cluster.start("n1", "n2")
+        leader = await cluster.led()
+        (follower,) = {"n1", "n2"} - {leader.node_id}
+        silence_disk(monkeypatch, leader)
+        await cluster.move(leader.node_id, follower, "n3")
+        await cluster.until(lambda: len(cluster.partition.replicas) == 3)
+
+    SmallDisks(3).run(scenario)
+
+
+@pytest.mark.parametrize("cause", ["drain", "removal", "failure"])
+def test_a_replica_that_has_to_leave_its_node_goes_to_a_node_with_room(cause):
+    async def scenario(cluster):
+        await cluster.start("n5")
+        (group,) = await cluster.fill("n1")
+        await cluster.assign(group, "n1", "n2", "n3")
+        await cluster.until(lambda: len(cluster.metadata.group(group).replicas) == 3)
+        cluster.leave_free("n4", PARTITION_BYTES)  # it has the fewest replicas
+        asked = cluster.nodes["n2"]
+        admin = ClusterAdmin(asked.broker)
+        if cause == "drain":
+            await called_at(asked, admin.drain_node("n3", replicas=True))
+        elif cause == "removal":
+            await called_at(asked, admin.remove_node("n3"))
+        else:
+            await cluster.order(pb.Command(set_cluster={"replace_failed_after_s": 5}))
+            cluster.crash(cluster.nodes["n3"])
+        await cluster.until(lambda: cluster.holders(group) == ("n1", "n2", "n5"))
+
+    SmallDisks(5).run(scenario)
 
 
 def test_the_move_of_an_operator_is_refused_with_the_numbers():

@@ -90,6 +90,7 @@ def make(grace_s: int = GRACE_S) -> tuple[World, ReplacementReconciler]:
         has_contact=world.has_contact,
         is_unreachable=world.unreachable.__contains__,
         detector=world.detector(),
+        pick_by_room=world.pick_by_room,
         propose=world.propose,
         clock=world.clock,
     )

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from quorumlog.broker.reconcilers import move_room
+from quorumlog.broker.status.room import DiskRoom
 from sim.history import Violation
 from support.small_moves import PARTITION_BYTES, SmallDisks
 
@@ -53,7 +53,7 @@ def test_moves_without_a_check_of_their_room_are_found():
             run(seed)
 
     with (
-        patch.object(move_room, "find_shortages", return_value={}),
+        patch.object(DiskRoom, "_shortage_of", return_value=None),
         pytest.raises(Violation, match="is full"),
     ):
         run_seeds()

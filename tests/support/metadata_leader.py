@@ -7,9 +7,12 @@ from typing import Any, Protocol
 
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.metadata.commands import raise_for
+from quorumlog.broker.metadata.placement import PickNode
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.liveness import FailureDetector
+from quorumlog.broker.reports.usage import Usage
 from quorumlog.broker.status.gossip_view import GossipView
+from quorumlog.broker.status.room import DiskRoom, moving_partitions
 from quorumlog.ports import Member, MemberState
 from quorumlog.types import NodeId
 
@@ -35,6 +38,7 @@ class MetadataLeader:
     """The members that gossip knows."""
     tags: dict[NodeId, dict[str, str]] = field(default_factory=dict)
     """Further tags of members."""
+    disks: dict[NodeId, Usage] = field(default_factory=dict)
 
     @property
     def core(self) -> Any:
@@ -58,6 +62,9 @@ class MetadataLeader:
 
     def last_contact_at(self, node: NodeId) -> float:
         return self.silent.get(node, self.now)
+
+    async def pick_by_room(self, nodes: Iterable[NodeId]) -> PickNode:
+        return DiskRoom(moving_partitions(self.metadata), self.disks).pick
 
     def register(self, nodes: Iterable[str], version: str = "1") -> None:
         for node in map(NodeId, nodes):

@@ -382,6 +382,7 @@ class Controller:
             has_contact=self._host.has_contact,
             is_unreachable=self.reachability.is_unreachable,
             detector=self._failure_detector(),
+            pick_by_room=partial(self.usage.pick_by_room, self.metadata),
             propose=self._proposer.propose_as_leader,
             bucket_access=self.bucket.access,
             # One leader records an absence, another one judges how long it was.
@@ -395,6 +396,7 @@ class Controller:
             has_contact=self._host.has_contact,
             is_unreachable=self.reachability.is_unreachable,
             led_groups=self.survey.led_groups,
+            pick_by_room=partial(self.usage.pick_by_room, self.metadata),
             propose=self._proposer.propose_as_leader,
             clock=self.clock,
             bucket_access=self.bucket.access,

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -31,7 +32,7 @@ from quorumlog.broker.metadata.placement import (
 )
 from quorumlog.broker.metadata.proposer import wait_for_metadata
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.status.room import find_shortages, moving_partitions
+from quorumlog.broker.status.room import DiskRoom, moving_partitions
 from quorumlog.broker.status.safety import (
     check_metadata_voters,
     check_reassignments,
@@ -57,6 +58,18 @@ _NEWS_TIMEOUT_S: Final = 1.0
 _PREFER_TIMEOUT_S: Final = 2.0
 
 _log = get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class _Evacuation:
+    """The moves that empty a node.
+
+    Attributes:
+        avoids_full_disks: the metadata, which does not know the disks, would choose other nodes.
+    """
+
+    moves: Sequence[Reassignment] = ()
+    avoids_full_disks: bool = False
 
 
 class ClusterAdmin:
@@ -108,7 +121,7 @@ class ClusterAdmin:
         metadata, reports = self._broker.metadata, await self._broker.usage()
         others = [each for each in moving_partitions(metadata) if each.group != partition.group]
         trial = reassigned(partition, wanted, metadata.applied_index + 1)
-        shortage = find_shortages([*others, trial], reports).get(partition.group)
+        shortage = DiskRoom([*others, trial], reports).shortages.get(partition.group)
         if shortage is not None:
             raise UnsafeChange(
                 f"{name} cannot move, because {shortage.describe(metadata)}: free space there, or "
@@ -174,7 +187,7 @@ class ClusterAdmin:
             self._check_eligible([replacement])
         while True:
             present, voters_index = self._metadata_voters(), metadata.voters_index
-            moves = await self._evacuation(node, alive, replacement)
+            plan = await self._evacuation(node, alive, replacement)
             voters: tuple[NodeId, ...] = ()
             if node.id in present:
                 led = await self._broker.led_groups([METADATA_GROUP])
@@ -187,9 +200,9 @@ class ClusterAdmin:
                 voters=voters,
                 voters_index=voters_index,
             )
-            await self._assign_by_bucket(moves)
+            await self._assign_ahead(plan)
             if await self._change_voters(metadata_pb2.Command(remove_node=message), voters_index):
-                return len(moves)
+                return len(plan.moves)
 
     async def drain_node(self, name: str, *, undo: bool = False, replicas: bool = False) -> int:
         """Return the number of replicas that move."""
@@ -206,16 +219,18 @@ class ClusterAdmin:
     async def drain(self, node: NodeInfo, *, undo: bool = False, replicas: bool = False) -> int:
         """As :meth:`drain_node`, also for one further worker."""
         alive = self._broker.alive_nodes()
-        moves = await self._evacuation(node, alive, None) if replicas and not undo else []
+        plan = _Evacuation()
+        if replicas and not undo:
+            plan = await self._evacuation(node, alive, None)
         message = metadata_pb2.DrainNode(
             node=node.id,
             undo=undo,
             replicas=replicas,
             candidates=self._eligible_for_replicas_of(node, alive),
         )
-        await self._assign_by_bucket(moves)
+        await self._assign_ahead(plan)
         await apply_command(self._broker, metadata_pb2.Command(drain_node=message))
-        return len(moves)
+        return len(plan.moves)
 
     async def alter(self, **settings: Any) -> ClusterSettings:
         message = metadata_pb2.SetCluster(**settings)
@@ -271,7 +286,7 @@ class ClusterAdmin:
 
     async def _evacuation(
         self, node: NodeInfo, alive: Iterable[NodeId], replacement: NodeId | None
-    ) -> list[Reassignment]:
+    ) -> _Evacuation:
         """Return the moves that empty ``node``, if the metadata does not change meanwhile. Raises
         UnsafeChange."""
         metadata, up = self._broker.metadata, list(alive)
@@ -282,11 +297,13 @@ class ClusterAdmin:
             for topic, _ in metadata.groups_of(part.id)
         }
         bucket = await self._bucket_access_for(with_replicas.values())
+        reports = await self._broker.usage() if with_replicas else {}
         topics, racks = metadata.topics(), self._broker.racks()
-        moves = evacuation(topics, node.id, eligible, replacement, racks, bucket.successors)
+        plan = partial(evacuation, topics, node.id, eligible, replacement, racks, bucket.successors)
+        moves = plan(DiskRoom(moving_partitions(metadata), reports).pick)
         led = await self._broker.led_groups([partition.group for _, partition, _ in moves])
         check_reassignments(metadata, moves, up, led)
-        return moves
+        return _Evacuation(moves, avoids_full_disks=moves != plan())
 
     async def _bucket_access_for(self, topics: Iterable[Topic]) -> BucketAccess:
         """Waits for nodes that have just started only if one of ``topics`` needs the bucket."""
@@ -295,15 +312,15 @@ class ClusterAdmin:
             return await bucket.settled_access()
         return bucket.access()
 
-    async def _assign_by_bucket(self, moves: Iterable[Reassignment]) -> None:
-        """Begin those ``moves`` for which the metadata might choose a node without the bucket.
+    async def _assign_ahead(self, plan: _Evacuation) -> None:
+        """Begin the moves for which the metadata might choose a node without the bucket or room.
 
         The command that empties a node has one list of candidates for all topics, and leaves these
         partitions alone afterwards."""
         bucket, alive = self._broker.bucket.access(), self._broker.alive_nodes()
-        for topic, partition, target in moves:
+        for topic, partition, target in plan.moves:
             others = (node for node in alive if node not in partition.target)
-            if not all(bucket.admits(topic, node) for node in others):
+            if plan.avoids_full_disks or not all(bucket.admits(topic, node) for node in others):
                 message = metadata_pb2.AssignReplicas(group=partition.group, wanted=target)
                 await apply_command(self._broker, metadata_pb2.Command(assign_replicas=message))
 

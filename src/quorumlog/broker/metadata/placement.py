@@ -181,6 +181,16 @@ def replicas_needed(partitions: Iterable[tuple[Topic, PartitionInfo]]) -> int:
     return max((len(partition.target) for _, partition in partitions), default=1)
 
 
+PickNode = Callable[[PartitionInfo, Sequence[NodeId]], NodeId]
+"""Chooses the node of a new replica among those in equally good racks, which are in the order of
+their load."""
+
+
+def pick_first(partition: PartitionInfo, nodes: Sequence[NodeId]) -> NodeId:
+    """The choice without knowledge of the disks."""
+    return nodes[0]
+
+
 def evacuation(
     topics: Sequence[Topic],
     node: NodeId,
@@ -188,6 +198,7 @@ def evacuation(
     replacement: NodeId | None,
     racks: Racks = NO_RACKS,
     successors: Callable[[Topic, list[NodeId]], list[NodeId]] = lambda topic, nodes: nodes,
+    pick: PickNode = pick_first,
 ) -> list[Reassignment]:
     """The reassignments that move all replicas off ``node``: a machine, or one further worker.
 
@@ -223,7 +234,10 @@ def evacuation(
                     f"{max(1, len(target) - 1)}`"
                 )
             free.sort(key=lambda each: load.replicas.get(each, 0))
-            [successor] = _spread(kept, free, 1, racks)
+            [best] = _spread(kept, free, 1, racks)
+            in_rack = Counter(map(racks.get, kept))
+            as_good = [it for it in free if in_rack[racks.get(it)] == in_rack[racks.get(best)]]
+            successor = pick(partition, [best, *as_good])
             new_target = tuple(each if each in kept else successor for each in target)
             load.replicas[successor] = load.replicas.get(successor, 0) + 1
             found.append((topic, partition, new_target))

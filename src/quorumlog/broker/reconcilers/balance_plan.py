@@ -229,7 +229,9 @@ class BalancePlanner:
     def _keeps_margin(self, each: _Placed, to: NodeId) -> bool:
         """Otherwise the move would wait for room, and no further plan would be made."""
         space = self._usage[to].space
-        return space is None or self._share_left(each, to) * space.total_bytes >= margin_of(space)
+        if space is None:
+            return True
+        return self._share_left(each, to) * space.total_bytes >= margin_of(space, each.size_bytes)
 
     def _load_of(self, node: NodeId) -> tuple[int, int]:
         return self._count[node], self._bytes[node]

@@ -17,7 +17,7 @@ from quorumlog.broker.metadata.growth import (
     target_of,
 )
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.metadata.placement import Reassignment
+from quorumlog.broker.metadata.placement import PickNode, Reassignment, pick_first
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.new_replicas import NewReplicas
 from quorumlog.broker.reconcilers.replacement import STALLED_S
@@ -60,6 +60,7 @@ class GrowthReconciler:
         has_contact: Callable[[NodeId], bool],
         is_unreachable: Callable[[NodeId], bool],
         led_groups: Callable[[Sequence[GroupId], Sequence[NodeId]], Awaitable[LedGroups]],
+        pick_by_room: Callable[[Sequence[NodeId]], Awaitable[PickNode]],
         propose: Callable[[metadata_pb2.Command], Awaitable[object]],
         clock: Clock,
         bucket_access: Callable[[], BucketAccess] = BucketAccess,
@@ -71,6 +72,7 @@ class GrowthReconciler:
                 timeout.
             is_unreachable: tells whether other nodes, and so clients, cannot reach a node.
             led_groups: asks nodes for the groups that they lead.
+            pick_by_room: asks nodes for their disks, to prefer those that have room.
             propose: applies a command at the leader, which must be this node.
         """
         self._node_id = node_id
@@ -81,6 +83,7 @@ class GrowthReconciler:
         self._has_contact = has_contact
         self._is_unreachable = is_unreachable
         self._led_groups = led_groups
+        self._pick_by_room = pick_by_room
         self._propose = propose
         self._clock = clock
         self._nodes: set[NodeId] = set()
@@ -103,9 +106,11 @@ class GrowthReconciler:
         alive = self._alive_nodes()
         room = MAX_MOVING - self._count_moving(alive)
         if room > 0:
-            planned = self._plan(due, alive, room)
-            if not planned:
+            # The nodes are not asked in vain, because a partition can lack a node for days.
+            if not self._plan(due, alive, room, pick_first):
                 return None
+            pick = await self._pick_by_room(alive)
+            planned = self._plan(due, alive, room, pick)
             await self._begin(await self._safe_ones(planned, alive))
         return _BUSY_INTERVAL_S
 
@@ -158,7 +163,11 @@ class GrowthReconciler:
         return sum(now - since_s < STALLED_S for since_s in self._moving_since_s.values())
 
     def _plan(
-        self, due: Sequence[tuple[Topic, PartitionInfo]], alive: Sequence[NodeId], room: int
+        self,
+        due: Sequence[tuple[Topic, PartitionInfo]],
+        alive: Sequence[NodeId],
+        room: int,
+        pick: PickNode,
     ) -> list[Reassignment]:
         """Choose nodes for up to ``room`` of the ``due`` partitions, and log those that wait."""
         metadata, gossip, ineligible = self._metadata, self._gossip, self._gossip.ineligible()
@@ -166,7 +175,7 @@ class GrowthReconciler:
             node for node in alive if node not in ineligible and not self._is_unreachable(node)
         )
         limits, bucket = gossip.descriptor_limits(), self._bucket_access()
-        new = NewReplicas(metadata.topics(), eligible, limits, gossip.racks(), bucket)
+        new = NewReplicas(metadata.topics(), eligible, limits, gossip.racks(), bucket, pick)
         planned: list[Reassignment] = []
         waiting: dict[str, str] = {}
         for topic, partition in due:

@@ -4,7 +4,7 @@
 for as long as it copies.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -12,8 +12,8 @@ from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.levels import LEVEL_0_3
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
-from quorumlog.broker.reports.usage import Usage
-from quorumlog.broker.status.room import find_shortages, moving_partitions, receivers_of
+from quorumlog.broker.status.room import DiskRoom, moving_partitions, receivers_of
+from quorumlog.broker.status.safety import names_of
 from quorumlog.broker.status.usage import UsageSurvey
 from quorumlog.broker.status.warnings import Condition
 from quorumlog.ports import Clock
@@ -24,6 +24,9 @@ from quorumlog.types import GroupId, NodeId
 _INTERVAL_S: Final = 1.0
 """Between two checks while this node leads a partition that moves. The rest of each copy is counted
 in advance, so only other writes can use up the margin of a disk in this time."""
+
+_SILENT_S: Final = 10.0
+"""A move that cannot begin for lack of a report is a problem after this time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +86,9 @@ class MoveRoom:
         self._requeue = requeue
         self._on_checked = on_checked
         self._checked: dict[GroupId, _Checked] = {}
+        self._clock = clock
+        self._unreported_since_s: dict[GroupId, float] = {}
+        """The moves that cannot begin, because a node that is up does not report its disk."""
         self._condition = Condition("moves_wait", "moves_continue", clock)
 
     def verdict_on(self, partition: PartitionInfo) -> Verdict:
@@ -103,9 +109,11 @@ class MoveRoom:
         holders = {node for partition in moving for node in partition.holders} if led else set()
         up = [node for node in sorted(holders) if node == self._node_id or self._is_alive(node)]
         reports = await self._usage.of(up)
-        shortages = find_shortages(moving, reports)
+        shortages = DiskRoom(moving, reports).shortages
         checked: dict[GroupId, _Checked] = {}
         waiting: dict[str, str] = {}
+        unreported_since_s: dict[GroupId, float] = {}
+        now_s = self._clock.monotonic_s()
         for partition in led:
             group = partition.group
             if self._metadata.group(group) is None:
@@ -113,14 +121,19 @@ class MoveRoom:
             obstacle = self._unfit_receiver(partition)
             if group in shortages:
                 obstacle = shortages[group].describe(self._metadata)
+            name = f"{self._metadata.topic_of(group).name}/{partition.partition}"
+            unreported = self._unreported(partition, reports)
             if obstacle:
-                verdict = Verdict(obstacle=obstacle)
-                name = f"{self._metadata.topic_of(group).name}/{partition.partition}"
-                waiting[name] = verdict.obstacle
-            else:
-                verdict = Verdict(may_begin=self._has_reports(partition, reports))
+                waiting[name] = obstacle
+            elif unreported and set(up).issuperset(unreported) and not self._has_learners(group):
+                unreported_since_s[group] = self._unreported_since_s.get(group, now_s)
+                if now_s - unreported_since_s[group] >= _SILENT_S:
+                    nodes = names_of(self._metadata, unreported)
+                    waiting[name] = f"the disk of {nodes} does not report its sizes in time"
+            verdict = Verdict(may_begin=not obstacle and not unreported, obstacle=obstacle)
             checked[group] = _Checked(partition.reassignment_index, verdict)
         self._checked, self.waiting = checked, waiting
+        self._unreported_since_s = unreported_since_s
         self._condition.update(waiting)
         self._on_checked()
         return _INTERVAL_S if led else None
@@ -135,10 +148,18 @@ class MoveRoom:
         replica = self._host.replicas.get(group)
         return replica is not None and replica.serving
 
-    def _has_reports(self, partition: PartitionInfo, reports: Mapping[NodeId, Usage]) -> bool:
-        """Whether the size of the partition and the room of its new nodes are known."""
-        needed = (self._node_id, *receivers_of(partition))
-        return all(node in reports or self._cannot_report(node) for node in needed)
+    def _has_learners(self, group: GroupId) -> bool:
+        replica = self._host.replicas.get(group)
+        return replica is not None and bool(replica.core.members.learners)
+
+    def _unreported(self, partition: PartitionInfo, reported: Collection[NodeId]) -> list[NodeId]:
+        """The nodes without whose reports the size of the partition or the room is not known.
+
+        Any replica can tell the size. So a partition can leave a leader whose disk is failing."""
+        needed = receivers_of(partition)
+        if not any(node in reported for node in (self._node_id, *partition.replicas)):
+            needed.append(self._node_id)
+        return [node for node in needed if node not in reported and not self._cannot_report(node)]
 
     def _cannot_report(self, node: NodeId) -> bool:
         """Releases before 0.3 do not report their disks. They get replicas without a check."""

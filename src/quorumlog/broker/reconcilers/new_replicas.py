@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from quorumlog.broker.metadata.bucket_access import ALL_NODES, BucketAccess
 from quorumlog.broker.metadata.capacity import descriptors_of, free_descriptors
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
-from quorumlog.broker.metadata.placement import apart_from, load_of
+from quorumlog.broker.metadata.placement import PickNode, apart_from, load_of, pick_first
 from quorumlog.types import NodeId
 
 
@@ -21,6 +21,7 @@ class NewReplicas:
         limits: Mapping[NodeId, int],
         racks: Mapping[NodeId, str],
         bucket: BucketAccess = ALL_NODES,
+        pick: PickNode = pick_first,
     ) -> None:
         """``limits`` are the file descriptors that nodes have for partitions."""
         self.bucket = bucket
@@ -28,6 +29,7 @@ class NewReplicas:
         self._replicas = Counter(load_of(topics).replicas)
         self._free = free_descriptors(topics, limits)
         self._racks = racks
+        self._pick = pick
 
     def able(self, topic: Topic, partition: PartitionInfo, kept: Sequence[NodeId]) -> list[NodeId]:
         """The eligible nodes that can get a replica of ``partition``, beside those on ``kept``."""
@@ -44,13 +46,14 @@ class NewReplicas:
         self, topic: Topic, partition: PartitionInfo, kept: Sequence[NodeId], count: int
     ) -> tuple[NodeId, ...]:
         """``count`` of the :meth:`able` nodes, to join the replicas on ``kept``. Racks with fewer
-        replicas of the partition come first, then nodes with fewer replicas in all."""
+        replicas of the partition come first, then nodes that ``pick`` prefers, then nodes with
+        fewer replicas in all."""
         able, chosen = self.able(topic, partition, kept), list[NodeId]()
         in_rack = Counter(self._racks.get(node) for node in kept)
         for _ in range(count):
-            best = min(
-                able, key=lambda each: (in_rack[self._racks.get(each)], self._replicas[each])
-            )
+            fewest = min(in_rack[self._racks.get(each)] for each in able)
+            in_best_racks = [each for each in able if in_rack[self._racks.get(each)] == fewest]
+            best = self._pick(partition, sorted(in_best_racks, key=self._replicas.__getitem__))
             able = apart_from([best], able)
             chosen.append(best)
             in_rack[self._racks.get(best)] += 1

@@ -17,7 +17,7 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.capacity import DESCRIPTORS_PER_PARTITION, free_descriptors
 from quorumlog.broker.metadata.model import MembershipStatus, NodeInfo, PartitionInfo
-from quorumlog.broker.metadata.placement import replicas_needed, within_reach
+from quorumlog.broker.metadata.placement import PickNode, pick_first, replicas_needed, within_reach
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.liveness import (
     FailureDetector,
@@ -89,6 +89,7 @@ class ReplacementReconciler:
         has_contact: Callable[[NodeId], bool],
         is_unreachable: Callable[[NodeId], bool],
         detector: FailureDetector,
+        pick_by_room: Callable[[Sequence[NodeId]], Awaitable[PickNode]],
         propose: Callable[[metadata_pb2.Command], Awaitable[metadata_pb2.Result]],
         clock: Clock,
         bucket_access: Callable[[], BucketAccess] = BucketAccess,
@@ -100,6 +101,7 @@ class ReplacementReconciler:
                 timeout.
             is_unreachable: tells whether other nodes, and so clients, cannot reach a node.
             detector: no other object may use it.
+            pick_by_room: asks nodes for their disks, to prefer those that have room.
             propose: applies a command at the leader, which must be this node.
             clock: must be the clock of :class:`LivenessReconciler`.
         """
@@ -111,6 +113,7 @@ class ReplacementReconciler:
         self._has_contact = has_contact
         self._is_unreachable = is_unreachable
         self._detector = detector
+        self._pick_by_room = pick_by_room
         self._propose = propose
         self._clock = clock
         self._begun: dict[GroupId, _Begun] = {}
@@ -187,21 +190,17 @@ class ReplacementReconciler:
             if machine_of(each) != machine_of(node.id)
             and has_replica_or_vote(metadata, voting, each)
         ]
-        gossip = self._gossip.states()
-        obstacle = find_obstacle(metadata, node, others_down, gossip)
+        obstacle = find_obstacle(metadata, node, others_down, self._gossip.states())
         if obstacle:
             return replace(found, stage=Stage.REFUSED, reason=obstacle)
         moving = self._count_moving(now)
         refusals: tuple[str, ...] = ()
         if moving < MAX_MOVING and now >= self._retry_at_s.get(node.id, now):
-            alive = [
-                each.id
-                for each in metadata.nodes()
-                if each.id == self._node_id
-                or (gossip.get(each.id) is MemberState.ALIVE and self._has_contact(each.id))
-            ]
-            chooser = self._new_replicas(node.id, alive)
-            steps = find_steps(metadata, node.id, voting, alive, chooser, MAX_MOVING - moving)
+            steps = self._plan(replica, node.id, MAX_MOVING - moving, pick_first)
+            if steps.reassignments:
+                # Only now, because a replacement can be refused for days.
+                pick = await self._pick_by_room(self._alive_nodes())
+                steps = self._plan(replica, node.id, MAX_MOVING - moving, pick)
             moving += await self._begin(node.id, steps)
             refusals = steps.refusals
             if not moving:
@@ -214,7 +213,22 @@ class ReplacementReconciler:
             reason += f" (and {len(refusals) - 1} more like this)"
         return replace(found, stage=Stage.MOVING if is_under_way else Stage.REFUSED, reason=reason)
 
-    def _new_replicas(self, failed: NodeId, alive: Sequence[NodeId]) -> NewReplicas:
+    def _alive_nodes(self) -> list[NodeId]:
+        gossip = self._gossip.states()
+        return [
+            each.id
+            for each in self._metadata.nodes()
+            if each.id == self._node_id
+            or (gossip.get(each.id) is MemberState.ALIVE and self._has_contact(each.id))
+        ]
+
+    def _plan(self, replica: Replica, node: NodeId, count: int, pick: PickNode) -> ReplacementSteps:
+        """The next steps, with up to ``count`` reassignments."""
+        alive, voting = self._alive_nodes(), replica.core.members.voting
+        chooser = self._new_replicas(node, alive, pick)
+        return find_steps(self._metadata, node, voting, alive, chooser, count)
+
+    def _new_replicas(self, failed: NodeId, alive: Sequence[NodeId], pick: PickNode) -> NewReplicas:
         """Unreachable nodes get replicas only if there are too few others."""
         metadata, limits = self._metadata, self._gossip.descriptor_limits()
         free = free_descriptors(metadata.topics(), limits)
@@ -225,12 +239,12 @@ class ReplacementReconciler:
         reachable = within_reach(able, unreachable, replicas_needed(metadata.groups_of(failed)))
         eligible = metadata.eligible_nodes(reachable)
         racks, bucket = self._gossip.racks(), self._bucket_access()
-        return NewReplicas(metadata.topics(), eligible, limits, racks, bucket)
+        return NewReplicas(metadata.topics(), eligible, limits, racks, bucket, pick)
 
     async def _begin(self, node: NodeId, steps: ReplacementSteps) -> int:
         """Propose ``steps`` while ``node`` remains silent, and return how many were proposed."""
         begun = 0
-        if steps.voters:
+        if steps.voters and not self._has_contact(node):
             voters = metadata_pb2.SetVoters(
                 voters=steps.voters, voters_index=self._metadata.voters_index
             )

@@ -5,7 +5,7 @@ the room of a disk, and no node has to store a reservation.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -22,11 +22,16 @@ _MIB: Final = 1024 * 1024
 
 _MARGIN_DIVISOR: Final = 8
 _MAX_MARGIN_BYTES: Final = 1024 * _MIB
+_MARGIN_IN_REPLICAS: Final = 16
+_SMALL_REPLICA_MARGIN_BYTES: Final = 128 * _MIB
 
 
-def margin_of(space: Space) -> int:
-    """The bytes that a move must leave free for other writes, if it is to begin."""
-    return min(space.total_bytes // _MARGIN_DIVISOR, _MAX_MARGIN_BYTES)
+def margin_of(space: Space, replica_bytes: int) -> int:
+    """The bytes that the move of a replica must leave free for other writes, if it is to begin.
+
+    A small replica needs less. It hardly fills the disk, and its partition may need a repair."""
+    for_replica = max(_MARGIN_IN_REPLICAS * replica_bytes, _SMALL_REPLICA_MARGIN_BYTES)
+    return min(space.total_bytes // _MARGIN_DIVISOR, _MAX_MARGIN_BYTES, for_replica)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,73 +75,83 @@ def receivers_of(partition: PartitionInfo) -> list[NodeId]:
     return [node for node in partition.pending_replicas if node not in partition.replicas]
 
 
-def find_shortages(
-    moving: Iterable[PartitionInfo], reports: Mapping[NodeId, Usage]
-) -> dict[GroupId, Shortage]:
-    """The ``moving`` partitions that have to wait. A node without a report is not checked.
+class DiskRoom:
+    """Gives the room of the disks to moves. A node without a report is not checked.
 
     Moves that are copying get the room first, then the others in the order of their commands. A
     move that does not fit takes no room, so it does not hold up smaller ones. What a disk gives
     away is not counted, because it becomes free only after the copy.
+
+    Attributes:
+        shortages: the ``moving`` partitions that have to wait.
     """
 
-    def precedence(partition: PartitionInfo) -> tuple[bool, int, GroupId]:
-        return not _is_copying(partition, reports), partition.reassignment_index, partition.group
+    def __init__(self, moving: Iterable[PartitionInfo], reports: Mapping[NodeId, Usage]) -> None:
+        self.shortages: dict[GroupId, Shortage] = {}
+        self._reports = reports
+        self._promised = Counter[NodeId]()
+        """By machine, because its workers share a disk."""
+        for partition in sorted(moving, key=self._precedence):
+            self._admit(partition)
 
-    # By machine, because its workers share a disk.
-    promised = Counter[NodeId]()
-    shortages: dict[GroupId, Shortage] = {}
-    for partition in sorted(moving, key=precedence):
-        needs = _needs_of(partition, reports)
-        shortage = _first_shortage(needs, promised, reports, _is_copying(partition, reports))
-        if shortage is not None:
-            shortages[partition.group] = shortage
-            continue
-        for node, needed_bytes in needs.items():
-            promised[machine_of(node)] += needed_bytes
-    return shortages
+    def pick(self, partition: PartitionInfo, nodes: Sequence[NodeId]) -> NodeId:
+        """The first of ``nodes`` that has room for a further replica of ``partition``, which then
+        takes that room. If none has, it is the first one, and the move will wait."""
+        for node in nodes:
+            if self._shortage_of(partition, node, is_copying=False) is None:
+                self._promise(partition, node)
+                return node
+        return nodes[0]
 
+    def _precedence(self, partition: PartitionInfo) -> tuple[bool, int, GroupId]:
+        return not self._is_copying(partition), partition.reassignment_index, partition.group
 
-def _is_copying(partition: PartitionInfo, reports: Mapping[NodeId, Usage]) -> bool:
-    """Whether a new replica has more than the header of its first segment."""
-    return any(
-        reports[node].sizes.get(partition.group, 0) > DATA_START
-        for node in receivers_of(partition)
-        if node in reports
-    )
+    def _admit(self, partition: PartitionInfo) -> None:
+        receivers, is_copying = receivers_of(partition), self._is_copying(partition)
+        for node in receivers:
+            shortage = self._shortage_of(partition, node, is_copying=is_copying)
+            if shortage is not None:
+                self.shortages[partition.group] = shortage
+                return
+        for node in receivers:
+            self._promise(partition, node)
 
+    def _promise(self, partition: PartitionInfo, node: NodeId) -> None:
+        if node in self._reports:
+            self._promised[machine_of(node)] += self._rest_of(partition, node)
 
-def _needs_of(partition: PartitionInfo, reports: Mapping[NodeId, Usage]) -> dict[NodeId, int]:
-    """The bytes by which each new replica will grow."""
-    present = {
-        node: reports[node].bytes_of(partition.group)
-        for node in partition.holders
-        if node in reports
-    }
-    whole_bytes = max(present.values(), default=0)
-    return {
-        node: whole_bytes - present[node] for node in receivers_of(partition) if node in present
-    }
-
-
-def _first_shortage(
-    needs: Mapping[NodeId, int],
-    promised: Counter[NodeId],
-    reports: Mapping[NodeId, Usage],
-    is_copying: bool,
-) -> Shortage | None:
-    for node, needed_bytes in needs.items():
-        space = reports[node].space
-        if space is None:
-            continue
-        margin_bytes = margin_of(space)
+    def _shortage_of(
+        self, partition: PartitionInfo, node: NodeId, *, is_copying: bool
+    ) -> Shortage | None:
+        report = self._reports.get(node)
+        if report is None or report.space is None:
+            return None
+        margin_bytes = margin_of(report.space, self._size_of(partition))
         if is_copying:
             # Otherwise a move that has just fitted would stop and begin with each small change.
             margin_bytes //= 2
-        promised_bytes = promised[machine_of(node)]
-        if needed_bytes + promised_bytes + margin_bytes > space.free_bytes:
-            return Shortage(node, needed_bytes, promised_bytes, margin_bytes, space.free_bytes)
-    return None
+        needed_bytes, free_bytes = self._rest_of(partition, node), report.space.free_bytes
+        promised_bytes = self._promised[machine_of(node)]
+        if needed_bytes + promised_bytes + margin_bytes <= free_bytes:
+            return None
+        return Shortage(node, needed_bytes, promised_bytes, margin_bytes, free_bytes)
+
+    def _is_copying(self, partition: PartitionInfo) -> bool:
+        """Whether a new replica has more than the header of its first segment."""
+        return any(
+            self._reports[node].sizes.get(partition.group, 0) > DATA_START
+            for node in receivers_of(partition)
+            if node in self._reports
+        )
+
+    def _size_of(self, partition: PartitionInfo) -> int:
+        """The bytes of its largest replica."""
+        reports = (self._reports[node] for node in partition.holders if node in self._reports)
+        return max((report.bytes_of(partition.group) for report in reports), default=0)
+
+    def _rest_of(self, partition: PartitionInfo, node: NodeId) -> int:
+        """The bytes by which the new replica on ``node`` will grow."""
+        return max(self._size_of(partition) - self._reports[node].bytes_of(partition.group), 0)
 
 
 def _mib(size_bytes: int) -> str:

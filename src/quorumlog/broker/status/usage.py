@@ -2,13 +2,17 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from quorumlog.broker.metadata.placement import PickNode
+from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.uploaded import catalog_of
 from quorumlog.broker.peer_calls import PeerCalls
 from quorumlog.broker.reports.usage import Usage
+from quorumlog.broker.status.room import DiskRoom, moving_partitions
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
@@ -43,6 +47,21 @@ class UsageSurvey:
         a ``topic``, they have all of its rates instead of the newest of each topic."""
         reports = await asyncio.gather(*(self._report_of(node, topic) for node in nodes))
         return {node: it for node, it in zip(nodes, reports, strict=True) if it is not None}
+
+    async def pick_by_room(self, metadata: MetadataState, nodes: Collection[NodeId]) -> PickNode:
+        """Prefers those ``nodes`` that have room, for one plan. It waits for their reports for only
+        a second, because a failure detector starts again after a long pause of its caller."""
+        reports: dict[NodeId, Usage] = {}
+
+        async def ask(node: NodeId) -> None:
+            report = await self._report_of(node, None)
+            if report is not None:
+                reports[node] = report
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_TIMEOUT_S):
+                await asyncio.gather(*map(ask, nodes))
+        return DiskRoom(moving_partitions(metadata), reports).pick
 
     async def _report_of(self, node: NodeId, topic: GroupId | None) -> Usage | None:
         try:

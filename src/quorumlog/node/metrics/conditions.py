@@ -208,9 +208,9 @@ def _moves_wait(node: NodeFacts) -> Iterator[Finding]:
             message = first if count == 1 else f"{message}; {first}"
         yield Finding(
             message,
-            "Free space there or correct its object storage, choose other nodes with `quorumlog "
-            "cluster move`, or run `quorumlog cluster cancel-moves`. After a start with fewer "
-            "workers, restart the node with the former number instead.",
+            "Free space there, or repair its disk or its object storage. Or choose nodes with "
+            "`quorumlog cluster move`, or run `quorumlog cluster cancel-moves`. After a start with "
+            "fewer workers, restart the node with the former number instead.",
         )
 
 
