@@ -64,6 +64,14 @@ def check_not_owned(disk: Disk, directory: str) -> None:
         )
 
 
+def node_of(directory: str) -> str | None:
+    """The directory of the node, or of its backup, that has a replica at this place. None: it is
+    the place of an embedded log. ``directory`` has no symbolic links."""
+    parent, _, group = directory.rpartition("/")
+    node, _, groups = parent.rpartition("/")
+    return node if groups == _GROUPS_NAME and group.isdigit() else None
+
+
 def _is_replica(disk: Disk, directory: str, names: list[str]) -> bool:
     if any(name in _REPLICA_FILES or snapshot_index_of(name) is not None for name in names):
         return True

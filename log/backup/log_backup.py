@@ -1,10 +1,12 @@
 """Backs up and restores one log."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, replace
 from typing import Any
 
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.backup.destination import Destination, read_manifest
+from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.mark import MarkPages
 from quorumlog.log.paths import first_indexes_of, segment_name
@@ -13,8 +15,17 @@ from quorumlog.ports import Clock, Disk
 KIND = "log"
 
 
-def back_up_log(disk: Disk, source: str, target: str, clock: Clock) -> CopiedLog:
+def back_up_log(
+    disk: Disk,
+    source: str,
+    target: str,
+    clock: Clock,
+    find_left_out: Callable[[CopiedLog], Sequence[LeftOut]] = lambda copied: (),
+) -> CopiedLog:
     """Copy the log in ``source``, which may be open, to ``target``. The copy is durable on return.
+
+    Args:
+        find_left_out: tells what the copy lacks, before it replaces an earlier backup.
 
     Raises:
         UnusableDirectory: there is no log in ``source``, or ``target`` contains something other
@@ -28,15 +39,18 @@ def back_up_log(disk: Disk, source: str, target: str, clock: Clock) -> CopiedLog
         if before:
             _check_replaceable(disk, target, before, source)
         copied = LogCopy(disk, source, destination.path, destination.previous).run()
-        destination.finish(
-            {
-                "kind": KIND,
-                "source": source,
-                "created_ms": clock.wall_ms(),
-                "log": describe(copied),
-            }
-        )
-        return copied
+        left_out = tuple(find_left_out(copied))
+        manifest: dict[str, Any] = {
+            "kind": KIND,
+            "source": source,
+            "created_ms": clock.wall_ms(),
+            "log": describe(copied),
+        }
+        if left_out:
+            # The copy cannot tell that without its keys, and has no state snapshots.
+            manifest["left_out"] = [asdict(each) for each in left_out]
+        destination.finish(manifest)
+        return replace(copied, left_out=left_out)
 
 
 def restore_log(

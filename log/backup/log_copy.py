@@ -18,11 +18,12 @@ A copy can catch up with its log later. That costs only what was appended or com
 
 from bisect import bisect_right
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import Final
 
 from quorumlog.errors import Corrupt, IncompleteLog, StorageError, UnusableDirectory
+from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.batch import BatchHeader
 from quorumlog.log.config import LogConfig
 from quorumlog.log.following.follower import segments_among
@@ -53,6 +54,7 @@ class CopiedLog:
         segments: number of files.
         copied_bytes: size of the files that were read and written.
         reused_bytes: size of the files that were linked from the earlier copy.
+        left_out: the records in object storage that the copy of a node's replica lacks.
     """
 
     start_offset: Offset
@@ -63,6 +65,7 @@ class CopiedLog:
     segments: int
     copied_bytes: int
     reused_bytes: int
+    left_out: tuple[LeftOut, ...] = field(default=(), kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)

@@ -248,8 +248,34 @@ def test_the_copy_of_one_replica_says_what_it_lacks_at_each_step(site):
     assert (done.code, lacks in done.out) == (1, True)
     refused = command("restore", site["copy"], site["log"])
     assert (refused.code, lacks in refused.err) == (1, True)
-    imported = command("import", site["copy"], "--topic", "t", "--data-dir", site["new"])
-    assert f"left out: {NAMED}" in imported.out
+    import_ = partial(command, "import", site["copy"], "--topic", "t", "--data-dir", site["new"])
+    refused = import_()
+    assert (refused.code, NAMED in refused.err) == (1, True)
+    assert not (site.root / "new").exists()
+    assert f"left out: {NAMED}" in import_("--allow-missing").out
+
+
+def test_the_log_that_a_refused_import_advises_is_imported_with_all_records(site):
+    restore_partition(site["backup"], "t/0", site["log"], object_storage=site["bucket"])
+    imported = quorumlog.import_logs({"t": site["log"]}, site["new"])
+    (topic,) = imported.topics
+    assert (topic.start_offset, topic.end_offset, imported.left_out) == (0, RECORDS, ())
+
+
+@pytest.mark.parametrize("release", ["0.3", "this"])
+def test_python_names_what_the_copy_of_an_encrypted_replica_lacks(encrypted, release, caplog):
+    site, keys = encrypted, None
+    shutil.rmtree(site["backup"])
+    copied = quorumlog.backup(site["node/groups/1"], site["backup"])
+    assert ranges(copied.left_out) == [(0, UPLOADED)]
+    assert "records_left_out" in caplog.text
+    if release == "0.3":
+        site.edit_manifest(left_out=None)
+        keys = site["keys.toml"]
+    with pytest.raises(UnusableDirectory, match="only in object storage"):
+        quorumlog.restore(site["backup"], site["log"], keys=keys)
+    restored = quorumlog.restore(site["backup"], site["log"], keys=keys, allow_missing=True)
+    assert ranges(restored.left_out) == [(0, UPLOADED)]
 
 
 def test_verify_and_dump_name_the_records_that_they_do_not_read(site):

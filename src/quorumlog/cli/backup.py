@@ -1,20 +1,19 @@
 """``quorumlog backup`` and ``quorumlog restore``."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from quorumlog.cli.connect import CliContext, pass_context
-from quorumlog.cli.log_commands import json_option, ring_of
+from quorumlog.cli.log_commands import json_option
 from quorumlog.cli.output import plural, print_json, print_note
-from quorumlog.errors import UnusableDirectory
 
 if TYPE_CHECKING:
+    from quorumlog.log.backup.left_out import LeftOut
     from quorumlog.log.backup.log_copy import CopiedLog
     from quorumlog.node.backup import NodeBackup, RestoredNode
-    from quorumlog.node.backup.uploads import LeftOut
 
 INCOMPLETE: Final = 1
 """The exit code if the result exists, but lacks records or is not consistent."""
@@ -87,20 +86,16 @@ def _back_up_node(context: CliContext, source: str, target: str, keys: str | Non
 
 def _back_up_log(context: CliContext, source: str, target: str, keys: str | None) -> bool:
     """As :func:`_back_up_node`. The log may be one replica of a node."""
-    from quorumlog.cli.uploaded_records import uploaded_records
     from quorumlog.embedded.backup import backup as back_up
 
-    ring = ring_of(keys)
-    copied = back_up(source, target)
-    left_out = uploaded_records(source, copied.start_offset, ring)
+    copied = back_up(source, target, keys=keys)
     if context.json:
-        lacks = {"left_out": [*map(asdict, left_out)], "complete": not left_out}
-        print_json({"backup": target, **asdict(copied), **lacks})
+        print_json({"backup": target, **asdict(copied), "complete": not copied.left_out})
     else:
         what = f"offsets [{copied.start_offset}, {copied.end_offset})"
         print(f"backed up {what} to {target}: {_sizes_of(copied)}")
-        print_left_out(left_out)
-    return not left_out
+        print_left_out(copied.left_out)
+    return not copied.left_out
 
 
 def _sizes_of(copied: "CopiedLog | NodeBackup") -> str:
@@ -181,16 +176,11 @@ def restore(
             object_storage=object_storage,
             allow_missing=allow_missing,
         )
-        _print_restored_log(context, target, copied, copied.left_out)
+        _print_restored_log(context, target, copied)
         return 0
     if is_one_log:
-        left_out = _left_out_of_log(sources[0], manifest, keys)
-        if left_out and not allow_missing:
-            raise UnusableDirectory(
-                f"nothing was restored, because records would be missing: {left_out[0]}. Restore "
-                "the partition from a backup of its node, or the other records with --allow-missing"
-            )
-        _print_restored_log(context, target, restore_log(sources[0], target), left_out)
+        copied = restore_log(sources[0], target, keys=keys, allow_missing=allow_missing)
+        _print_restored_log(context, target, copied)
         return 0
     restored = restore_node(
         sources,
@@ -208,33 +198,16 @@ def restore(
     return 0 if restored.is_consistent or allow_missing or keep_all else INCOMPLETE
 
 
-def _left_out_of_log(
-    backup: str, manifest: "Mapping[str, Any]", keys: tuple[str, ...]
-) -> "list[LeftOut]":
-    """What the backup of a log lacks, if that log was one replica of a node."""
-    from quorumlog.cli.uploaded_records import node_of
-    from quorumlog.embedded.options import key_files
-    from quorumlog.node.backup.uploads import find_uploads
-    from quorumlog.runtime.system import SystemDisk, absolute_path
-
-    if node_of(manifest["source"]) is None:
-        return []
-    uploads = find_uploads(SystemDisk(), absolute_path("BACKUP", backup), key_files(keys))
-    return uploads.listed(backup)
-
-
 def has_everything(restored: "RestoredNode") -> bool:
     return restored.is_consistent and not restored.missing and not restored.left_out
 
 
-def _print_restored_log(
-    context: CliContext, target: str, copied: "CopiedLog", left_out: "Sequence[LeftOut]"
-) -> None:
+def _print_restored_log(context: CliContext, target: str, copied: "CopiedLog") -> None:
     if context.json:
-        print_json({"directory": target, **asdict(copied), "complete": not left_out})
+        print_json({"directory": target, **asdict(copied), "complete": not copied.left_out})
     else:
         print(f"restored offsets [{copied.start_offset}, {copied.end_offset}) to {target}")
-        print_left_out(left_out)
+        print_left_out(copied.left_out)
 
 
 def _print_restored_node(target: str, restored: "RestoredNode") -> None:

@@ -13,11 +13,11 @@ from quorumlog.cli.output import plural, print_json, print_note, print_table
 from quorumlog.runtime.system import expand_home
 
 if TYPE_CHECKING:
+    from quorumlog.log.backup.left_out import LeftOut
     from quorumlog.log.inspection.damage import Finding, Span
     from quorumlog.log.inspection.log_report import LogReport
     from quorumlog.log.inspection.repair import RepairReport
     from quorumlog.log.key_ring import KeyRing
-    from quorumlog.node.backup.uploads import LeftOut
 
 PROGRESS_INTERVAL_S: Final = 0.2
 DAMAGED: Final = 1
@@ -65,8 +65,8 @@ def verify(context: CliContext, directory: str, keys: str | None, fast: bool) ->
     that is in use is checked up to its last sync. The exit code is 1 if there is damage. Records
     in object storage are named, and not checked.
     """
-    from quorumlog.cli.uploaded_records import uploaded_records
     from quorumlog.log.inspection.verify import verify as verify_logs
+    from quorumlog.node.backup.one_replica import uploaded_records
     from quorumlog.runtime.system import SystemDisk
 
     ring = ring_of(keys)
@@ -115,8 +115,8 @@ def dump(
 ) -> int:
     """Print the batches or the records of the log in DIR, including those after damaged parts."""
     from quorumlog.cli.dump_lines import print_dump
-    from quorumlog.cli.uploaded_records import listed_records
     from quorumlog.log.inspection.dump import dump as dump_log
+    from quorumlog.node.backup.one_replica import listed_records
     from quorumlog.runtime.system import SystemDisk
 
     ring = ring_of(keys)
@@ -146,11 +146,11 @@ def repair(context: CliContext, directory: str, yes: bool, keys: str | None) -> 
     0 if there is no damage, or none is left.
     """
     from quorumlog.cli.repair_lines import document_of, print_repair
-    from quorumlog.cli.uploaded_records import unlisted_records
     from quorumlog.errors import StorageError
     from quorumlog.log.inspection.find_logs import find_logs
     from quorumlog.log.inspection.repair import RepairReport, plan
     from quorumlog.log.inspection.repair import repair as repair_log
+    from quorumlog.node.backup.one_replica import unlisted_records
     from quorumlog.runtime.system import SystemClock, SystemDisk
 
     disk, clock, ring = SystemDisk(), SystemClock(), ring_of(keys)

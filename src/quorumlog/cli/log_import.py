@@ -35,6 +35,11 @@ from quorumlog.cli.output import print_json
     help="Read encrypted logs with this key file. Repeat it for logs with files of their own. The "
     "new node needs only the last file.",
 )
+@click.option(
+    "--allow-missing",
+    is_flag=True,
+    help="Import the copy of a replica even if it lacks records in object storage.",
+)
 @json_option
 @pass_context
 def import_(
@@ -44,6 +49,7 @@ def import_(
     tables: tuple[str, ...],
     data_dir: str,
     keys: tuple[str, ...],
+    allow_missing: bool,
 ) -> None:
     """Create a new cluster from the embedded log or event store in DIR, and from tables.
 
@@ -59,10 +65,14 @@ def import_(
         raise click.UsageError("each DIR needs one --topic with a name of its own")
     print_warnings()
     imported = import_logs(
-        dict(zip(topics, sources, strict=True)), data_dir, tables=tables, keys=keys
+        dict(zip(topics, sources, strict=True)),
+        data_dir,
+        tables=tables,
+        keys=keys,
+        allow_missing=allow_missing,
     )
     if context.json:
-        print_json({"directory": data_dir, **asdict(imported)})
+        print_json({"directory": data_dir, **asdict(imported), "complete": not imported.left_out})
         return
     for topic in imported.topics:
         records = f"offsets [{topic.start_offset}, {topic.end_offset})"

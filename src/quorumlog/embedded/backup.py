@@ -1,20 +1,31 @@
 """``quorumlog.backup`` and ``quorumlog.restore``: copies of a log that may be in use."""
 
 import os
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
+from typing import TYPE_CHECKING
 
 from quorumlog.embedded.directory import typed_errors
+from quorumlog.embedded.options import key_files, key_ring
 from quorumlog.errors import KeyMissing
-from quorumlog.log.backup.log_backup import back_up_log, restore_log
+from quorumlog.log.backup.destination import read_manifest
+from quorumlog.log.backup.left_out import LeftOut
+from quorumlog.log.backup.log_backup import KIND, back_up_log, restore_log
 from quorumlog.log.backup.log_copy import CopiedLog
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
+from quorumlog.log.ownership import node_of
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
 
+if TYPE_CHECKING:
+    from quorumlog.log.key_ring import KeyRing
 
-def backup(source: PathArgument, target: PathArgument) -> CopiedLog:
+
+def backup(
+    source: PathArgument, target: PathArgument, *, keys: "KeyRing | PathArgument | None" = None
+) -> CopiedLog:
     """Copy the log in directory ``source`` to ``target``. Any process may use the log in the
     meantime.
 
@@ -26,9 +37,13 @@ def backup(source: PathArgument, target: PathArgument) -> CopiedLog:
     segments that have not changed are not copied again. Encrypted segments are copied as they are:
     the backup needs no key, and reading the copy needs the same keys as the log.
 
+    If ``source`` is one replica of a node, its records in object storage are not copied. The
+    function logs a warning for them, and returns them as ``left_out``.
+
     Args:
         source: the directory of a log. Nothing in it is changed or locked.
         target: a new directory, or that of an earlier backup.
+        keys: as in :func:`quorumlog.back_up_node`, for a replica of an encrypted node.
 
     Raises:
         UnusableDirectory: there is no log in ``source``, or ``target`` contains something else.
@@ -39,24 +54,51 @@ def backup(source: PathArgument, target: PathArgument) -> CopiedLog:
     """
     path, copy = real_path("source", source), real_path("target", target)
     with typed_errors(copy):
-        return back_up_log(SystemDisk(), path, copy, SystemClock())
+        if node_of(path) is None:
+            return back_up_log(SystemDisk(), path, copy, SystemClock())
+        # Not at the top: an embedded log does not need the server.
+        from quorumlog.node.backup.one_replica import left_out_of_backup
+
+        find_left_out = partial(left_out_of_backup, path, key_ring(keys))
+        return back_up_log(SystemDisk(), path, copy, SystemClock(), find_left_out)
 
 
-def restore(backup: PathArgument, target: PathArgument) -> CopiedLog:
+def restore(
+    backup: PathArgument,
+    target: PathArgument,
+    *,
+    keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
+    allow_missing: bool = False,
+) -> CopiedLog:
     """Copy the log in directory ``backup`` to the new directory ``target``, and check it.
 
     A backup can also be opened directly. Restoring leaves the backup unchanged. The log of a
     table of :func:`quorumlog.open_tables` continues above the revisions and tokens that were given
     out after the backup.
 
+    Args:
+        keys: they only serve to find out what a backup of release 0.3 lacks, if its log was one
+            replica of an encrypted node.
+        allow_missing: restore the backup of a replica although it lacks records in object storage.
+            The result names them as ``left_out``.
+
     Raises:
-        UnusableDirectory: ``backup`` is not a backup of a log, or ``target`` is not empty.
+        UnusableDirectory: ``backup`` is not a backup of a log or lacks records, or ``target`` is
+            not empty.
         Corrupt: the backup is damaged.
         DiskFull, StorageError
     """
     path, copy = real_path("backup", backup), real_path("target", target)
     with typed_errors(copy):
-        return restore_log(SystemDisk(), path, copy, partial(_continue_table, copy))
+        manifest = read_manifest(SystemDisk(), path)
+        left_out: Sequence[LeftOut] = ()
+        if manifest.get("kind") == KIND and node_of(manifest["source"]) is not None:
+            from quorumlog.node.backup.one_replica import left_out_of_restore
+
+            ring = key_files(keys)
+            left_out = left_out_of_restore(path, manifest, ring, allow_missing=allow_missing)
+        copied = restore_log(SystemDisk(), path, copy, partial(_continue_table, copy))
+        return replace(copied, left_out=tuple(left_out))
 
 
 def _is_place_of_table(path: str) -> bool:

@@ -28,6 +28,7 @@ from quorumlog.embedded.options import key_files
 from quorumlog.errors import ConfigError, InvalidArgument, LogLocked, OwnedByNode, UnusableDirectory
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
+from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.batch import BatchHeader, Draft, Kind
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
@@ -38,7 +39,7 @@ from quorumlog.log.ownership import check_not_owned
 from quorumlog.log.paths import KEY_INDEX_NAME, LOCK_NAME, first_indexes_of, segment_name
 from quorumlog.log.state_snapshot import LogOrigin
 from quorumlog.node.backup.rewriting import EMBEDDED_TERM, Rewriter
-from quorumlog.node.backup.uploads import LeftOut, find_uploads, warn_of
+from quorumlog.node.backup.uploads import find_uploads, summary_of, warn_of
 from quorumlog.node.new_cluster import NewCluster
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.names import LOCKS_TABLE, check_topic_name
@@ -83,6 +84,7 @@ def import_logs(
     *,
     tables: PathArgument | Sequence[PathArgument] = (),
     keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
+    allow_missing: bool = False,
 ) -> ImportedLogs:
     """Create the new directory ``data_dir`` for the first node of a new cluster, with the records
     of embedded logs, event stores and tables.
@@ -99,11 +101,13 @@ def import_logs(
             their names. With this argument, ``logs`` may be empty.
         keys: encryption keys, or the path of their file. Required if a log is encrypted. If the
             logs have different ones, pass a list. The node needs only the last of them.
+        allow_missing: import the copy of a replica although it lacks records in object storage.
 
     Raises:
         LogLocked: a log is open: close it, or import a backup of it.
         OwnedByNode: a directory belongs to a node: use :func:`quorumlog.restore_node`.
-        UnusableDirectory: there is no log in a directory, or ``data_dir`` is not empty.
+        UnusableDirectory: there is no log in a directory, a log lacks records, or ``data_dir`` is
+            not empty.
         InvalidArgument: the name of a topic is invalid, or two topics or tables have the same.
         Corrupt, KeyMissing, WrongKey, DiskFull, StorageError
     """
@@ -118,13 +122,17 @@ def import_logs(
     directories = [real_path("tables", each) for each in tables]
     disk, ring = SystemDisk(), key_files(keys)
     with typed_errors(target), Destination(disk, target, replaces=False) as destination:
-        imported = _Import(disk, SystemClock(), ring, destination.path).run(sources, directories)
+        work = _Import(disk, SystemClock(), ring, destination.path, allow_missing=allow_missing)
+        imported = work.run(sources, directories)
         destination.finish()
     return imported
 
 
 class _Import:
-    def __init__(self, disk: Disk, clock: Clock, keys: KeyFiles | None, data_dir: str) -> None:
+    def __init__(
+        self, disk: Disk, clock: Clock, keys: KeyFiles | None, data_dir: str, *, allow_missing: bool
+    ) -> None:
+        self._allow_missing = allow_missing
         self._disk = disk
         self._keys = keys
         self._clock = clock
@@ -202,6 +210,17 @@ class _Import:
                     renumber(log, shift)
                     log.advance_commit_floor(log.last_index)
 
+    def _leave_out(self, records: Sequence[LeftOut]) -> None:
+        """Raises UnusableDirectory, unless the caller has agreed."""
+        if records and not self._allow_missing:
+            raise UnusableDirectory(
+                f"nothing was imported, because records would be missing: {summary_of(records)}. "
+                "Import the log that `quorumlog restore` creates from the backup of a node with "
+                "--partition and --object-storage, or the other records with --allow-missing"
+            )
+        warn_of(records)
+        self._left_out += records
+
     def _import(self, name: str, source: str, group: GroupId, *, is_table: bool) -> ImportedTopic:
         if name in self._topics:
             raise InvalidArgument(
@@ -227,9 +246,7 @@ class _Import:
                 uploads = find_uploads(disk, path, self._keys)
                 # The new cluster must not refer to the objects of another one.
                 is_foreign = is_foreign or uploads.catalog is not None
-                left_out = uploads.listed(f"{name}/0")
-                warn_of(left_out)
-                self._left_out += left_out
+                self._leave_out(uploads.listed(f"{name}/0"))
             # On a full disk, SQLite leaves a part of a closed index in its write-ahead log.
             is_whole = has_file and not disk.exists(f"{source}/{KEY_INDEX_NAME}-wal")
             if is_whole and not is_foreign and _is_closed(disk, source):

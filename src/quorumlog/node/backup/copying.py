@@ -27,6 +27,7 @@ from quorumlog.log.backup.destination import (
     read_manifest,
     write_manifest,
 )
+from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_backup import check_unchanged, describe
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.config import LogConfig
@@ -34,7 +35,7 @@ from quorumlog.log.state_snapshot import (
     load_newest,
 )
 from quorumlog.node.backup.contents import KIND, SCRATCH, copy_states, names_in
-from quorumlog.node.backup.uploads import LeftOut, find_uploads, warn_of
+from quorumlog.node.backup.uploads import find_uploads, warn_of
 from quorumlog.node.identity import Identity, IdentityFile
 from quorumlog.node.new_cluster import GROUPS
 from quorumlog.node.storage import has_used_bucket

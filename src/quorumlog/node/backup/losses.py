@@ -7,9 +7,10 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.errors import UnusableDirectory
 from quorumlog.log.backup.key_files import KeyFiles
+from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.node.backup.old_bucket import OldBucket
 from quorumlog.node.backup.selection import Backups
-from quorumlog.node.backup.uploads import LeftOut, Uploads, find_uploads, summary_of, warn_of
+from quorumlog.node.backup.uploads import Uploads, find_uploads, summary_of, warn_of
 from quorumlog.ports import Disk
 from quorumlog.runtime.logger import get_logger
 

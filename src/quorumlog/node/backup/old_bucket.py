@@ -11,9 +11,10 @@ from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.reader import BucketReader, ListedObject
 from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig
 from quorumlog.errors import StorageError, Unavailable
+from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.batch import Batch
 from quorumlog.net.buckets.locations import open_bucket, resolved_location
-from quorumlog.node.backup.uploads import LeftOut, Uploads
+from quorumlog.node.backup.uploads import Uploads
 from quorumlog.runtime.system import SystemDisk, ThreadWorker
 from quorumlog.runtime.tasks import for_each
 

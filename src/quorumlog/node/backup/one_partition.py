@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import closing
-from dataclasses import asdict, dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from quorumlog.broker.tiering.catalog import Catalog
@@ -11,6 +11,7 @@ from quorumlog.embedded.options import key_files
 from quorumlog.errors import NotFound, UnusableDirectory
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
+from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_copy import CopiedLog, LogCopy
 from quorumlog.log.config import FSYNC_NEVER, LogConfig
 from quorumlog.log.log import Log
@@ -18,7 +19,7 @@ from quorumlog.node.backup.contents import SCRATCH, manifest_of, names_in, with_
 from quorumlog.node.backup.old_bucket import OldBucket
 from quorumlog.node.backup.rewriting import Rewriter
 from quorumlog.node.backup.selection import Backups, Copy
-from quorumlog.node.backup.uploads import LeftOut, find_uploads, summary_of, warn_of
+from quorumlog.node.backup.uploads import find_uploads, summary_of, warn_of
 from quorumlog.node.new_cluster import GROUPS
 from quorumlog.ports import Disk
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
@@ -31,13 +32,6 @@ _LOCAL_PART: Final = "local"
 _WHOLE: Final = "whole"
 
 
-@dataclass(frozen=True, slots=True)
-class RestoredPartition(CopiedLog):
-    """``left_out`` are the records from object storage that the log lacks."""
-
-    left_out: tuple[LeftOut, ...] = ()
-
-
 def restore_partition(
     backup: PathArgument,
     partition: str,
@@ -46,7 +40,7 @@ def restore_partition(
     keys: "KeyRing | PathArgument | Sequence[KeyRing | PathArgument] | None" = None,
     object_storage: str | None = None,
     allow_missing: bool = False,
-) -> RestoredPartition:
+) -> CopiedLog:
     """Create the new directory ``target`` as a log with the records of one partition.
 
     :func:`quorumlog.open` opens the log, with the keys of the node if it is encrypted. The offsets
@@ -89,7 +83,7 @@ def restore_partition(
             if ring is not None:
                 ring.adopt(disk, destination.path)
         destination.finish()
-        return RestoredPartition(**asdict(copied), left_out=tuple(restore.left_out))
+        return replace(copied, left_out=tuple(restore.left_out))
 
 
 def _find_copy(

@@ -27,6 +27,7 @@ from quorumlog.errors import (
 )
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles, check_keys
+from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_copy import LogCopy
 from quorumlog.log.batch import Draft, Kind
 from quorumlog.log.config import LogConfig
@@ -42,7 +43,6 @@ from quorumlog.node.backup.contents import (
 from quorumlog.node.backup.losses import find_losses
 from quorumlog.node.backup.repair import Repair
 from quorumlog.node.backup.selection import Backups
-from quorumlog.node.backup.uploads import LeftOut
 from quorumlog.node.new_cluster import NewCluster
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.restore_info import RestoreInfo

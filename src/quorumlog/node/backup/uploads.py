@@ -13,6 +13,7 @@ from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.errors import ProtocolError
+from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.batch import Kind
 from quorumlog.log.inspection.dump import DumpedBatch, dump
 from quorumlog.log.state_snapshot import load_newest
@@ -31,24 +32,6 @@ _ANY_INDEX: Final = 1 << 64
 _MAX_NAMED: Final = 10
 
 _log = get_logger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class LeftOut:
-    """The records ``[start_offset, end_offset)`` of a partition, which a result does not have.
-
-    Attributes:
-        partition: ``TOPIC/NUMBER``. If that is not known, its group or its directory.
-        reason: continues a sentence that begins with the offsets.
-    """
-
-    partition: str
-    start_offset: int
-    end_offset: int
-    reason: str
-
-    def __str__(self) -> str:
-        return f"{self.partition}: offsets [{self.start_offset}, {self.end_offset}) {self.reason}"
 
 
 @dataclass(frozen=True, slots=True)

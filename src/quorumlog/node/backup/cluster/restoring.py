@@ -20,6 +20,7 @@ from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.errors import ConfigError
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles
+from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.backup.log_building import extend_log
 from quorumlog.log.config import LogConfig
 from quorumlog.log.log import Log
@@ -32,7 +33,6 @@ from quorumlog.node.backup.cluster.plan import Plan
 from quorumlog.node.backup.cluster.point import LogAtPoint, Point
 from quorumlog.node.backup.restore import RestoredNode, restore_copies
 from quorumlog.node.backup.selection import Backups
-from quorumlog.node.backup.uploads import LeftOut
 from quorumlog.node.new_cluster import GROUPS, NewCluster
 from quorumlog.ports import Clock, Disk
 from quorumlog.protocol.topic_config import UNSET, TopicConfig
