@@ -9,7 +9,8 @@ import pytest
 
 from cli.runner import change_status, invoke
 from quorumlog.broker.metadata.levels import NEWEST
-from quorumlog.errors import InvalidArgument
+from quorumlog.client.client import AsyncClient
+from quorumlog.errors import InvalidArgument, UnsafeChange
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.releases import level_text
 from quorumlog.protocol.topic_config import TopicConfig
@@ -96,6 +97,25 @@ def test_cancel_moves_keeps_partitions_where_they_are(cluster: HookedCluster) ->
     assert [each["wanted"] or each["replicas"] for each in partitions()] == [["node1"], before[1]]
     assert "t/0" in invoke(cluster, "cluster", "cancel-moves").out
     assert [each["wanted"] or each["replicas"] for each in partitions()] == before
+
+
+def test_a_move_that_cannot_be_cancelled_keeps_no_other_one_going(
+    cluster: HookedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.add_topic("t", 2)
+    for number in ("0", "1"):
+        assert invoke(cluster, "cluster", "move", "t", number, "--to", "node1").code == 0
+    assign = AsyncClient.assign_replicas
+
+    async def refuse_first(client, topic, partition, replicas, *, pin):
+        if partition == 0:
+            raise UnsafeChange("t/0 would have no quorum")
+        return await assign(client, topic, partition, replicas, pin=pin)
+
+    monkeypatch.setattr(AsyncClient, "assign_replicas", refuse_first)
+    done = invoke(cluster, "cluster", "cancel-moves")
+    assert (done.code, done.out) == (1, "cancelled 1 move: t/1\n")
+    assert "t/0 would have no quorum" in done.err
 
 
 def test_describe_prints_json_with_stable_fields(cluster: HookedCluster) -> None:

@@ -11,7 +11,14 @@ import click
 from quorumlog.cli.connect import CliContext, client_options, pass_context, with_client
 from quorumlog.cli.output import plural, print_json, print_note
 from quorumlog.client.member_views import workers_of
-from quorumlog.errors import NodeTooOld, PartitionOutOfRange
+from quorumlog.errors import (
+    InvalidArgument,
+    NodeTooOld,
+    NotFound,
+    PartitionOutOfRange,
+    QuorumlogError,
+    UnsafeChange,
+)
 
 if TYPE_CHECKING:
     from quorumlog.client.client import AsyncClient
@@ -265,11 +272,20 @@ def cancel_moves(
             if each.wanted and partition in (None, each.partition)
         ]
 
+    refusals: list[QuorumlogError] = []
+
     async def work(client: "AsyncClient") -> list[str]:
         cancelled: list[str] = []
         for name, each in await find_moving(client):
-            await client.assign_replicas(name, each.partition, each.replicas, pin=each.is_pinned)
-            cancelled.append(f"{name}/{each.partition}")
+            try:
+                await client.assign_replicas(
+                    name, each.partition, each.replicas, pin=each.is_pinned
+                )
+            except (InvalidArgument, NotFound, UnsafeChange) as error:
+                # One of the other moves may be the one that fills a disk.
+                refusals.append(error)
+            else:
+                cancelled.append(f"{name}/{each.partition}")
 
         async def have_ended() -> bool:
             moving = {f"{name}/{each.partition}" for name, each in await find_moving(client)}
@@ -284,8 +300,12 @@ def cancel_moves(
     elif cancelled:
         named = ", ".join(cancelled[:_MAX_NAMED]) + ", ..." * (len(cancelled) > _MAX_NAMED)
         print(f"cancelled {plural(len(cancelled), 'move')}: {named}")
-    else:
+    elif not refusals:
         print("there is no move to cancel")
+    if refusals:
+        sys.stdout.flush()
+        print_note(f"{plural(len(refusals), 'move')} could not be cancelled", context.json)
+        raise refusals[0]
 
 
 async def _only_on(client: "AsyncClient", node: str) -> list[str]:
