@@ -180,6 +180,7 @@ if TYPE_CHECKING:
     from quorumlog.eventstore.opening import open_event_store, open_event_store_async
     from quorumlog.eventstore.store import EventStore
     from quorumlog.local.connect import connect, connect_async
+    from quorumlog.log.backup.left_out import LeftOut
     from quorumlog.log.backup.log_copy import CopiedLog
     from quorumlog.log.cleaning.compaction import CompactionReport
     from quorumlog.log.cleaning.compaction_pass import Totals
@@ -294,6 +295,7 @@ __all__ = [
     "KeyRing",
     "KeyState",
     "LeaseEnded",
+    "LeftOut",
     "LockBusy",
     "LockLost",
     "LogFenced",
@@ -450,6 +452,7 @@ _LAZY = {
     "ConsumedRecord": "quorumlog.client.models",
     "Consumer": "quorumlog.client.consuming.consumer",
     "CopiedLog": "quorumlog.log.backup.log_copy",
+    "LeftOut": "quorumlog.log.backup.left_out",
     "DeadLetter": "quorumlog.client.groups.models",
     "ClientsInfo": "quorumlog.client.quotas",
     "ConnectedClient": "quorumlog.client.quotas",
