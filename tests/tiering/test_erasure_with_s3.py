@@ -9,7 +9,8 @@ from obstore.exceptions import NotFoundError
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import Client
 from quorumlog.eventstore import NewEvent
-from support.command_line import succeed
+from support.command_line import environment_for, succeed
+from support.forked_command import run_forked
 from support.s3_server import running_s3
 from support.waiting import wait_for
 from upgrade.release import RELEASE_0_3, environment_of
@@ -67,7 +68,7 @@ def test_a_stream_is_erased_and_a_node_restored_from_an_earlier_backup_has_the_o
             wait_for("all objects", lambda: objects_with(b"personal") and objects_with(b'"last"'))
             # Release 0.3 accepts this, and erases nothing.
             client.alter_topic("events", config=SCAVENGE | {"local_retention_ms": -1})
-        succeed([], "backup", str(node.data), backup)
+        succeed([], "backup", str(node.data), backup, "--allow-missing")
 
         with client_of(node) as client:
             client.event_store("events").delete("person")
@@ -80,7 +81,9 @@ def test_a_stream_is_erased_and_a_node_restored_from_an_earlier_backup_has_the_o
             of_old = objects_with(b"first")
 
         restored = node_in("new")
-        succeed([], "restore", backup, str(restored.data))
+        arguments = "restore", backup, str(restored.data)
+        result = run_forked(arguments, environment_for([]) | settings, timeout_s=60)
+        assert result.returncode == 0, result.stderr
         with client_of(restored) as client:
             assert texts(client, "shop") == ["first", "last"]
             client.event_store("events").delete("shop")
