@@ -416,7 +416,8 @@ class _Leader:
             async for each in self._reader.objects_of(catalog)
         ]
         attempt = self._writer.begin_attempt()
-        after, pages = catalog.replaced(self._folder, extents, attempt, catalog.first_number)
+        replace = partial(catalog.replaced, self._folder, extents, attempt, catalog.first_number)
+        after, pages = await self._context.host.worker.run(replace)
 
         async def store(name: str) -> None:
             await self._storage.put(name, encode_page(pages[name], self._storage.config.keys))

@@ -1,5 +1,6 @@
 """Reads the objects of partitions: by offset, by time and by index, with read-ahead for replays."""
 
+import asyncio
 import re
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
@@ -191,6 +192,7 @@ class BucketReader:
         for page in catalog.pages:
             for each in await self.objects_in(catalog, page):
                 yield each
+            await asyncio.sleep(0)  # thousands of cached pages would hold up the event loop
 
     async def objects_in(self, catalog: Catalog, page: int) -> list[ListedObject]:
         """The objects of one of ``catalog.pages`` that may not be removed yet."""
