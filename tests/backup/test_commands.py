@@ -2,14 +2,17 @@
 
 import asyncio
 import json
+from datetime import UTC, datetime
 
 import pytest
 
+from backup.test_golden import save
 from quorumlog.cli import cluster_backup
 from quorumlog.cli.connect import CliContext
 from quorumlog.cli.main import run
 from quorumlog.errors import Unavailable, WrongCluster
 from quorumlog.node.backup.cluster.taking import Options
+from support.cluster_backups import at_a_site
 from support.virtual_time import simulated
 
 
@@ -63,3 +66,29 @@ async def test_a_schedule_repeats_a_failed_backup_soon_and_ends_at_a_wrong_locat
     with pytest.raises(WrongCluster):
         await cluster_backup._back_up_every(900, CliContext(), None, Options(is_full=True))
     assert calls == [(0, True), (70, True), (970, False), (1870, False)]
+
+
+@at_a_site
+async def write_backups_around_a_purge(site, folder, moments):
+    await site.client.create_topic("orders")
+    await site.send("orders", b"one")
+    await site.back_up()
+    await site.send("orders", b"two")
+    moments.append(await site.moment())
+    await site.client.alter_cluster(keep_deleted_s=0)
+    await site.client.delete_topic("orders")
+    await site.back_up()
+    save(site, folder)
+
+
+def test_a_restore_that_goes_back_says_so_first_and_is_no_plain_success(tmp_path, capsys):
+    moments = []
+    write_backups_around_a_purge(folder=tmp_path / "b", moments=moments)
+    at = f"--at={datetime.fromtimestamp(moments[0] / 1000, UTC).isoformat()}"
+    restore = ["cluster", "restore", str(tmp_path / "b"), at, "--json"]
+    assert run([*restore, str(tmp_path / "first")]) == 1
+    printed = capsys.readouterr()
+    assert "orders/0: goes back to" in printed.err
+    assert json.loads(printed.out)["complete"] is False
+    assert (tmp_path / "first" / "node.json").exists()
+    assert run([*restore, str(tmp_path / "second"), "--allow-missing"]) == 0

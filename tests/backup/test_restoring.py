@@ -131,6 +131,7 @@ async def test_a_time_that_compaction_has_passed_gets_an_earlier_state_or_none(s
         return
     (note,) = (await site.restore_topic("users", "then", time_ms)).notes
     assert note.startswith("users/0: goes back to ")
+    assert site.announced == [note]
     assert await site.values("then") == [b"first"]
 
 

@@ -292,6 +292,7 @@ async def test_a_restore_repeats_that_the_copy_of_a_deleted_topic_is_incomplete(
         (await restore_node(site.archive))[0],
     ):
         assert "orders: may lack records" in restored.notes[0]
+    assert "orders: may lack records" in site.announced[0]
 
 
 @at_a_site

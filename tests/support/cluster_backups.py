@@ -43,7 +43,9 @@ class Site:
 
     async def restore_topic(self, name, new_name, time_ms=None, keys=None, **options):
         point = await Point.find(self.archive, keys, time_ms=time_ms, **options)
-        return await restore_topic(self.client, self.calls(), point, name, new_name)
+        self.announced = []
+        announce = self.announced.extend
+        return await restore_topic(self.client, self.calls(), point, name, new_name, 0, announce)
 
     async def moment(self):
         """A time between what has happened and what follows."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import asdict, replace
 from datetime import datetime
-from functools import cache, partial
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
@@ -49,7 +49,6 @@ if TYPE_CHECKING:
     from quorumlog.log.key_ring import KeyRing
     from quorumlog.node.backup.cluster.archive import Archive
     from quorumlog.node.backup.cluster.manifest import Manifest
-    from quorumlog.node.backup.cluster.partition import PartitionAtPoint
     from quorumlog.node.backup.cluster.plan import Plan
     from quorumlog.node.backup.cluster.point import Point
     from quorumlog.node.backup.cluster.taking import Options
@@ -100,8 +99,8 @@ _keys_option = click.option(
 _allow_missing_option = click.option(
     "--allow-missing",
     is_flag=True,
-    help="Restore even if records that were in object storage are in neither the backup nor the "
-    "bucket.",
+    help="Accept a result that lacks records, such as those from object storage that are in "
+    "neither the backup nor the bucket.",
 )
 
 
@@ -435,7 +434,8 @@ def cluster_restore(
     """Create DIR as the data directory of a node of a new cluster, from the backups in LOCATION.
 
     LOCATION is not changed. Start the node with `quorumlog serve --data-dir DIR`, and with the last
-    key file and the bucket if there are any. It exits with 1 if the result is not consistent.
+    key file and the bucket if there are any. It exits with 1 if the result is not consistent, or
+    may lack records.
     """
     from quorumlog.embedded.directory import typed_errors
     from quorumlog.embedded.options import key_files
@@ -456,6 +456,7 @@ def cluster_restore(
     command = ["quorumlog", "cluster", "restore", location, target, *bucket_flags]
     command += (word for each in keys for word in ("--keys", each))
     command += ["--allow-missing"] if allow_missing else []
+    shortfalls = _Shortfalls(context, allow_missing)
     print_warnings()
 
     async def main(destination: Destination) -> bool:
@@ -469,11 +470,15 @@ def cluster_restore(
             now_ms, rng = SystemClock().wall_ms(), random.SystemRandom()
             plan = given or Plan.new(point.last.id, time_ms or 0, now_ms, int(nodes or 1), rng)
             others = [] if given else plan.of_all_nodes[1:]
-            on_start = partial(_print_start, context, command, plan, others)
+
+            def on_start(lines: Sequence[str], has_objects: bool) -> None:
+                _print_start(context, command, plan, others, has_objects)
+                shortfalls.announce(lines)
+
             restored = await restore_cluster(point, plan, disk, destination, ring, on_start)
         if context.json:
             more = {"plans": [*map(str, others)], **asdict(restored)}
-            more["complete"] = has_everything(restored)
+            more["complete"] = has_everything(restored) and not shortfalls.lines
             print_json({"directory": target, **_point_document(point), **more})
             return restored.is_consistent
         print(
@@ -488,7 +493,27 @@ def cluster_restore(
 
     with typed_errors(path), Destination(disk, path, replaces=False) as destination:
         is_consistent = run_async(main(destination))
-    return 0 if is_consistent or allow_missing else INCOMPLETE
+    return shortfalls.exit_code() if is_consistent or allow_missing else INCOMPLETE
+
+
+class _Shortfalls:
+    """What a restore leaves out. It goes on, because its result is the best that there is."""
+
+    def __init__(self, context: CliContext, allow_missing: bool) -> None:
+        self.lines: Sequence[str] = ()
+        self._as_json = context.json
+        self._allow_missing = allow_missing
+
+    def announce(self, lines: Sequence[str]) -> None:
+        self.lines = lines
+        for line in lines:
+            print_note(line, self._as_json)
+
+    def exit_code(self) -> int:
+        if not self.lines or self._allow_missing:
+            return 0
+        print_note("the result can be used, but may lack the records named above", self._as_json)
+        return INCOMPLETE
 
 
 def _print_start(
@@ -496,11 +521,11 @@ def _print_start(
     command: list[str],
     plan: "Plan",
     others: "list[Plan]",
-    partitions: "Sequence[PartitionAtPoint]",
+    has_objects: bool,
 ) -> None:
     """Before the download, so that all nodes can restore at the same time."""
     lines = [f"run on node {it.number}: {shlex.join(command)} --plan {it}" for it in others]
-    if any(each.pieces for each in partitions):
+    if has_objects:
         lines.append(
             "copying records to object storage. If that is interrupted, continue with "
             f"`{shlex.join(command)} --plan {plan}`"
@@ -510,8 +535,6 @@ def _print_start(
             print_note(line, as_json=True)
         else:
             print(line, flush=True)
-    for line in (line for each in partitions for line in each.lacking):
-        print_note(line, context.json)
 
 
 def _point_document(point: "Point") -> dict[str, Any]:
@@ -546,11 +569,12 @@ def topic_restore(
     keys: tuple[str, ...],
     object_storage: str | None,
     allow_missing: bool,
-) -> None:
+) -> int:
     """Create the topic NAME from the backups of a cluster in LOCATION.
 
     It keeps its settings, offsets, times, key versions and checkpoints, and gets a new id. It
-    appears when it is complete. No topic may have its name.
+    appears when it is complete. No topic may have its name. It exits with 1 if the topic may lack
+    records.
     """
     from quorumlog.embedded.options import key_files
     from quorumlog.node.backup.cluster.calls import ClusterCalls
@@ -558,6 +582,7 @@ def topic_restore(
     from quorumlog.node.backup.cluster.topic import restore_topic
 
     ring, topic = key_files(keys), new_name or name
+    shortfalls = _Shortfalls(context, allow_missing)
 
     async def main() -> None:
         with (
@@ -569,9 +594,12 @@ def topic_restore(
             )
             async with new_client(context) as client:
                 calls = ClusterCalls(client, context.timeout_s)
-                restored = await restore_topic(client, calls, point, name, topic, replicas or 0)
+                restored = await restore_topic(
+                    client, calls, point, name, topic, replicas or 0, shortfalls.announce
+                )
         if context.json:
-            print_json({"topic": topic, **_point_document(point), **asdict(restored)})
+            more = {**asdict(restored), "complete": not shortfalls.lines}
+            print_json({"topic": topic, **_point_document(point), **more})
             return
         partitions = plural(len(restored.end_offsets), "partition")
         print(f"restored topic {topic} with {partitions} as of {local_time(point.time_ms)}")
@@ -579,3 +607,4 @@ def topic_restore(
             print(note)
 
     run_async(main())
+    return shortfalls.exit_code()

@@ -19,6 +19,7 @@ _DATA_FOLDER: Final = "logs"
 _GOES_BACK: Final = re.compile(r"(?P<topic>\S+)/(?P<partition>\d+): goes back to (?P<time>\S+),")
 _METADATA_GOES_BACK: Final = "the metadata: goes back"
 _NOT_IN_BACKUP: Final = re.compile(r"(?P<topic>\S+): this deleted topic is not in the backup")
+_MAY_LACK: Final = re.compile("may lack the records named above")
 
 
 async def back_up(office: Office) -> None:
@@ -139,7 +140,7 @@ async def _replace_cluster(
         host = site.hosts[number]
         arguments = office.backup_location, host.data_dir, f"--object-storage={site.bucket}"
         command = "cluster", "restore", *arguments, *keys, *flags, "--json"
-        return (await office.run_locally(*command, host=host)).document
+        return _result_of_restore(await office.world.run([*map(str, command)], host))
 
     restored = await restore(0, "--nodes=3", choice)
     for number, plan in enumerate(restored["plans"], 1):
@@ -184,12 +185,21 @@ async def restore_topic(office: Office) -> None:
     await make_room_for_a_topic(office)
     topic, name = office.rng.choice(topics), office.new_name(f"{PREFIX}copy")
     flags += [f"--as={name}", f"--keys={office.backup_keys}"]
-    restored = await office.under_load(
-        office.site.succeed("topic", "restore", topic.name, office.backup_location, *flags)
+    ended = await office.under_load(
+        office.site.run("topic", "restore", topic.name, office.backup_location, *flags)
     )
+    restored = _result_of_restore(ended)
     _give_up_what_is_named(office, owed, restored["notes"])
     topic.name = name
     office.ledger.topics[name] = topic
+
+
+def _result_of_restore(ended: Ended) -> Any:
+    """It is a plain success unless it has named, before it began, what it may lack."""
+    is_named = bool(_MAY_LACK.search(ended.stderr))
+    if not ended.stdout or ended.code != int(is_named):
+        raise Violation(f"a restore ends with {ended}")
+    return ended.document
 
 
 def _give_up_what_is_named(office: Office, ledger: Ledger, notes: Sequence[str]) -> None:

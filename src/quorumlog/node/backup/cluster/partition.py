@@ -52,6 +52,7 @@ class PartitionAtPoint:
         first_offset: the records before it are deleted.
         pieces: have the records from ``first_offset`` up to ``log``, except for ``lacking``.
         lacking: names the records that the partition had, and that cannot be restored.
+        shortfalls: names the other ways in which the result may have less than the point.
         holes: the offsets of those records, as far as they are before ``log``.
         failure: why an original in the bucket could not be used, or empty.
     """
@@ -63,6 +64,7 @@ class PartitionAtPoint:
         self.first_offset = 0
         self.pieces: Sequence[Piece] = ()
         self.lacking: list[str] = []
+        self.shortfalls: list[str] = []
         self.holes: Sequence[Offsets] = ()
         self.failure = ""
         self._point = point
@@ -72,7 +74,7 @@ class PartitionAtPoint:
 
     @property
     def notes(self) -> list[str]:
-        return [*self._notes, *self.lacking, *self.log.notes]
+        return [*self._notes, *self.lacking, *self.shortfalls]
 
     async def survey(self) -> None:
         """Find out what the restore will get. It changes nothing.
@@ -86,11 +88,13 @@ class PartitionAtPoint:
                 uploads[entry] = part
                 self.failure = self.failure or part.failure
         if not uploads:
+            self.shortfalls += await LogAtPoint(self._point, self._group, self.name).foresee()
             return
         self.log = LogAtPoint(self._point, self._group, self.name, uploads)
         scanned = LogAtPoint(self._point, self._group, self.name, uploads)
         starts, origins = await _scan(scanned)
         self.lacking = scanned.lacking
+        self.shortfalls += scanned.notes
         if scanned.lost_index > starts.last_index:
             self._notes.append(
                 f"{self.name}: has all records, but its checkpoints may be from an earlier time, "
@@ -211,12 +215,12 @@ class PartitionAtPoint:
             self.first_offset = max(first_offset, uploads[log.base].offsets.start)
             if log.is_base_later and first_offset < self.first_offset:
                 deleted = Offsets(first_offset, self.first_offset)
-                self._notes.append(
+                self.shortfalls.append(
                     f"{self.name}: left out the offsets {deleted}, which were deleted during the "
                     "next backup"
                 )
         if log.base in rewritten:
-            self._notes.append(
+            self.shortfalls.append(
                 f"{self.name}: may lack records that were erased during the next backup"
             )
         # Of two pieces with the same offsets, the older one has what was erased after the point.

@@ -220,6 +220,15 @@ class LogAtPoint:
         if self._rest and (self._rest[-1] is None or self._rest[-1].end > self.end):
             self._fall_short()
 
+    async def foresee(self) -> list[str]:
+        """Instead of :meth:`parts`: return the ``notes``, and read only what they depend on."""
+        if self._rest:
+            if self.base is not None and not self.is_base_later:
+                self.begin_at(self.base.end)
+            async for _ in self.parts():
+                pass
+        return self.notes
+
     async def state(self) -> StateSnapshot | None:
         """None: the log can only be replayed."""
         stored = self.base.state if self.base else None

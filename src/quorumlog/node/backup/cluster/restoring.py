@@ -48,12 +48,13 @@ async def restore_cluster(
     disk: Disk,
     destination: Destination,
     keys: KeyFiles | None,
-    on_start: Callable[[Sequence[PartitionAtPoint]], None] = lambda partitions: None,
+    on_start: Callable[[Sequence[str], bool], None] = lambda shortfalls, has_objects: None,
 ) -> RestoredNode:
     """Write the data directory of a node to ``destination``, and finish that. Disk work blocks.
 
     Args:
         on_start: is called when nothing can refuse the restore any more, before the first write.
+            It gets a line for everything that will be left out, and whether objects will be copied.
 
     Raises:
         NotFound: the backups do not reach back to the point, or lack records.
@@ -75,7 +76,9 @@ async def restore_cluster(
     await for_each(partitions.values(), PartitionAtPoint.survey)
     check_complete(point, partitions.values())
     await _check_bucket(point, partitions.values())
-    on_start(list(partitions.values()))
+    notes += metadata_log.notes
+    shortfalls = [line for it in partitions.values() for line in (*it.lacking, *it.shortfalls)]
+    on_start([*notes, *shortfalls], any(each.pieces for each in partitions.values()))
 
     async def copy(group: GroupId) -> None:
         directory, config = f"{download}/{GROUPS}/{group}", _log_config(settings[group], keys)
@@ -104,7 +107,7 @@ async def restore_cluster(
             _add_catalog(disk, cluster.path_of(group), settings[group], keys, clock, catalog)
     disk.sync_directory(destination.path)
     destination.finish()
-    notes += metadata_log.notes + [note for each in partitions.values() for note in each.notes]
+    notes += [note for each in partitions.values() for note in each.notes]
     is_whole = not any(each.lacking for each in partitions.values())
     return replace(
         restored,

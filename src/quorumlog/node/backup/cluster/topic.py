@@ -5,7 +5,7 @@ the topic is staged (:mod:`quorumlog.broker.backups.staging`).
 """
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from typing import Final
@@ -55,12 +55,14 @@ async def restore_topic(
     name: str,
     new_name: str,
     replicas: int = 0,
+    on_start: Callable[[Sequence[str]], None] = lambda shortfalls: None,
 ) -> RestoredTopic:
     """Create the topic ``new_name`` from the topic ``name`` at ``point``. It appears complete or
     not at all.
 
     Args:
         replicas: 0: as many as it had.
+        on_start: gets a line for everything that will be left out, before the first write.
 
     Raises:
         NotFound: the backup does not have the topic, or lacks some of its records.
@@ -74,6 +76,8 @@ async def restore_topic(
     ]
     await for_each(sources, PartitionAtPoint.survey)
     check_complete(point, sources)
+    on_deleted = [] if metadata.has_topic(name) else point.notes_on_deleted(topic)
+    on_start([line for it in sources for line in (*it.lacking, *it.shortfalls)] + on_deleted)
     await calls.describe()
     request = pb.StageTopicRequest(
         name=new_name,
@@ -103,9 +107,7 @@ async def restore_topic(
             async with asyncio.timeout(_PURGE_S):
                 await client.purge_topic(staged.name, topic_id=topic_id)
         raise
-    notes = [note for each in sources for note in each.notes] + tokens.notes
-    if not metadata.has_topic(name):
-        notes += point.notes_on_deleted(topic)
+    notes = [note for each in sources for note in each.notes] + tokens.notes + on_deleted
     return RestoredTopic([each.log.end.next_offset for each in sources], notes)
 
 
