@@ -556,6 +556,31 @@ async def test_a_backup_names_an_unreadable_original_and_has_the_rest(site, faul
 
 
 @pytest.mark.slow
+@pytest.mark.slow
+@with_bucket
+async def test_a_lost_object_with_only_commands_is_named_too(site):
+    def with_only_commands():
+        names = (each for each in site.objects.objects if each.count("-") == 3)
+        return [each for each in names if offsets_of(each).is_empty]
+
+    await fill(site, key_index=True)
+    for version in range(1, COUNT):
+        await site.client.truncate_key(TOPIC, b"key", version)
+    await append(site, COUNT, 2 * COUNT)
+    name = with_only_commands()[0]
+    stored = site.objects.objects.pop(name)
+    (line,) = (await site.back_up()).lacking
+    assert f"{offsets_of(name)} (commands" in line
+    with pytest.raises(NotFound, match="truncations of streams"):
+        await restored_values(site)
+
+    site.objects.objects[name] = stored
+    assert (await site.back_up()).lacking == []
+    del site.objects.objects[name]
+    assert (await site.back_up(is_full=True)).lacking == []
+    assert await restored_values(site) == values(0, 2 * COUNT)
+
+
 @with_bucket
 async def test_a_copy_outlives_the_loss_of_its_original(site):
     await fill(site)

@@ -102,13 +102,17 @@ class Stored(NamedTuple):
 
 
 class Offsets(NamedTuple):
-    """A half-open range of offsets."""
+    """A half-open range of offsets. An empty one is the place of an object with only commands."""
 
     start: int
     end: int
 
     def __str__(self) -> str:
         return f"[{self.start}, {self.end})"
+
+    @property
+    def is_empty(self) -> bool:
+        return self.start == self.end
 
     def overlaps(self, other: "Offsets") -> bool:
         return self.start < other.end and other.start < self.end
@@ -126,7 +130,10 @@ def holes_in(wanted: Offsets, present: Iterable[Offsets]) -> list[Offsets]:
 
 def lacking_text(partition: str, holes: Sequence[Offsets]) -> str:
     """What all commands say of records that a backup lacks."""
-    named = ", ".join(map(str, holes[:_MAX_NAMED_HOLES]))
+    named = ", ".join(
+        f"{each} (commands, such as truncations of streams)" if each.is_empty else str(each)
+        for each in holes[:_MAX_NAMED_HOLES]
+    )
     if len(holes) > _MAX_NAMED_HOLES:
         named += f" and {len(holes) - _MAX_NAMED_HOLES} more ranges up to {holes[-1].end}"
     return f"{partition}: lacks the offsets {named}, which were in object storage"

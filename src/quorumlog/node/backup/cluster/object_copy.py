@@ -101,6 +101,8 @@ class ObjectCopies:
         """By the index at which they end. An object may have only commands, and so no offset."""
         self._unreadable: set[tuple[int, int]] = set()
         """The number and the checksum of each original that no node could read."""
+        self._lost_commands: list[Offsets] = []
+        """The places of the objects with only commands that have no copy."""
         self._updated_for: int | None = None
         self._has_other_key = False
         self._saving = asyncio.Lock()
@@ -109,6 +111,7 @@ class ObjectCopies:
         """Use the intact copies of an earlier backup, whose lists have been read."""
         self.saved = previous
         self._start_offset, self._generation = previous.start_offset, previous.generation
+        self._lost_commands = [each for each in previous.lacking if each.is_empty]
         intact = (each for each in previous.copies if not is_damaged(each.stored))
         self._copies = {each.stored.end.next_index: each for each in intact}
 
@@ -117,7 +120,8 @@ class ObjectCopies:
         if self._start_offset is None:
             return []
         copied = sorted(each.offsets for each in self._copies.values())
-        return holes_in(Offsets(self._start_offset, end_offset), copied)
+        commands = (it for it in self._lost_commands if self._start_offset < it.end <= end_offset)
+        return sorted([*holes_in(Offsets(self._start_offset, end_offset), copied), *commands])
 
     async def update(self, read: Read, end_offset: int) -> None:
         """Copy the objects that precede a copy of the log which begins at ``end_offset``. Those
@@ -131,7 +135,7 @@ class ObjectCopies:
             return
         catalog = await catalog_at_node(read)
         while catalog is not None:
-            self.failure = ""
+            self.failure, self._lost_commands = "", []
             self._forget_before(catalog.start_offset)
             if not self._copies:
                 self._generation = catalog.generation.number
@@ -215,6 +219,9 @@ class ObjectCopies:
             copy = await self._copy(original)
         if copy is None:
             self._unreadable.add((original.number, original.extent.crc))
+            offsets = Offsets(original.extent.base_offset, original.extent.next_offset)
+            if offsets.is_empty:
+                self._lost_commands.append(offsets)
         else:
             self._add(copy)
 
@@ -234,7 +241,8 @@ class ObjectCopies:
             is_same = (copy.original_number, copy.original_crc) in self._unreadable
             # Of the objects in a lost page, only the generation is known.
             is_same = is_same or last.generation == catalog.generation.number
-            return is_same and any(copy.offsets.overlaps(each) for each in holes)
+            is_lacking = copy.offsets in holes or any(map(copy.offsets.overlaps, holes))
+            return is_same and is_lacking and copy.stored.end.next_index not in self._copies
 
         async def copy_again(copy: ObjectCopy) -> None:
             # It may be damaged too, or have a key that this backup was not given.
@@ -242,6 +250,8 @@ class ObjectCopies:
                 async with copying.slots:
                     blocks = await piece_of(copy, copying.archive, copying.keys).blocks()
                     self._add(await self._write(blocks, copy.original_number, copy.original_crc))
+                if copy.offsets in self._lost_commands:
+                    self._lost_commands.remove(copy.offsets)
 
         for listed in last.lists if holes else ():
             with suppress(StorageError):

@@ -233,10 +233,17 @@ class PartitionAtPoint:
             log.begin_at(origins[-1])
         self.has_uploads = first_offset < log.start.next_offset
         self.pieces = _covering(offered, self.first_offset, log.start)
-        if self.holes:
-            self.lacking.append(lacking_text(self.name, self.holes))
+        lacking = sorted([*self.holes, *self._lost_commands(uploads)])
+        if lacking:
+            self.lacking.append(lacking_text(self.name, lacking))
         if self.pieces:
             self.first_offset = max(self.first_offset, self.pieces[0].base_offset)
+
+    def _lost_commands(self, entries: Iterable[LogEntry]) -> set[Offsets]:
+        """The places of objects with only commands that a backup lacks. No hole shows them."""
+        lacking = (each for entry in entries if entry.uploaded for each in entry.uploaded.lacking)
+        first, end = self.first_offset, self.log.start.next_offset
+        return {each for each in lacking if each.is_empty and first < each.end <= end}
 
     def _holes_before(self, origin: Position, offered: Sequence[Piece]) -> list[Offsets]:
         chosen = _covering(offered, self.first_offset, origin)
