@@ -139,6 +139,28 @@ async def test_a_time_that_compaction_has_passed_gets_an_earlier_state_or_none(s
 
 
 @at_a_site
+async def test_metadata_that_goes_back_names_the_topics_that_are_left_out(site):
+    await site.client.create_topic("old")
+    await site.back_up()
+    await site.client.create_topic("new")
+    await site.send("new", b"one")
+    time_ms = await site.moment()
+    logs = [node.host.replicas[0].log for node in site.cluster.nodes.values()]
+    index_then = logs[0].next_index
+    while any(each.start_index <= index_then for each in logs):
+        await site.client.alter_cluster(keep_deleted_s=logs[0].next_index)
+        await asyncio.sleep(0.1)
+    last = (await site.back_up()).manifest
+    restored, _ = await restore_node(
+        site.archive, Plan(last.id, time_ms, 1_800_000_000_000, 1, 1, 1)
+    )
+    assert [each.partition(":")[0] for each in restored.notes] == ["new", "the metadata"]
+    assert restored.topics == 1
+    await site.restore_topic("new", "again")
+    assert await site.values("again") == [b"one"]
+
+
+@at_a_site
 async def test_the_nodes_of_a_plan_form_one_cluster_with_the_replicas_of_each_topic(site):
     await site.client.alter_cluster(keep_deleted_s=3600)
     await site.client.create_topic("single", partitions=3, replicas=1)

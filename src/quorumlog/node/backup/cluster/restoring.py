@@ -76,7 +76,8 @@ async def restore_cluster(
     await for_each(partitions.values(), PartitionAtPoint.survey)
     check_complete(point, partitions.values())
     await _check_bucket(point, partitions.values())
-    notes += metadata_log.notes
+    if metadata_log.notes:
+        notes += [*metadata_log.notes, *await _notes_on_later_topics(point, metadata)]
     shortfalls = [line for it in partitions.values() for line in (*it.lacking, *it.shortfalls)]
     on_start([*notes, *shortfalls], any(each.pieces for each in partitions.values()))
 
@@ -133,6 +134,17 @@ def _deleted_topics(point: Point, metadata: MetadataState) -> tuple[list[Deleted
         else:
             notes.append(f"{deleted.topic.name}: this deleted topic is not in the backup")
     return kept, notes
+
+
+async def _notes_on_later_topics(point: Point, metadata: MetadataState) -> list[str]:
+    """If ``metadata`` is from before the point: name the topics that may be lacking for that."""
+    later, _ = await replace(point, earlier=point.last, later=()).metadata()
+    return [
+        f"{topic.name}: the result lacks this topic or some of its partitions, which may have "
+        f"existed at that time. `quorumlog topic restore` brings it from backup {point.last.id}"
+        for topic in later.topics()
+        if any(metadata.group(each.group) is None for each in topic.partitions)
+    ]
 
 
 async def _check_bucket(point: Point, partitions: Iterable[PartitionAtPoint]) -> None:
