@@ -3,6 +3,7 @@
 import asyncio
 import json
 import math
+import os
 import re
 import shutil
 import subprocess
@@ -54,6 +55,21 @@ async def use_everything(client):
     async with client.lock("lock"):
         with suppress(UnknownTopic):
             await client.describe_topic("missing")
+
+
+async def leave_erasure_stuck(client):
+    """That metric has a series only while a partition is stuck."""
+    config = {"local_retention_bytes": 65_536, "segment_bytes": 65_536}
+    await client.create_topic("uploaded", config=config)
+
+    async def has_objects():
+        async with client.producer("uploaded") as producer:
+            await producer.send(os.urandom(20_000), key=b"key")
+        return (await client.describe_topic("uploaded", usage=True)).object_bytes
+
+    await until(has_objects)
+    compacted = {"cleanup": "compact", "local_retention_bytes": -1}
+    await client.alter_topic("uploaded", config=compacted, force=True)
 
 
 def test_rules_and_dashboard_name_only_metrics_labels_and_reasons_that_exist():
@@ -131,8 +147,10 @@ async def prometheus_for(nodes, directory):
 @pytest.mark.slow
 async def test_every_query_has_data_from_a_real_cluster(tmp_path):
     tls = settings_of(Issuer(tmp_path / "certs").node)
+    bucket = tmp_path / "bucket"
+    bucket.mkdir()
     async with (
-        three_nodes(tmp_path, tls_mode="accept", **tls) as nodes,
+        three_nodes(tmp_path, tls_mode="accept", object_storage=str(bucket), **tls) as nodes,
         AsyncClient(*(node.address for node in nodes)) as client,
         prometheus_for(nodes, tmp_path) as call,
     ):
@@ -154,6 +172,7 @@ async def test_every_query_has_data_from_a_real_cluster(tmp_path):
             return {rule["name"] for rule in await rules() if rule["alerts"]}
 
         await client.permissions.create_token("shop")
+        await leave_erasure_stuck(client)
         backup = "cluster", "backup", str(tmp_path / "backups")
         await asyncio.to_thread(succeed, [nodes[0].address], *backup)
         # A healthy cluster has none of the errors that the rule selects.
