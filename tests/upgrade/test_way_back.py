@@ -143,7 +143,7 @@ def test_release_0_3_restores_a_cluster_backup_only_from_before_the_raise(new_no
     restore = ("-m", "quorumlog", "cluster", "restore")
     refused = run_with(RELEASE_0_3, *restore, tmp_path / "after", restored.data)
     assert refused.returncode
-    assert "'0.4'" in refused.stderr
+    assert "was written by a later release" in refused.stderr
     assert not restored.data.exists()
     done = run_with(RELEASE_0_3, *restore, tmp_path / "before", restored.data)
     assert done.returncode == 0, done.stderr

@@ -27,6 +27,7 @@ from quorumlog.client.client import AsyncClient
 from quorumlog.client.documents import group_document
 from quorumlog.client.groups.admin import groups_among
 from quorumlog.client.models import NodeInfo
+from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S
 from quorumlog.errors import ConfigError, QuorumlogError, Unavailable
 from quorumlog.net.addresses import is_loopback, parse_address
 from quorumlog.net.tls.certificates import Certificates
@@ -143,7 +144,8 @@ class _Survey:
             plain = address.removeprefix("http://")
             metrics = _get_metrics(plain, self._tls if plain == address else None, token)
             parts[f"metrics/{_file_name(plain)}.txt"] = metrics
-        await self._collect(parts)
+        # Without a majority, the status asks the other nodes after the first one, and one may hang.
+        await self._collect(parts, self._timeout_s + min(self._timeout_s, FIRST_ATTEMPT_TIMEOUT_S))
 
         parts = {f"groups/{name}.json": self._group(name) for name in self._groups}
         for node in self._nodes:
@@ -151,16 +153,16 @@ class _Survey:
             parts[f"status/{name}.json"] = self._status_of(node)
             if not http:
                 parts[f"metrics/{name}.txt"] = self._metrics_of(node, token)
-        await self._collect(parts)
+        await self._collect(parts, self._timeout_s)
         if "topics.json" in self._bundle.missing:
             self._bundle.missing["groups"] = "they are found in the list of topics"
         if not (self._nodes or http):
             self._bundle.missing["metrics"] = "no node is known: name the HTTP ports with --http"
 
-    async def _collect(self, parts: Mapping[str, Awaitable[Any]]) -> None:
+    async def _collect(self, parts: Mapping[str, Awaitable[Any]], limit_s: float) -> None:
         async def add(name: str, part: Awaitable[Any]) -> None:
             with self._bundle.attempt(name):
-                async with asyncio.timeout(self._timeout_s + _GRACE_S):
+                async with asyncio.timeout(limit_s + _GRACE_S):
                     self._bundle.parts[name] = await part
 
         await asyncio.gather(*(add(*each) for each in parts.items()))
