@@ -52,7 +52,8 @@ def files() -> list[Path]:
     found = {path for pattern in _PATTERNS for path in ROOT.glob(pattern) if path.is_file()}
     # src/quorumlog has links to the packages at the root.
     resolved = {path.resolve() for path in found if "_pb2" not in path.name}
-    return sorted(resolved)
+    # The example client in Node.js installs its libraries beside itself.
+    return sorted(path for path in resolved if "node_modules" not in path.parts)
 
 
 def texts_of(name: str, source: str) -> Iterator[Text]:
