@@ -71,6 +71,11 @@ def test_a_cluster_is_restored_from_backups_that_were_taken_under_faults(seed: i
 
 
 @pytest.mark.slow
+def test_the_restore_of_a_topic_waits_until_a_new_node_has_found_the_bucket() -> None:
+    restore.run(restore.with_restore(Swarm.drawn(8_500_114)))
+
+
+@pytest.mark.slow
 def test_a_run_does_not_depend_on_hashes_addresses_or_threads() -> None:
     code = "from sim.test_restores import restore, small; print(restore.run(small(10, ())).digest)"
     assert len(outputs_of(code)) == 1

@@ -17,7 +17,14 @@ from quorumlog.broker.tiering.catalog import Catalog, partition_folder
 from quorumlog.broker.tiering.objects import encode_object, encode_page
 from quorumlog.broker.tiering.registry import Registry
 from quorumlog.broker.tiering.storage import ObjectStorage
-from quorumlog.errors import DiskFull, InvalidArgument, InvariantViolation, NotFound, Unavailable
+from quorumlog.errors import (
+    ConfigError,
+    DiskFull,
+    InvalidArgument,
+    InvariantViolation,
+    NotFound,
+    Unavailable,
+)
 from quorumlog.log.backup.log_building import extend_log
 from quorumlog.log.batch import Batch
 from quorumlog.log.config import LogConfig
@@ -78,8 +85,8 @@ class Staging:
         Raises:
             NotFound: as :meth:`write`.
             InvalidArgument: the catalog is not that of this partition, or has these batches.
-            ConfigError: a node of the partition lacks the bucket or the key.
-            Unavailable
+            ConfigError: this node has no bucket, or a wrong one.
+            Unavailable: the bucket fails, or another node of the partition cannot read it yet.
         """
         topic, partition = self._staged(group)
         metadata, storage = self._metadata(), self._storage
@@ -101,11 +108,17 @@ class Staging:
 
     async def _register(self, topic: Topic, partition: PartitionInfo) -> None:
         """Check that all replicas can read the objects, and let a purge find them."""
+        await self._storage.check_may_change()
         metadata = self._metadata()
         registry = Registry(self._storage, metadata.cluster_id)
         for node in partition.replicas:
-            if node != self._host.node_id:
+            if node == self._host.node_id:
+                continue
+            try:
                 await registry.check_node(node, names_of(metadata, [node]), None)
+            except ConfigError as error:
+                # A node that has just joined announces itself soon, so the caller tries again.
+                raise Unavailable(str(error)) from error
         name = f"{topic.name.removeprefix(STAGED)}/{partition.partition}"
         await registry.add_partition(partition.group, name)
 
