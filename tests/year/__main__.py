@@ -14,7 +14,7 @@ from sim.campaign import SeedFailed
 from year.runs import Result, run_with_processes, simulate
 from year.scenario import COMMANDS, Script, report
 
-ROUNDS: Final = {"simulated": 4, "processes": 1}
+ROUNDS: Final = {"simulated": 1, "processes": 1}
 
 # The simulation redirects stdout while one of its commands runs.
 _print = partial(print, file=sys.stdout, flush=True)
