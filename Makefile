@@ -162,7 +162,7 @@ sim: setup ## Simulate whole clusters: SEEDS=1000 START=0 JOBS=2 MINUTES=inf
 
 .PHONY: year
 year: SEEDS = 1
-year: setup ## A year of operation with every feature on, in ten minutes: WORLD=simulated or processes, SEEDS=1 START=0, ROUNDS or COMMANDS
+year: setup ## A year of operation with every feature on: WORLD=simulated or processes, SEEDS=1 START=0, ROUNDS or COMMANDS
 	PYTHONPATH=src:tests:. $(BIN)/python -m year --seeds $(SEEDS) --start $(START) \
 		$(if $(WORLD),--world $(WORLD)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(COMMANDS),--commands $(COMMANDS)) $(if $(LOG),--log)
 

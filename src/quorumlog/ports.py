@@ -191,6 +191,15 @@ class StoredObject(NamedTuple):
 MAX_TRANSFER_S: Final = 1800.0
 """The longest time for which a ``Bucket`` waits for one object."""
 
+_EMPTY_TRANSFER_S: Final = 120.0
+_SLOWEST_BYTES_S: Final = 10 * 1024
+"""At this rate, an object of 16 MiB takes a little less than ``MAX_TRANSFER_S``."""
+
+
+def transfer_limit_s(size_bytes: int) -> float:
+    """How long a ``Bucket`` waits for a transfer whose progress it cannot see."""
+    return min(_EMPTY_TRANSFER_S + size_bytes // _SLOWEST_BYTES_S, MAX_TRANSFER_S)
+
 
 class BucketRefused(Unavailable):
     """The store has refused a request, and will do so until an operator acts: the credentials are

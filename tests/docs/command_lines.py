@@ -1,6 +1,6 @@
 """Finds the commands and flags that a text names, and gives them to the parser of ``quorumlog``.
 
-Nothing is run. A word in capitals, or one with ``…`` or ``$``, stands in for any value.
+It runs no command. It treats a word in capitals, or one with ``…`` or ``$``, as a placeholder.
 """
 
 import re

@@ -117,6 +117,7 @@ class _Forward(BaseHTTPRequestHandler):
         """Yield the ranges of a body at the pace of the link."""
         step = _PIECE_BYTES if self.server.piece_s else max(size_bytes, 1)
         for start in range(0, size_bytes, step):
+            # The client is a native library with its own clock, so the link has to be really slow.
             time.sleep(self.server.piece_s)
             yield range(start, min(start + step, size_bytes))
 

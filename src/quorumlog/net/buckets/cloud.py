@@ -16,8 +16,7 @@ from obstore.store import from_url
 
 from quorumlog.errors import ConfigError
 from quorumlog.net.buckets.failures import Failure
-from quorumlog.net.buckets.limits import transfer_limit_s
-from quorumlog.ports import MAX_TRANSFER_S, Bucket, StoredObject
+from quorumlog.ports import MAX_TRANSFER_S, Bucket, StoredObject, transfer_limit_s
 
 SILENCE_S: Final = 60.0
 """A call fails when the store has sent nothing for this time."""

@@ -11,8 +11,7 @@ from contextlib import closing, suppress
 from typing import Final, TypeVar
 
 from quorumlog.errors import Unavailable
-from quorumlog.net.buckets.limits import transfer_limit_s
-from quorumlog.ports import Bucket, Disk, File, StoredObject, Worker
+from quorumlog.ports import Bucket, Disk, File, StoredObject, Worker, transfer_limit_s
 
 T = TypeVar("T")
 
