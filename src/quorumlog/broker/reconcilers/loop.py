@@ -7,6 +7,9 @@ from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.runtime.logger import get_logger
 
 _RETRY_S: Final = 0.5
+_MIN_WAIT_S: Final = 1e-6
+"""A reconciler subtracts the present from a due time, which can leave a rounding error. Such a wait
+would not move the clock, and the reconciler would ask for it again."""
 
 _log = get_logger(__name__)
 
@@ -69,4 +72,4 @@ class ReconcileLoop:
                 self._triggered.set()
             else:
                 if next_s is not None:
-                    wait_s = next_s
+                    wait_s = max(next_s, _MIN_WAIT_S)
