@@ -1,97 +1,167 @@
-"""Processes that share a directory, against processes that share an SQLite file."""
+"""Processes that share a directory, against processes that share an SQLite file.
 
-import json
+``python -m bench.directory ROW...`` measures single rows once, and publishes nothing.
+"""
+
+import argparse
 import multiprocessing
 import os
+import resource
 import signal
-import sqlite3
 import subprocess
 import sys
 import time
 from collections.abc import Callable
-from concurrent.futures import Executor, ProcessPoolExecutor
-from contextlib import closing
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import median
+from tempfile import TemporaryDirectory
 from typing import Final
-from uuid import uuid4
 
 import quorumlog
-from bench.figures import Figure, Scale, in_turns, latency_percentiles, median_ratio
-from quorumlog.eventstore import Event, EventStore, NewEvent
-from quorumlog.protocol.shared_directory import signature
+from bench.commands import (
+    EVENTS_OF_ACCOUNT,
+    SCHEMA,
+    Round,
+    Work,
+    create_database,
+    on_directory,
+    on_sqlite,
+)
+from bench.figures import Figure, Scale, in_turns, latency_percentiles, median_ratio, microseconds
+from bench.report import render
+from quorumlog.eventstore import Event, NewEvent
+from quorumlog.protocol.shared_directory import Signature, signature
 
-_PROCESSES: Final = 4
-_EVENTS: Final = 2000
+_ACCOUNTS: Final = 100
+"""Of all processes together, in each round."""
 _DATA: Final = {"amount": 100, "note": "x" * 64}
-_FIRST_APPEND: Final = """
+_SPAWN: Final = multiprocessing.get_context("spawn")
+
+_TITLES: Final = {
+    Work.EXECUTE: "`execute` of an aggregate",
+    Work.LOAD_AND_APPEND: "Load a stream, append an event",
+    Work.APPEND: "Append an event with an expected version",
+}
+_SCRIPT: Final = f"""
 import sys, quorumlog
-with quorumlog.connect(sys.argv[1]) as client, client.producer("records") as producer:
-    producer.send(b"value")
+from quorumlog.eventstore import NewEvent
+with quorumlog.connect(sys.argv[1]) as client:
+    client.event_store("events").append("account", NewEvent({_DATA}, "paid"))
+"""
+_SQLITE_SCRIPT: Final = f"""
+import json, sqlite3, sys, time, uuid
+connection = sqlite3.connect(sys.argv[1], isolation_level=None)
+connection.executescript("PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL; {SCHEMA}")
+connection.execute(
+    "INSERT INTO events SELECT NULL, ?, 'account', coalesce(max(version) + 1, 0), 'paid', ?, ? "
+    "FROM events WHERE stream = 'account'",
+    (uuid.uuid4().bytes, time.time_ns() // 1_000_000, json.dumps({_DATA})),
+)
+connection.close()
 """
 
 
 def measure_directory(directory: Path, scale: Scale) -> list[Figure]:
-    path, context = directory / "shared", multiprocessing.get_context("spawn")
-    with quorumlog.connect(path) as client, ProcessPoolExecutor(_PROCESSES, context) as pool:
-        client.create_topic("records")
-        store = client.event_store("events")
-        figures = [
-            _appends(pool, path, directory / "events.db", scale),
-            _subscription(pool, path, store, scale),
-            *(_failover(path, store, scale, kills_both=both) for both in (False, True)),
-            _start(path, "another program has it open", scale),
-        ]
-    return [*figures, _start(path, "no other program has it open", scale), _memory()]
+    """Each row has a new directory."""
+    return [measure(directory / name, scale) for name, measure in _rows().items()]
 
 
-def _appends(pool: Executor, path: Path, database: Path, scale: Scale) -> Figure:
-    with closing(sqlite3.connect(database)) as connection:
-        connection.executescript(
-            "PRAGMA journal_mode=WAL; CREATE TABLE events (position INTEGER PRIMARY KEY, "
-            "id BLOB UNIQUE, stream TEXT, version INTEGER, type TEXT, data TEXT, "
-            "UNIQUE (stream, version))"
-        )
-    count = scale.count(_EVENTS)
+def _rows() -> dict[str, Callable[[Path, Scale], Figure]]:
+    return {
+        "execute-1": partial(_commands, Work.EXECUTE, 1, "0.6 x"),
+        "execute-4": partial(_commands, Work.EXECUTE, 4, "1 x"),
+        "load-1": partial(_commands, Work.LOAD_AND_APPEND, 1, "0.33 x"),
+        "load-4": partial(_commands, Work.LOAD_AND_APPEND, 4, "0.6 x"),
+        "append-4": partial(_commands, Work.APPEND, 4, "1 x"),
+        "script-shared": partial(_script, "", "it starts a node", "at most 10 x"),
+        "script-exclusive": partial(_script, "?exclusive=1", "exclusive", "at most 6 x"),
+        "script-second": _second_script,
+        "subscription": _subscription,
+        "kill-node": partial(_failover, kills_both=False),
+        "kill-both": partial(_failover, kills_both=True),
+        "memory": lambda path, scale: _memory(),
+    }
 
-    def rate(append: Callable[[Path, int], None], place: Path) -> float:
-        work = partial(pool.map, append, [place] * _PROCESSES, [count] * _PROCESSES)
-        return _PROCESSES * count / _seconds(lambda: list(work()))
 
-    rate(_append_events, path)  # starts the processes
-    own, peer = in_turns(
-        scale.repeats, partial(rate, _append_events, path), partial(rate, _insert_events, database)
-    )
+def _commands(work: Work, processes: int, goal: str, path: Path, scale: Scale) -> Figure:
+    """:mod:`bench.commands` describes the work."""
+    accounts, database = scale.count(_ACCOUNTS // processes), path.with_suffix(".db")
+    create_database(database)
+    with (
+        quorumlog.connect(path) as client,
+        _SPAWN.Manager() as manager,
+        ProcessPoolExecutor(processes, _SPAWN) as pool,
+    ):
+        client.list_topics()  # starts the node, which then serves all rounds
+        start = manager.Barrier(processes)
+        on_node = Round(on_directory, path, work, start, accounts, _serving(path).process)
+        on_file = Round(on_sqlite, database, work, start, accounts)
+        own, peer = in_turns(scale.repeats, partial(on_node.run, pool), partial(on_file.run, pool))
+    own_rates = [each.commands_per_s for each in own]
+    peer_rates = [each.commands_per_s for each in peer]
+    client_cpu = microseconds(median(each.program_cpu_s for each in own))
+    node_cpu = microseconds(median(each.node_cpu_s for each in own))
+    peer_cpu = microseconds(median(each.program_cpu_s for each in peer))
     return Figure(
-        f"Single events from {_PROCESSES} processes",
-        "each with an expected version and fsync",
-        f"{median(own):,.0f} events/s",
-        f"{median_ratio(own, peer):.2f} x SQLite, WAL, synchronous=FULL ({median(peer):,.0f}/s)",
-        "1 x",
+        _TITLES[work],
+        f"{processes} process{'es' * (processes > 1)}; streams of up to {EVENTS_OF_ACCOUNT} events",
+        f"{median(own_rates):,.0f}/s; CPU time: client {client_cpu}, node {node_cpu}",
+        f"{median_ratio(own_rates, peer_rates):.2f} x SQLite "
+        f"({median(peer_rates):,.0f}/s; CPU time: {peer_cpu})",
+        goal,
     )
 
 
-def _append_events(path: Path, count: int) -> None:
+def _script(options: str, situation: str, goal: str, path: Path, scale: Scale) -> Figure:
+    run_own = partial(_run_script, _SCRIPT, f"file:{path}{options}")
+    run_peer = partial(_run_script, _SQLITE_SCRIPT, f"{path}.db")
+    in_turns(1, run_own, run_peer)  # creates the directory and the file
+    own, peer = in_turns(scale.repeats, run_own, run_peer)
+    own_s, peer_s = [each.elapsed_s for each in own], [each.elapsed_s for each in peer]
+    return Figure(
+        "A script that appends one event to an existing store",
+        situation,
+        f"{median(own_s) * 1000:,.0f} ms; CPU time of the script: "
+        f"{median(each.cpu_s for each in own) * 1000:,.0f} ms",
+        f"{median_ratio(own_s, peer_s):.1f} x the time with SQLite "
+        f"({median(peer_s) * 1000:,.0f} ms)",
+        goal,
+    )
+
+
+def _second_script(path: Path, scale: Scale) -> Figure:
     with quorumlog.connect(path) as client:
-        store, stream = client.event_store("events"), uuid4().hex
-        version = store.load(stream).version
-        for _ in range(count):
-            version = store.append(stream, NewEvent(_DATA, "paid"), expected=version).version
+        client.list_topics()  # starts the node
+        return _script("", "another program has the directory open", "250 ms", path, scale)
 
 
-def _insert_events(path: Path, count: int) -> None:
-    with closing(sqlite3.connect(path, timeout=60, isolation_level=None)) as connection:
-        connection.execute("PRAGMA synchronous=FULL")
-        stream = uuid4().hex
-        for version in range(count):
-            row = uuid4().bytes, stream, version, json.dumps(_DATA)
-            connection.execute("INSERT INTO events VALUES (NULL, ?, ?, ?, 'paid', ?)", row)
+@dataclass(frozen=True)
+class _ScriptTimes:
+    elapsed_s: float
+    cpu_s: float
+    """Of the script, and of the processes whose end it has waited for."""
 
 
-def _subscription(pool: Executor, path: Path, store: EventStore, scale: Scale) -> Figure:
+def _run_script(program: str, address: str) -> _ScriptTimes:
+    def children_cpu_s() -> float:
+        usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+        return usage.ru_utime + usage.ru_stime
+
+    before_s = children_cpu_s()
+    elapsed_s = _seconds(lambda: subprocess.check_call([sys.executable, "-c", program, address]))
+    return _ScriptTimes(elapsed_s, children_cpu_s() - before_s)
+
+
+def _subscription(path: Path, scale: Scale) -> Figure:
     count, latencies_s = scale.count(500), list[float]()
-    with store.subscribe(stream="times") as subscription:
+    with (
+        quorumlog.connect(path) as client,
+        ProcessPoolExecutor(1, _SPAWN) as pool,
+        client.event_store("events").subscribe(stream="times") as subscription,
+    ):
         next(subscription)
         appending = pool.submit(_append_times, path, count)
         while len(latencies_s) < count:
@@ -115,13 +185,15 @@ def _append_times(path: Path, count: int) -> None:
             time.sleep(0.01)  # so that the subscription is waiting
 
 
-def _failover(path: Path, store: EventStore, scale: Scale, *, kills_both: bool) -> Figure:
+def _failover(path: Path, scale: Scale, *, kills_both: bool) -> Figure:
     pauses_s = []
-    for _ in range(scale.repeats):
-        if (serving := signature(str(path))) is None:
-            raise RuntimeError(f"no process serves {path}")
-        os.kill(-serving.process_group if kills_both else serving.process, signal.SIGKILL)
-        pauses_s.append(_seconds(lambda: store.append("kills", NewEvent(_DATA, "paid"))))
+    with quorumlog.connect(path) as client:
+        append = partial(client.event_store("events").append, "kills")
+        append(NewEvent(_DATA, "paid"))
+        for _ in range(scale.repeats):
+            serving = _serving(path)
+            os.kill(-serving.process_group if kills_both else serving.process, signal.SIGKILL)
+            pauses_s.append(_seconds(lambda: append(NewEvent(_DATA, "paid"))))
     return Figure(
         "From `kill -9` to the next append",
         "the node and its keeper are killed" if kills_both else "the node is killed",
@@ -130,19 +202,11 @@ def _failover(path: Path, store: EventStore, scale: Scale, *, kills_both: bool) 
     )
 
 
-def _start(path: Path, situation: str, scale: Scale) -> Figure:
-    def run(program: str) -> float:
-        command = sys.executable, "-c", program, f"file:{path}"
-        return _seconds(lambda: subprocess.check_call(command))
-
-    own, bare = map(median, in_turns(scale.repeats, partial(run, _FIRST_APPEND), partial(run, "")))
-    return Figure(
-        "A new process that connects to a directory, appends and ends",
-        situation,
-        f"{own * 1000:,.0f} ms",
-        f"{(own - bare) * 1000:,.0f} ms more than a bare interpreter",
-        "250 ms",
-    )
+def _serving(path: Path) -> Signature:
+    serving = signature(str(path))
+    if serving is None:
+        raise RuntimeError(f"no process serves {path}")
+    return serving
 
 
 def _memory() -> Figure:
@@ -163,3 +227,22 @@ def _seconds(work: Callable[[], object]) -> float:
     began_s = time.perf_counter()
     work()
     return time.perf_counter() - began_s
+
+
+def main() -> None:
+    rows = _rows()
+    parser = argparse.ArgumentParser(prog="python -m bench.directory", description=__doc__)
+    parser.add_argument("rows", nargs="+", choices=rows, metavar="row", help=", ".join(rows))
+    parser.add_argument("--factor", type=float, default=1.0, help="scale the work by this factor")
+    parser.add_argument("--rounds", type=int, default=1, help="repeat each row this often")
+    options = parser.parse_args()
+    scale = Scale(options.rounds, options.factor)
+    # Not in /tmp, which may be in memory, where a sync costs nothing.
+    Path(".run").mkdir(exist_ok=True)
+    with TemporaryDirectory(dir=".run") as directory:
+        figures = [rows[name](Path(directory, name), scale) for name in options.rows]
+    print(render(figures, scale).text)
+
+
+if __name__ == "__main__":
+    main()
