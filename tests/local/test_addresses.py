@@ -26,7 +26,7 @@ def test_clusters(address, servers):
 def test_directories_are_resolved_at_once_and_not_created(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
-    path = tmp_path / (name := "a b,%20ü?")
+    path = tmp_path / (name := "a b,%20ü")
     for address in (f"file:{name}/", f"FILE:~/{name}", f"file:{path}", path.as_uri(), Path(name)):
         assert place_of(address).address == f"file:{path}"
         quorumlog.connect(address).close()
@@ -36,7 +36,7 @@ def test_directories_are_resolved_at_once_and_not_created(tmp_path, monkeypatch)
 @pytest.mark.parametrize(
     ("address", "text"),
     [
-        *[(each, "file:DIRECTORY or memory:") for each in ("", "data/", ":memory:", "http://a:1")],
+        *[(each, "file:DIRECTORY or memory:") for each in ("", "data/", "http://a:1")],
         ("file:", "must be the path"),
         ("file://data", "write file:data for a relative path"),
         ("quorumlog://a", "HOST:PORT"),

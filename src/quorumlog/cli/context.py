@@ -68,15 +68,15 @@ def add(
 
 def _addresses(servers: tuple[str, ...]) -> list[str]:
     """Return the servers in a form that means the same in every working directory."""
-    from quorumlog.local.connect import place_of
+    from quorumlog.local.addresses import MemoryAddress
+    from quorumlog.local.connect import one_address
 
-    place = place_of(*servers)
-    if isinstance(place, list):
-        return place
-    address = getattr(place, "address", "")
-    if not address.startswith("file:"):
+    address = one_address(*servers)
+    if isinstance(address, list):
+        return address
+    if isinstance(address, MemoryAddress):
         raise InvalidArgument("a context must have HOST:PORT or file:DIRECTORY, not memory:")
-    return [address]
+    return [str(address)]
 
 
 def _check_files(access: Access) -> None:

@@ -121,7 +121,8 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 )
         # Another process has neither the connector nor the clock of this one.
         place = connector.address if isinstance(connector, AddressedConnector) else ""
-        has_renewer = (connector is None or place.startswith("file:")) and clock is None
+        is_shared = isinstance(connector, AddressedConnector) and connector.reopen is not None
+        has_renewer = (connector is None or is_shared) and clock is None
         if connector is None:
             from quorumlog.client.grpc_transport import GrpcConnector
             from quorumlog.permissions.tokens import bearer, chosen_token

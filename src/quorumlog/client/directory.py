@@ -17,6 +17,7 @@ from quorumlog.client.local_transport import ClientLink, LocalConnector
 from quorumlog.errors import ProtocolError, Unavailable, UnusableDirectory
 from quorumlog.net import local_calls as calls
 from quorumlog.protocol import shared_directory as shared
+from quorumlog.protocol.directory_address import SCHEME, DirectoryAddress
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.interpreter import module_command, module_environment
 from quorumlog.runtime.system import SystemDisk, lock_file
@@ -31,10 +32,12 @@ _MAX_SOCKET_PATH: Final = 100
 _sockets: Final[WeakSet[socket.socket]] = WeakSet()
 
 
-def directory_connector(path: str) -> LocalConnector:
-    """``path`` is absolute. Nothing is opened before the first call."""
-    connector = LocalConnector(shared.SCHEME + path, _Directory(path).attach)
+def directory_connector(address: DirectoryAddress) -> LocalConnector:
+    """Nothing is opened before the first call."""
+    path = address.path
+    connector = LocalConnector(SCHEME + path, _Directory(path).attach)
     connector.messages = f"{path}/{shared.LOG_NAME}"
+    connector.reopen = lambda: directory_connector(address)
     return connector
 
 

@@ -23,7 +23,7 @@ from quorumlog.coordination.leases import RENEW_AFTER
 from quorumlog.errors import QuorumlogError
 from quorumlog.net.tls.settings import Tls
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.protocol.shared_directory import SCHEME
+from quorumlog.protocol.directory_address import SCHEME, DirectoryAddress
 from quorumlog.protocol.topic_id import TopicId
 
 _BUSY: Final = 0.02
@@ -81,7 +81,8 @@ async def main(parent: int) -> None:
 def _new_client(servers: list[str], tls: Tls | None, token: str) -> AsyncClient:
     for server in servers:
         if server.startswith(f"{SCHEME}/"):
-            return AsyncClient(connector=directory_connector(server.removeprefix(SCHEME)))
+            address = DirectoryAddress(server.removeprefix(SCHEME), "rw")
+            return AsyncClient(connector=directory_connector(address))
     return AsyncClient(*servers, tls=tls, token=token)
 
 

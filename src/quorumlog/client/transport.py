@@ -7,6 +7,7 @@ All errors are those of ``quorumlog.errors``. ``Unavailable`` itself, not a subc
 connection failed: the node may have received the request.
 """
 
+from collections.abc import Callable
 from typing import Final, Protocol, TypeVar
 
 from google.protobuf.message import Message
@@ -83,3 +84,6 @@ class AddressedConnector:
     address: str
     messages: str = "the log of this program"
     """Where that node logs its errors."""
+    reopen: "Callable[[], Connector] | None" = None
+    """Returns a connector to the same data for the child of a fork. None: no other process can
+    reach the node."""

@@ -1,31 +1,29 @@
 """One address for memory, a directory or a cluster."""
 
-import os
-from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import unquote
+from typing import TYPE_CHECKING, Any
 
 from quorumlog.client.blocking.client import Client
 from quorumlog.client.client import (
     DEFAULT_CONNECT_TIMEOUT_S,
     DEFAULT_REQUEST_TIMEOUT_S,
-    DEFAULT_SERVER,
     AsyncClient,
 )
-from quorumlog.client.routing.nodes import server_address
 from quorumlog.client.transport import Connector
 from quorumlog.errors import InvalidArgument
-from quorumlog.runtime.system import PathArgument, real_path
+from quorumlog.local.addresses import Address, MemoryAddress, parse_address
+from quorumlog.protocol.directory_address import DirectoryAddress, Mode
+from quorumlog.runtime.system import PathArgument
 
 if TYPE_CHECKING:
     from quorumlog.client.metrics import ClientMetrics
     from quorumlog.net.tls.settings import Tls
 
-_FORMS: Final = "HOST:PORT, quorumlog://HOST:PORT,HOST:PORT, file:DIRECTORY or memory:"
-
 
 def connect(
     address: PathArgument | None = None,
     *,
+    mode: Mode | None = None,
+    exclusive: bool | None = None,
     tls: "Tls | None" = None,
     token: str | None = None,
     request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
@@ -37,17 +35,22 @@ def connect(
     Nothing is opened before its first call, so it can be created before a fork.
 
     Args:
-        address: ``memory:`` for new data that ends with this client. ``file:data/`` or a ``Path``
-            for a directory, which any number of processes can use at once.
+        address: ``memory:`` for new data that ends with this client, and ``memory:NAME`` for data
+            that the clients of this process share. ``file:data/`` or a ``Path`` for a directory,
+            which any number of processes can use at once.
             ``quorumlog://host:port,host:port`` for a cluster. Default: ``QUORUMLOG_SERVER``, or
             127.0.0.1:7400.
+        mode: for a directory, also as ``file:data/?mode=ro``. ``"rwc"``, the default, creates it if
+            necessary. With ``"rw"``, its data must exist. ``"ro"`` also refuses all writes.
+        exclusive: for a directory, also as ``file:data/?exclusive=1``. The node runs in this
+            process, and other processes cannot use the directory meanwhile.
         tls, token, connect_timeout_s: as for ``Client``. Only a cluster uses them.
         request_timeout_s, metrics: as for ``Client``.
 
     Raises:
-        InvalidArgument: the address has none of these forms.
+        InvalidArgument: the address has none of these forms, or an option does not apply to it.
     """
-    place = place_of(address)
+    place = place_at(parse_address(address, mode=mode, exclusive=exclusive))
     servers, more = client_arguments(place, tls, token, request_timeout_s, connect_timeout_s)
     return Client(*servers, metrics=metrics, **more)
 
@@ -55,6 +58,8 @@ def connect(
 def connect_async(
     address: PathArgument | None = None,
     *,
+    mode: Mode | None = None,
+    exclusive: bool | None = None,
     tls: "Tls | None" = None,
     token: str | None = None,
     request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
@@ -62,7 +67,7 @@ def connect_async(
     metrics: "ClientMetrics | None" = None,
 ) -> AsyncClient:
     """Like :func:`connect`, for asyncio. Use the client in an ``async with`` statement."""
-    place = place_of(address)
+    place = place_at(parse_address(address, mode=mode, exclusive=exclusive))
     servers, more = client_arguments(place, tls, token, request_timeout_s, connect_timeout_s)
     return AsyncClient(*servers, metrics=metrics, **more)
 
@@ -84,58 +89,30 @@ def client_arguments(
 
 def place_of(*addresses: PathArgument | None) -> list[str] | Connector:
     """Return the servers of a cluster, or the transport to a node without a network."""
+    return place_at(one_address(*addresses))
+
+
+def one_address(*addresses: PathArgument | None) -> Address:
+    """Parse what a command was given. Only the servers of a cluster can be several."""
     servers = []
-    for place in map(_parsed, addresses):
-        if isinstance(place, list):
-            servers += place
+    for address in map(parse_address, addresses):
+        if isinstance(address, list):
+            servers += address
         elif len(addresses) == 1:
-            return place
+            return address
         else:
             raise InvalidArgument("memory: or file: must be the only address")
     return servers
 
 
-def _parsed(address: PathArgument | None) -> list[str] | Connector:
-    if address is None:
-        address = os.environ.get("QUORUMLOG_SERVER", "")
-        address = address if address.replace(",", "").strip() else DEFAULT_SERVER
-    if isinstance(address, os.PathLike):
-        return _directory(address)
-    if not isinstance(address, str):
-        raise InvalidArgument(f"an address must be a str or a Path, not {type(address).__name__}")
-    scheme, colon, rest = address.strip().partition(":")
-    scheme = scheme.lower() + colon
-    if scheme == "memory:" and rest in ("", "//"):
+def place_at(address: Address) -> list[str] | Connector:
+    """Like :func:`place_of`, for an address that is parsed."""
+    if isinstance(address, MemoryAddress):
         from quorumlog.local.memory import memory_connector
 
-        return memory_connector()
-    # Earlier releases read file:7400 as the host "file".
-    if scheme == "file:" and not rest.partition(",")[0].isdigit():
-        return _directory(_path_in(rest))
-    is_url = scheme == "quorumlog:" and rest.startswith("//")
-    listed = rest[2:].removesuffix("/") if is_url else address
-    if "@" in listed or "?" in listed:  # not quoted, because it may have a secret
-        raise InvalidArgument("an address must have no user or options: pass them as arguments")
-    servers = [each for each in listed.split(",") if each.strip()]
-    if not servers or "/" in listed or listed.strip(": ").lower() == "memory":
-        raise InvalidArgument(f"a server must be {_FORMS}, not {address!r}")
-    return [server_address(server) for server in servers]
+        return memory_connector(address.name)
+    if isinstance(address, DirectoryAddress):
+        from quorumlog.client.directory import directory_connector
 
-
-def _path_in(rest: str) -> str:
-    """Only the form of ``Path.as_uri`` has escapes. Any other path is taken as it is."""
-    if not rest.startswith("//"):
-        return rest
-    host, slash, path = rest[2:].partition("/")
-    if host not in ("", "localhost"):
-        raise InvalidArgument(
-            f"file:{rest} names the host {host!r}: write file:{rest[2:]} for a relative path, and "
-            f"file:/{rest[2:]} for an absolute one"
-        )
-    return unquote(slash + path, errors="surrogateescape")
-
-
-def _directory(path: PathArgument) -> Connector:
-    from quorumlog.client.directory import directory_connector
-
-    return directory_connector(real_path("the directory after file:", path))
+        return directory_connector(address)
+    return address

@@ -26,7 +26,7 @@ SETTINGS: Final[dict[str, Any]] = {
 }
 
 
-def memory_connector() -> LocalConnector:
+def memory_connector(name: str = "") -> LocalConnector:
     """The node starts at the first call, and ends with the connector."""
     gone: QuorumlogError | None = None
 

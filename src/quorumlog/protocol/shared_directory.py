@@ -4,8 +4,6 @@ import os
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-SCHEME: Final = "file:"
-
 IDENTITY_NAME: Final = "node.json"
 """Its owner and its mode tell which users may write and read."""
 LOCK_NAME: Final = "shared.lock"

@@ -102,18 +102,19 @@ class Client(Coordinator):
         )
         self._client = self._make_client(connector=connector)
         # gRPC does not survive a fork, and the data of memory: stays in its process.
-        address = connector.address if isinstance(connector, AddressedConnector) else ""
-        self._directory = address.removeprefix("file:") if address.startswith("file:") else ""
-        self._background = BackgroundLoop(reopens_handles=bool(self._directory))
-        if self._directory:
+        self._new_connector = (
+            connector.reopen if isinstance(connector, AddressedConnector) else None
+        )
+        self._background = BackgroundLoop(reopens_handles=self._new_connector is not None)
+        if self._new_connector is not None:
             _directory_clients.add(self)
 
     def _reopen(self) -> None:
         """Replace all state in the child of a fork. Nothing connects before the next call."""
-        from quorumlog.client.directory import directory_connector
-
+        if self._new_connector is None:
+            return
         background, client = self._background, self._client
-        self._client = self._make_client(connector=directory_connector(self._directory))
+        self._client = self._make_client(connector=self._new_connector())
         self._background = BackgroundLoop(reopens_handles=True)
         vars(self).pop("permissions", None)
         self._background.take_over(background, client)

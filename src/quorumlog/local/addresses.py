@@ -1,0 +1,242 @@
+"""Parses the addresses of ``connect``. Those in SQLite's spelling mean the same, or are refused.
+
+Decision 0077 has the reasons. Errors quote no value of an unknown option, because it may be a
+secret.
+"""
+
+import os
+import re
+from typing import Final, NamedTuple, cast, get_args
+
+from quorumlog.errors import InvalidArgument
+from quorumlog.protocol.directory_address import SCHEME, DirectoryAddress, Mode, spelling_of
+from quorumlog.protocol.shared_directory import IDENTITY_NAME
+from quorumlog.runtime.system import PathArgument, real_path
+
+_FORMS: Final = "HOST:PORT, quorumlog://HOST:PORT,HOST:PORT, file:DIRECTORY or memory:"
+_SQLITE_MEMORY: Final = ":memory:"
+_MODES: Final = get_args(Mode)
+_YES: Final = ("1", "true", "yes", "on")
+_NO: Final = ("0", "false", "no", "off")
+_OPTIONS: Final = {
+    "mode": (*_MODES, "memory"),
+    "exclusive": _YES + _NO,
+    # It matters only in memory. All clients of a directory see the same data.
+    "cache": ("shared", "private"),
+}
+_INSTEAD_OF_OPTION: Final = {
+    "immutable": "write mode=ro, which needs no write permission",
+    "nolock": "remove it. mode=ro takes no lock",
+    "timeout": "pass request_timeout_s to connect",
+    "vfs": "remove it, or write memory:NAME instead of vfs=memdb",
+}
+"""Advice for options of SQLite and of its drivers."""
+
+
+class MemoryAddress(NamedTuple):
+    """Data in memory. Clients of one process share it by its ``name``, unless that is empty."""
+
+    name: str = ""
+
+
+Address = DirectoryAddress | MemoryAddress | list[str]
+"""A list has the servers of a cluster."""
+
+
+def parse_address(
+    address: PathArgument | None, *, mode: Mode | None = None, exclusive: bool | None = None
+) -> Address:
+    """Parse the arguments of ``connect`` that have these names. Raises InvalidArgument."""
+    arguments = _options_in_arguments(mode, exclusive)
+    if address is None:
+        address = _default_address()
+    if isinstance(address, os.PathLike):
+        return _directory(address, arguments)
+    if not isinstance(address, str):
+        raise InvalidArgument(f"an address must be a str or a Path, not {type(address).__name__}")
+    text = address.strip()
+    if text == _SQLITE_MEMORY:
+        return _memory("", arguments)
+    scheme, colon, rest = text.partition(":")
+    scheme = scheme.lower()
+    # Earlier releases read file:7400 as the host "file".
+    has_port = rest.partition(",")[0].strip().isdigit()
+    if colon and not has_port:
+        if scheme == "memory":
+            return _memory(_name_in(rest), arguments)
+        if scheme == "file":
+            return _file(rest, arguments)
+        if scheme.partition("+")[0] in ("sqlite", "sqlite3"):
+            raise _refusal_of_sqlite_url(rest)
+    is_url = scheme == "quorumlog" and rest.startswith("//")
+    servers = _servers(rest[2:].removesuffix("/") if is_url else address, address)
+    _refuse_options(arguments, "a cluster", harmless_modes=("rw", "rwc"))
+    return servers
+
+
+def _default_address() -> str:
+    address = os.environ.get("QUORUMLOG_SERVER", "")
+    if address.replace(",", "").strip():
+        return address
+    from quorumlog.client.client import DEFAULT_SERVER
+
+    return DEFAULT_SERVER
+
+
+def _options_in_arguments(mode: Mode | None, exclusive: bool | None) -> dict[str, str]:
+    options: dict[str, str] = {}
+    if mode is not None:
+        if mode not in _MODES:
+            raise InvalidArgument(f"mode must be 'ro', 'rw' or 'rwc', not {mode!r}")
+        options["mode"] = mode
+    if exclusive is not None:
+        if not isinstance(exclusive, bool):
+            raise InvalidArgument(f"exclusive must be True or False, not {exclusive!r}")
+        options["exclusive"] = "1" if exclusive else "0"
+    return options
+
+
+def _servers(listed: str, address: str) -> list[str]:
+    from quorumlog.client.routing.nodes import server_address
+
+    if "@" in listed or "?" in listed:
+        raise InvalidArgument("an address must have no user or options: pass them as arguments")
+    servers = [each for each in listed.split(",") if each.strip()]
+    if not servers or "/" in listed or listed.strip(": ").lower() == "memory":
+        raise InvalidArgument(f"a server must be {_FORMS}, not {address!r}")
+    return [server_address(server) for server in servers]
+
+
+def _name_in(rest: str) -> str:
+    """Return the name in ``memory:NAME`` or ``memory://NAME``."""
+    if any(character in rest for character in "?#,"):
+        raise InvalidArgument("memory: must stand alone, without options: write memory:NAME")
+    return rest.removeprefix("//")
+
+
+def _memory(name: str, options: dict[str, str]) -> MemoryAddress:
+    # The node of memory: is always in the process of its client.
+    others = {key: value for key, value in options.items() if key != "exclusive"}
+    _refuse_options(others, "memory:", harmless_modes=("rwc", "memory"))
+    return MemoryAddress(name)
+
+
+def _refuse_options(options: dict[str, str], place: str, harmless_modes: tuple[str, ...]) -> None:
+    """A program relies on these options, so they must not be ignored."""
+    mode = options.get("mode", "rwc")
+    if mode not in harmless_modes:
+        raise InvalidArgument(f"mode={mode} needs file:DIRECTORY: remove it for {place}")
+    if options.get("exclusive") == "1":
+        raise InvalidArgument(f"exclusive needs file:DIRECTORY: remove it for {place}")
+
+
+def _file(rest: str, arguments: dict[str, str]) -> DirectoryAddress | MemoryAddress:
+    """Parse the text after ``file:``."""
+    location, question_mark, query = rest.partition("?")
+    is_special = question_mark or "#" in rest or location == _SQLITE_MEMORY
+    # Release 0.3 took all of the text for the path, and may have stored data there.
+    if is_special and _has_data(_path_in(rest)):
+        return _directory(_path_in(rest), arguments)
+    if "#" in rest:
+        raise InvalidArgument(
+            "an address must have no #fragment: remove it. If the name of the directory has a #, "
+            "pass a pathlib.Path, or write file:///ABSOLUTE/PATH with %23 for the #"
+        )
+    options = _merged(_options_in_query(query), arguments)
+    path = _path_in(location)
+    if path == _SQLITE_MEMORY or options.get("mode") == "memory":
+        return _memory(path if options.get("cache") == "shared" else "", options)
+    if not path:
+        raise InvalidArgument(
+            "the text after file: must be the path of a directory: write file:data/, or memory: "
+            "for data that ends with its client"
+        )
+    if not location.startswith("//"):
+        _refuse_escapes(path)
+    return _directory(path, options)
+
+
+def _has_data(path: str) -> bool:
+    return os.path.exists(f"{os.path.expanduser(path)}/{IDENTITY_NAME}")
+
+
+def _path_in(location: str) -> str:
+    """Only the form of ``Path.as_uri`` has escapes. Any other path is taken as it is."""
+    if not location.startswith("//"):
+        return location
+    host, slash, path = location[2:].partition("/")
+    if host not in ("", "localhost"):
+        shown = location[2:].partition("?")[0].rpartition("@")[2]
+        raise InvalidArgument(
+            f"file://{shown} names a host: write file:{shown} for a relative path, and "
+            f"file:/{shown} for an absolute one"
+        )
+    return _unescaped(slash + path)
+
+
+def _unescaped(text: str) -> str:
+    if "%" not in text:
+        return text
+    from urllib.parse import unquote
+
+    return unquote(text, errors="surrogateescape")
+
+
+def _refuse_escapes(path: str) -> None:
+    """SQLite reads ``my%20data`` as ``my data``. If the data is there, do not begin beside it."""
+    meant = _unescaped(path)
+    if meant != path and _has_data(meant) and not _has_data(path):
+        raise InvalidArgument(
+            f"only file:/// has escapes, so {SCHEME}{path} does not name the directory {meant!r}: "
+            f"write {spelling_of(real_path('the directory', meant))}, or pass a pathlib.Path"
+        )
+
+
+def _options_in_query(query: str) -> dict[str, str]:
+    options: dict[str, str] = {}
+    for pair in filter(None, query.split("&")):
+        name, _, value = pair.partition("=")
+        if name not in _OPTIONS:
+            raise _refusal_of_option(name)
+        if value.lower() not in _OPTIONS[name]:
+            allowed = ", ".join(_OPTIONS[name])
+            raise InvalidArgument(f"the option {name} must be one of {allowed}, not {value!r}")
+        value = value.lower()
+        if name == "exclusive":
+            value = "1" if value in _YES else "0"
+        options = _merged(options, {name: value})
+    return options
+
+
+def _merged(first: dict[str, str], second: dict[str, str]) -> dict[str, str]:
+    for name, value in second.items():
+        if first.get(name, value) != value:
+            raise InvalidArgument(
+                f"{name} is given twice, as {first[name]} and as {value}: remove one of them"
+            )
+    return first | second
+
+
+def _refusal_of_option(name: str) -> InvalidArgument:
+    advice = _INSTEAD_OF_OPTION.get(
+        name,
+        "the options are mode=ro, mode=rw, mode=rwc and exclusive=1. If the name of the directory "
+        "has a ?, pass a pathlib.Path, or write file:///ABSOLUTE/PATH with %3F for the ?",
+    )
+    return InvalidArgument(f"file: has no option {name[:40]!r}: {advice}")
+
+
+def _refusal_of_sqlite_url(rest: str) -> InvalidArgument:
+    """In the URLs of SQLAlchemy and of dj-database-url, the path follows the third slash."""
+    path = re.sub(r"^(//[^/]*/?)?(file:)?", "", rest.partition("?")[0])
+    is_in_memory = path in ("", _SQLITE_MEMORY) or _SQLITE_MEMORY in rest or "mode=memory" in rest
+    instead = "memory:" if is_in_memory else f"{SCHEME}{os.path.splitext(path)[0]}/"
+    return InvalidArgument(f"quorumlog does not open SQLite databases: write {instead}")
+
+
+def _directory(path: PathArgument, options: dict[str, str]) -> DirectoryAddress:
+    return DirectoryAddress(
+        real_path("the directory after file:", path),
+        cast(Mode, options.get("mode", "rwc")),
+        exclusive=options.get("exclusive") == "1",
+    )
