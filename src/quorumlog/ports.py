@@ -6,10 +6,11 @@ tests. Only the real implementations use the operating system.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import Enum
 from typing import Final, NamedTuple, Protocol, TypeVar
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import StorageError, Unavailable
 from quorumlog.types import Buffer, GroupId, NodeId
 

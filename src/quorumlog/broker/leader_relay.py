@@ -6,11 +6,12 @@ serve it, and none forwards it again, so a request cannot go in circles.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from itertools import cycle
 from typing import Any, Final, Protocol, TypeVar
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.values import At, Earliest, Fetch, Latest, ProduceAck, Start
 from quorumlog.errors import (

@@ -1,9 +1,8 @@
 """The limits of a node, and their checks for every protocol. Clients have the same limits."""
 
-from dataclasses import dataclass
-
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
     CodecUnavailable,
     ConfigError,

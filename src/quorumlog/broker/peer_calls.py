@@ -1,9 +1,10 @@
 """The requests between nodes, apart from replication."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Protocol
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.reports.led_groups import LedGroup
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.reports.replica_states import NodeReport

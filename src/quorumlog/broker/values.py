@@ -1,8 +1,9 @@
 """The arguments and results of the calls of ``Broker``."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.peer_calls import Unreachable
 from quorumlog.log.fast_dataclass import fast_dataclass
 from quorumlog.log.key_index.reading import EncodedRecord

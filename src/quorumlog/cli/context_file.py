@@ -12,10 +12,11 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, field, fields
 from pathlib import Path
 from typing import Any, Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.protocol.names import check_name
 from quorumlog.runtime.system import SystemLock, lock_file, sync_descriptor

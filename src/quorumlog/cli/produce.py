@@ -3,13 +3,14 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import cache, partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.cli.connect import (
     CliContext,
     Interrupted,

@@ -7,11 +7,11 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.cli import handlers
 from quorumlog.cli.connect import (
     CliContext,

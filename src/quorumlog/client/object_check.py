@@ -7,9 +7,10 @@ that are its own. So the check goes on when a leader changes.
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.admin import topic_messages
 from quorumlog.client.member_views import workers_of
 from quorumlog.client.models import cluster_info

@@ -1,9 +1,9 @@
 """The calls of ``AsyncClient`` that manage quotas, and list the connected clients."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.admin import AdminClient
 from quorumlog.client.arguments import checks_arguments, count_of
 from quorumlog.client.transport import QUOTAS_SERVICE

@@ -20,9 +20,10 @@ import signal
 import sys
 import threading
 from contextlib import ExitStack, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from typing import TYPE_CHECKING, ClassVar, Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.interpreter import module_command, module_environment

@@ -12,9 +12,9 @@ import os
 import sys
 import time
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.client import AsyncClient
 from quorumlog.client.directory import directory_connector
 from quorumlog.client.renewer import MEMORY_BYTES, MEMORY_DESCRIPTOR

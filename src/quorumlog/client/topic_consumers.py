@@ -6,9 +6,10 @@ It fetches no record. So it needs no permission to read the topic, and does not 
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final, Literal
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.admin import topic_messages
 from quorumlog.client.groups.admin import TABLES, Kind, groups_among
 from quorumlog.client.groups.joining import PARALLEL_CALLS, position_key

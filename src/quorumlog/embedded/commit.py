@@ -10,11 +10,11 @@ from _thread import LockType
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from threading import Condition, Lock
 from typing import TYPE_CHECKING
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.embedded.watches import Watches
 from quorumlog.errors import DiskFull, WrongExpectedOffset
 from quorumlog.log.batch import BatchHeader, Draft

@@ -3,11 +3,11 @@
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
-from dataclasses import dataclass
 from functools import partial
 from threading import Lock, get_ident, main_thread
 from typing import Final, TypeVar
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.embedded.background import Syncer
 from quorumlog.embedded.commit import GroupCommit, Ticket
 from quorumlog.errors import (

@@ -2,9 +2,9 @@
 
 import os
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
 from quorumlog.log.compression import CODECS, DEFAULT_LEVEL, MAX_LEVEL
 from quorumlog.log.config import check_number, check_whole

@@ -1,11 +1,12 @@
 """What an event store takes and returns."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 from uuid import UUID
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.eventstore.event_ids import new_event_id
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import ABSENT, KeyState, VersionedRecord

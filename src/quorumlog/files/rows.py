@@ -2,10 +2,11 @@
 
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import tzinfo
 from typing import Final, NamedTuple
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument, RecordTooLarge
 from quorumlog.types import RecordData
 

@@ -8,13 +8,13 @@ import socket
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 import grpc
 import grpc.aio
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import AddressInUse, WrongContext
 from quorumlog.net.addresses import is_ip_address, listening_socket, parse_address
 from quorumlog.net.tls.certificates import Certificates, NodeCertificates

@@ -11,9 +11,10 @@ While `quorumlog cluster recover` replaces the logs, it has format 3, on which n
 import json
 import uuid
 from collections.abc import Callable
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, replace
 from typing import Any
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_3, NEWEST
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.ports import Disk

@@ -14,10 +14,11 @@ of further directories get greater numbers.
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from os import PathLike
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import PartitionInfo, Topic
 from quorumlog.broker.metadata.snapshot import Contents
 from quorumlog.broker.partition.compaction_state import NOT_COMPACTED, CompactionState

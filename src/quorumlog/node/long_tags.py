@@ -10,9 +10,10 @@ import hashlib
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.peer_calls import Introduction
 from quorumlog.broker.reconcilers.claim_check import is_address
 from quorumlog.broker.status.gossip_view import HTTP_TAG, KAFKA_TAG, RUNNING

@@ -1,7 +1,6 @@
 """What a cluster tells a caller about permissions."""
 
-from dataclasses import dataclass
-
+from quorumlog._dataclasses import dataclass
 from quorumlog.permissions.rules import Rule
 from quorumlog.permissions.subjects import SubjectRule
 from quorumlog.permissions.tokens import Token

@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
     ConfigError,
     ProjectionError,

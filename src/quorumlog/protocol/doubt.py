@@ -8,10 +8,10 @@ can. Otherwise it raises ``OutcomeUnknown``. Clients and forwarding nodes both f
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
     Closed,
     DiskFull,

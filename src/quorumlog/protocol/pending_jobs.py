@@ -18,10 +18,10 @@ offset  size  field       meaning (little-endian)
 
 import struct
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from itertools import starmap
 from typing import Final, NamedTuple
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.protocol.group_keys import Source
 
 CHUNK: Final = 64

@@ -1,6 +1,6 @@
 """The origin of a cluster that was restored from backups."""
 
-from dataclasses import dataclass
+from quorumlog._dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,9 +7,10 @@ share writes and messages between nodes, however many of them wait.
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, Generic, TypeVar
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError, QuorumlogError
 
 K = TypeVar("K", bound=Hashable)

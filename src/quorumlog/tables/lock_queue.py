@@ -1,7 +1,9 @@
 """The queue of a lock. No operation visits all of its leases."""
 
 from bisect import bisect_left, insort
-from dataclasses import dataclass, field
+from dataclasses import field
+
+from quorumlog._dataclasses import dataclass
 
 
 @dataclass(slots=True)

@@ -3,9 +3,10 @@
 import asyncio
 from bisect import bisect_right
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.tables.state import TableState
 
 _OBSERVER: Final = 0

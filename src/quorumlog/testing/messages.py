@@ -3,8 +3,10 @@
 import pickle
 import socket
 import threading
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final
+
+from quorumlog._dataclasses import dataclass
 
 _SIZE_BYTES: Final = 4
 

@@ -4,10 +4,10 @@
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.permissions.rules import (
     CLUSTER,
     CREATE,

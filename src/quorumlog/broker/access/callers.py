@@ -3,9 +3,9 @@
 import hmac
 import json
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, ClassVar, Final, NamedTuple
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.net.tls.settings import NODE_NAME
 from quorumlog.permissions.subjects import subject_text
 from quorumlog.permissions.tokens import bearer, node_token, token_in

@@ -3,9 +3,10 @@
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.admin.cluster import eligible_nodes
 from quorumlog.broker.admin.metadata_commands import apply_command

@@ -2,8 +2,9 @@
 
 from collections import Counter
 from collections.abc import AsyncIterator
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.groups.control import rows_in_pages, rows_of
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import Member, Source

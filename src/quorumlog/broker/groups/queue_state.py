@@ -8,9 +8,10 @@ builds a new index.
 import heapq
 from collections import deque
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.groups.control import rows_in_pages, value_of
 from quorumlog.broker.groups.delayed import Delayed, Times, clock_of
 from quorumlog.broker.groups.key_order import KeyOrder

@@ -1,9 +1,10 @@
 """Which nodes can have the partitions that need the bucket; pure (decision 0072)."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.errors import UnsafeChange
 from quorumlog.protocol.workers import machines_of

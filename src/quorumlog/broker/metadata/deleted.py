@@ -1,9 +1,9 @@
 """The deleted topics that can be brought back (decision 0054)."""
 
 from collections.abc import Callable, Container, Iterable
-from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.events import Change, PartitionRemoved
 from quorumlog.broker.metadata.model import MAX_PARTITIONS, Topic
 from quorumlog.errors import InvalidArgument, UnsafeChange

@@ -1,7 +1,6 @@
 """The changes of the metadata that observers are notified of."""
 
-from dataclasses import dataclass
-
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import NodeInfo, PartitionInfo, Topic
 
 

@@ -2,10 +2,10 @@
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
 from quorumlog.broker.partition.leader import ClientStateHandler, Lead, LedPartition
 from quorumlog.broker.values import KeyedAck, KeyPage, ProduceAck, RecordPage

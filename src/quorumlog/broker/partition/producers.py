@@ -8,10 +8,10 @@ the previous one ended.
 
 from collections import OrderedDict, deque
 from collections.abc import Mapping
-from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.producer_snapshot import (
     MAX_PRODUCERS,
     base_offsets_of,

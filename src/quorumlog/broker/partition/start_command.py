@@ -30,9 +30,10 @@ that it recognises their retries (decision 0064). It forgets all batches before 
 import struct
 import zlib
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.client_state import EMPTY, ClientState
 from quorumlog.broker.partition.compaction_state import (
     COMPACTION_STATE_BYTES,

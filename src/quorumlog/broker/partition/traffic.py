@@ -1,7 +1,9 @@
 """Counts the records that clients write to a partition and read from it."""
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from operator import sub
+
+from quorumlog._dataclasses import dataclass
 
 Counts = tuple[int, ...]
 """Appended records and bytes, then fetched records and bytes."""

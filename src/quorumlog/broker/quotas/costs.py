@@ -1,9 +1,9 @@
 """What a request of each gRPC method costs. A method that is not here has no rate."""
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.access.call_rules import STORED, Need
 from quorumlog.broker.metadata.quotas import GROUP_TABLES
 from quorumlog.permissions.rules import WRITE

@@ -7,9 +7,9 @@ the partitions carry them out as those of an operator.
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.bucket_access import BucketAccess
 from quorumlog.broker.metadata.model import MembershipStatus

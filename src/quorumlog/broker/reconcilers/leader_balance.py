@@ -10,9 +10,9 @@ normal on a busy machine.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import MembershipStatus, PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import ConfigError, QuorumlogError

@@ -5,9 +5,10 @@ segments, at its own pace. One pass runs at a time.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.compaction_state import CompactionState
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
 from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions

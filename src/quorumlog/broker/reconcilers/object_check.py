@@ -6,9 +6,10 @@ another bucket. After that, the stored bytes set the pace.
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.uploaded import catalog_of
 from quorumlog.broker.reconcilers.bucket_identity import BucketIdentity

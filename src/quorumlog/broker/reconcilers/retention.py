@@ -9,10 +9,11 @@ the records are deleted for readers, but the files remain.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.open_partitions import Deletion, OpenPartition, OpenPartitions
 from quorumlog.broker.reconcilers.partition_ages import PartitionAges

@@ -9,10 +9,11 @@ Age alone seals and uploads fewer than ``min_upload_bytes`` only in the partitio
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.catalog_writer import CatalogWriter
 from quorumlog.broker.partition.key_index import PartitionKeyIndex

@@ -1,9 +1,10 @@
 """What a node knows about its object storage (decision 0072)."""
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.types import GroupId, NodeId
 
 

@@ -5,8 +5,8 @@ knows its voters during a change, and whether a node is up while its replica is 
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.types import GroupId, NodeId
 
 

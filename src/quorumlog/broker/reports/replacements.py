@@ -1,8 +1,8 @@
 """The progress of replacing failed nodes."""
 
-from dataclasses import dataclass
 from enum import StrEnum
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.types import NodeId
 
 

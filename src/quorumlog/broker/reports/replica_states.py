@@ -9,10 +9,11 @@ another replica stops. A replica that is quiesced together with its leader has a
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.replication.replica import Replica
 from quorumlog.types import GroupId, NodeId
 

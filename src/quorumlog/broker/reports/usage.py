@@ -1,9 +1,10 @@
 """The disk space that the replicas of nodes take, and their traffic."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.reports.bucket import BucketReport
 from quorumlog.ports import Space
 from quorumlog.types import GroupId

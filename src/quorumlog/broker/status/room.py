@@ -6,9 +6,9 @@ the room of a disk, and no node has to store a reservation.
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.usage import Usage

@@ -11,9 +11,10 @@ change only if a majority answers (:mod:`quorumlog.broker.reconcilers.reassignme
 """
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import MembershipStatus
 from quorumlog.broker.metadata.placement import Reassignment
 from quorumlog.broker.metadata.state import MetadataState

@@ -6,9 +6,10 @@ group with one or two replicas, which always needs all of them, unless the calle
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reports.replica_states import (
     GroupView,

@@ -6,10 +6,11 @@ catalog. Of the records, it reads only those that a reader has found damaged.
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.tiering.catalog import Catalog, cluster_of
 from quorumlog.broker.tiering.objects import Extent, decode_head, key_name_of
 from quorumlog.broker.tiering.reader import BucketReader, ListedObject, listed_objects

@@ -2,9 +2,9 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
 from quorumlog.ports import Bucket
 from quorumlog.runtime.logger import get_logger

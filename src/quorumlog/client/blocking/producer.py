@@ -5,11 +5,11 @@ import concurrent.futures
 import contextlib
 import itertools
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from datetime import datetime
 from types import TracebackType
 from typing import Generic, Self, TypeVar
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.blocking.record_inbox import RecordInbox
 from quorumlog.client.models import RecordMetadata, RunMetadata, SendSummary
 from quorumlog.client.producing.callbacks import OnDelivery

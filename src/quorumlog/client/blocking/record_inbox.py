@@ -4,11 +4,11 @@ import asyncio
 from collections import deque
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import datetime
 from threading import get_ident
 from typing import Any, Final, Generic
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.producing.callbacks import OnDelivery, not_callable
 from quorumlog.client.producing.producer import Producer
 from quorumlog.codec import encoded

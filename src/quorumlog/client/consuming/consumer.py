@@ -3,10 +3,11 @@ partition."""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from types import TracebackType
 from typing import Final, Generic
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.arguments import checks_arguments, names_offset, start_message
 from quorumlog.client.client_state import ClientStateCalls, Committer, checked_token
 from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch

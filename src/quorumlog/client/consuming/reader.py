@@ -10,9 +10,9 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming.consumed import batches_from, has_records
 from quorumlog.client.consuming.tail import Subscription, TailLinks
 from quorumlog.client.routing.leader_calls import LeaderCalls

@@ -7,11 +7,12 @@ between two records, and only then does the program see an assignment change.
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import islice
 from math import inf
 from typing import Any, Final, Generic, Literal, NamedTuple
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming.consumed import BatchCursor, ConsumedBatch, prepare_codec
 from quorumlog.client.consuming.reader import PartitionReader, ReaderOptions
 from quorumlog.client.consuming.record_source import Wakeup

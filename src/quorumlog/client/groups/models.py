@@ -1,8 +1,9 @@
 """The values that groups and queues return."""
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Literal, NamedTuple
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.models import ConsumedRecord
 
 

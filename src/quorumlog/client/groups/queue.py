@@ -4,9 +4,9 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final, Generic, Self
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.consuming.consumed import prepare_codec
 from quorumlog.client.groups import joining
 from quorumlog.client.groups.async_handlers import awaiting

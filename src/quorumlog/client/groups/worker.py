@@ -5,10 +5,10 @@ import random
 import traceback
 from collections.abc import Awaitable, Callable
 from contextvars import Context, copy_context
-from dataclasses import dataclass
 from time import perf_counter
 from typing import Any, Final, Generic, cast
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.groups.jobs import J, Reject, rejected, released
 from quorumlog.client.groups.session import ACCEPTED, GIVEN_BACK, Outcome
 from quorumlog.errors import ConfigError, UndecodableValue

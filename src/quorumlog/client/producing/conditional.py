@@ -3,10 +3,11 @@ offset."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.arguments import checked_offset, count_of
 from quorumlog.client.client_state import token_field
 from quorumlog.client.consuming.fetch_calls import FetchCalls

@@ -6,11 +6,12 @@ field. ``tests/upgrade/test_new_fields.py`` fails if a call or a field is missin
 """
 
 from collections.abc import Iterator, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from typing import Final
 
 from google.protobuf.message import Message
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.transport import (
     ADMIN_SERVICE,
     BACKUPS_SERVICE,

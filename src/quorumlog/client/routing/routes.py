@@ -13,9 +13,9 @@ outdated metadata is recognised and ignored.
 
 import asyncio
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.routing.nodes import Nodes
 from quorumlog.client.routing.retry import can_retry, is_from_leader
 from quorumlog.client.transport import ADMIN_SERVICE

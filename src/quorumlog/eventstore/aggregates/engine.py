@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import cached_property
 from hashlib import sha256
 from inspect import signature
@@ -12,6 +12,7 @@ from random import SystemRandom
 from typing import Any, Final, Generic, Protocol, TypeVar
 from uuid import UUID
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError, InvalidArgument, RecordIdReused, WrongExpectedVersion
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import TaskCalls, ThreadCalls

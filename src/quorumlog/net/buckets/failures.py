@@ -6,9 +6,9 @@ differ between calls: a refused list is a ``GenericError``, and a missing bucket
 """
 
 import re
-from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import QuorumlogError, Unavailable
 from quorumlog.ports import BucketRefused, ObjectArchived
 

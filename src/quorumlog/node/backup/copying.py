@@ -10,10 +10,11 @@ it. The backup of each further worker is in ``workers/<number>``, as its data is
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import TYPE_CHECKING, Any, Final
 
 import quorumlog
+from quorumlog._dataclasses import dataclass
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_ring
 from quorumlog.errors import (

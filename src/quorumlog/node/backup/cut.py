@@ -13,8 +13,10 @@ Each reference is looked at a constant number of times.
 
 from collections import defaultdict
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, NamedTuple
+
+from quorumlog._dataclasses import dataclass
 
 UNKNOWN: Final = -1
 """The group of all partitions that the metadata does not have yet."""

@@ -13,9 +13,9 @@ Outputs of groups, ids for deduplication and the marker of an outbox are transac
 """
 
 from collections import deque
-from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import ClientState, delivery_source

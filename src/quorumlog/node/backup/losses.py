@@ -1,8 +1,8 @@
 """Finds what a restore from backups of nodes, or a recovery, will lack, before it writes a log."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.errors import UnusableDirectory

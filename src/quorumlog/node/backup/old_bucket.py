@@ -4,9 +4,10 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.reader import BucketReader, ListedObject
 from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig

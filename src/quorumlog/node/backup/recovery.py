@@ -14,10 +14,11 @@ The new node has one worker, with the partitions of all earlier ones.
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files

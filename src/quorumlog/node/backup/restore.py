@@ -9,11 +9,12 @@ only new nodes follows the copied batches, in a new term.
 import os
 from collections.abc import Sequence
 from contextlib import closing
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import cache, partial
 from itertools import chain
 from typing import TYPE_CHECKING
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.deleted import DeletedTopic
 from quorumlog.broker.metadata.growth import count_machines, with_target

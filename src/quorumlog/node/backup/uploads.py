@@ -6,9 +6,9 @@ here first, and names what it leaves out. It needs no bucket, and changes nothin
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.snapshot import PartitionState
 from quorumlog.broker.partition.start_command import StartCommand
 from quorumlog.broker.tiering.catalog import Catalog

@@ -7,12 +7,13 @@ are in ``client/problems.py``.
 import shlex
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 from statistics import linear_regression
 from typing import Final, NamedTuple
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.node.metrics import families as f
 from quorumlog.node.metrics.history import History
 from quorumlog.protocol._pb import quorumlog_pb2 as pb

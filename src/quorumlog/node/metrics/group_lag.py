@@ -7,9 +7,9 @@ import asyncio
 import heapq
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.groups.progress import GroupProgress, read_progress
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState

@@ -1,8 +1,10 @@
 """What the supervisor and a worker tell each other, as lines of JSON on a pair of sockets."""
 
 import json
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, field
 from typing import Any, Final
+
+from quorumlog._dataclasses import dataclass
 
 REPORT_INTERVAL_S: Final = 0.25
 

@@ -6,8 +6,8 @@ the states of its partitions show that they existed.
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.errors import NotFound, StorageError
 from quorumlog.log.key_ring import KeyRing

@@ -8,7 +8,7 @@ import json
 import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import takewhile
 from random import Random
@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.levels import LEVEL_0_4
 from quorumlog.errors import Corrupt, UnusableDirectory
 from quorumlog.log.batch import BatchHeader

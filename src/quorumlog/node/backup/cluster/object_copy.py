@@ -10,10 +10,11 @@ A backup that copies everything again takes an object whose original is lost fro
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import groupby
 from typing import Final, NamedTuple
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.objects import (
     Block,

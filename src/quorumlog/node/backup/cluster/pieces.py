@@ -6,10 +6,11 @@ may still be in the bucket that the restore is given.
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.objects import Block, decode_blocks, decode_head
 from quorumlog.broker.tiering.reader import BucketReader, ListedObject

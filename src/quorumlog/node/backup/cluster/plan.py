@@ -1,11 +1,12 @@
 """What the nodes of one restore must agree on, as a text that the operator passes to each."""
 
-from dataclasses import astuple, dataclass, replace
+from dataclasses import astuple, replace
 from hashlib import sha256
 from random import Random
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
 from quorumlog.types import NodeId
 

@@ -7,10 +7,10 @@ the original batches. Either way it is a log that the partition has had.
 
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Mapping, Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import takewhile
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.model import Topic
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.tiering.storage import ObjectStorage, TieringConfig

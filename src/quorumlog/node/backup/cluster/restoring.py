@@ -7,9 +7,10 @@ Records that were in object storage go to the bucket of the new cluster, and not
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.deleted import DeletedTopic, is_staged
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState

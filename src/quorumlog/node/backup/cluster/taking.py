@@ -7,13 +7,14 @@ metadata last. So a restore can use the same cut (:mod:`quorumlog.node.backup.cu
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from itertools import count
 from random import Random
 from typing import Final
 
 import quorumlog
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.deleted import is_staged
 from quorumlog.broker.metadata.levels import LEVEL_0_3, LEVEL_0_4
 from quorumlog.broker.metadata.model import PartitionInfo

@@ -7,9 +7,10 @@ the topic is staged (:mod:`quorumlog.broker.backups.staging`).
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, replace
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.api.backup_service import origin_message
 from quorumlog.broker.metadata.growth import count_machines, with_target
 from quorumlog.broker.metadata.model import PartitionInfo, Topic

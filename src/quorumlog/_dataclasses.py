@@ -1,0 +1,116 @@
+"""``dataclasses.dataclass``, with methods that are compiled when they are first needed.
+
+The standard decorator compiles up to six methods for each class. That was a third of the time for
+which a short program imported this package, although it calls few of them (decision 0081). The
+classes are ordinary dataclasses, and the standard library still writes their methods.
+"""
+
+from dataclasses import FrozenInstanceError, fields, is_dataclass
+from dataclasses import dataclass as _standard_dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from dataclasses import dataclass
+else:
+
+    def dataclass(**options):
+        return lambda kind: _decorated(kind, options)
+
+
+__all__ = ["dataclass"]
+
+_OPTION_OF_METHOD: Final = {
+    "__init__": "init",
+    "__repr__": "repr",
+    "__eq__": "eq",
+    "__hash__": "unsafe_hash",
+}
+"""The option that makes the standard decorator write each method."""
+
+_NO_METHODS: Final = dict.fromkeys(_OPTION_OF_METHOD.values(), False)
+_USUAL_OPTIONS: Final = {"frozen", "slots", "eq", "kw_only"}
+
+
+def _decorated(kind: type[Any], options: dict[str, bool]) -> type[Any]:
+    is_usual = options.get("slots") and options.keys() <= _USUAL_OPTIONS
+    if not is_usual or is_dataclass(kind):
+        return _standard_dataclass(kind, **options)
+    is_frozen, compares = options.get("frozen", False), options.get("eq", True)
+    # Without a docstring, the standard decorator makes one from the signature, which is slow.
+    kind.__doc__ = kind.__doc__ or kind.__name__
+    kind = _standard_dataclass(
+        kind, slots=True, kw_only=options.get("kw_only", False), **_NO_METHODS
+    )
+    # Subclasses, and libraries that inspect dataclasses, read these.
+    stated = kind.__dataclass_params__
+    stated.init, stated.repr, stated.eq, stated.frozen = True, True, compares, is_frozen
+
+    for name in ("__init__", "__repr__", "__eq__") if compares else ("__init__", "__repr__"):
+        if name not in vars(kind):
+            setattr(kind, name, _DeferredMethod(kind, name))
+    if compares and vars(kind).get("__hash__") is None:
+        kind.__hash__ = _DeferredMethod(kind, "__hash__") if is_frozen else None
+    if is_frozen:
+        for name, method in _FROZEN_METHODS.items():
+            if name not in vars(kind):
+                setattr(kind, name, method)
+    return kind
+
+
+class _DeferredMethod:
+    """A descriptor that replaces itself with the method when it is first looked up."""
+
+    def __init__(self, kind: type[Any], name: str) -> None:
+        self._kind = kind
+        self._name = name
+
+    def __get__(self, instance: object, owner: type[Any]) -> Any:
+        # Two threads may both get here. Their methods are equal.
+        method = self._compile()
+        setattr(self._kind, self._name, method)
+        return method.__get__(instance, owner)
+
+    def _compile(self) -> Any:
+        """Take the method from another class that inherits the same fields. That is no subclass of
+        the real one, so that nothing else can find it."""
+        kind, name = self._kind, self._name
+        shared = ("__dataclass_fields__", "__dataclass_params__", "__post_init__")
+        attributes = {each: getattr(kind, each) for each in shared if hasattr(kind, each)}
+        base = type("Fields", (), attributes)
+        twin = type(kind.__name__, (base,), {"__module__": kind.__module__, "__doc__": name})
+        options = _NO_METHODS | {_OPTION_OF_METHOD[name]: True}
+        is_frozen = kind.__dataclass_params__.frozen
+        method = vars(_standard_dataclass(twin, frozen=is_frozen, slots=True, **options))[name]
+        method.__qualname__ = f"{kind.__qualname__}.{name}"
+        return method
+
+
+def _set_unless_field(self: Any, name: str, value: object) -> None:
+    if name in self.__dataclass_fields__:
+        raise FrozenInstanceError(f"cannot assign to field {name!r}")
+    object.__setattr__(self, name, value)
+
+
+def _delete_unless_field(self: Any, name: str) -> None:
+    if name in self.__dataclass_fields__:
+        raise FrozenInstanceError(f"cannot delete field {name!r}")
+    object.__delattr__(self, name)
+
+
+def _state_of(self: Any) -> list[object]:
+    return [getattr(self, field.name) for field in fields(self)]
+
+
+def _set_state(self: Any, state: list[object]) -> None:
+    # A pickle of an earlier release may lack the last fields.
+    for field, value in zip(fields(self), state, strict=False):
+        object.__setattr__(self, field.name, value)
+
+
+_FROZEN_METHODS: Final = {
+    "__setattr__": _set_unless_field,
+    "__delattr__": _delete_unless_field,
+    "__getstate__": _state_of,
+    "__setstate__": _set_state,
+}
+"""They serve all frozen classes. Pickles have the same form as with the standard decorator."""
