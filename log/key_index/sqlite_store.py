@@ -10,8 +10,8 @@ rest of ``place``.
 """
 
 import sqlite3
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from itertools import chain
 from pathlib import Path
 from threading import Lock
@@ -92,14 +92,18 @@ class SqliteKeyStore:
     One connection writes, and another one reads. So reads do not wait for a long transaction.
     """
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, before_use_of_path: Callable[[], None] = lambda: None) -> None:
         """Open the store in the file ``path``. It is created if it is missing or damaged, or has
         another format.
+
+        Args:
+            before_use_of_path: called before the file is opened or deleted. It may raise OSError.
 
         Raises:
             DamagedIndex, StorageError: it cannot be opened or created.
         """
         self._path = path
+        self._before_use_of_path = before_use_of_path
         self._read_lock, self._write_lock = Lock(), Lock()
         self._connections: list[sqlite3.Connection] = []
         self._is_closed = False
@@ -112,14 +116,15 @@ class SqliteKeyStore:
             self.clear()
 
     def _ensure_open(self) -> None:
-        """Open the file, unless it is open. After ``clear``, that may have failed."""
+        """Open the file, unless it is open. It may be disconnected, or ``clear`` has failed."""
         with self._write_lock, self._read_lock:
-            if self._is_closed:
-                raise StorageError(f"the key index {self._path} is closed")
             if not self._connections:
                 self._open()
 
     def _open(self) -> None:
+        """The caller has both locks."""
+        if self._is_closed:
+            raise StorageError(f"the key index {self._path} is closed")
         try:
             self._connect(is_alone=False)
         except DiskFull:
@@ -129,6 +134,7 @@ class SqliteKeyStore:
     def _connect(self, *, is_alone: bool) -> None:
         try:
             with self._errors():
+                self._before_use_of_path()
                 self._writer = self._new_connection("EXCLUSIVE" if is_alone else "NORMAL")
                 self._reader = self._writer if is_alone else self._new_connection("NORMAL")
                 found = self._writer.execute("PRAGMA user_version").fetchone()[0]
@@ -306,9 +312,10 @@ class SqliteKeyStore:
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
-        if not self._connections:
-            self._ensure_open()
         with self._errors(), self._write_lock:
+            if not self._connections:
+                with self._read_lock:
+                    self._open()
             writer = self._writer
             # A query must not see a transaction before its commit.
             with self._read_lock if writer is self._reader else nullcontext():
@@ -325,9 +332,27 @@ class SqliteKeyStore:
         with self._write_lock, self._read_lock:
             self._disconnect()
             with self._errors():
+                self._before_use_of_path()
                 for suffix in ("", "-wal", "-shm"):
                     Path(self._path + suffix).unlink(missing_ok=True)
         self._ensure_open()
+
+    @contextmanager
+    def disconnected(self) -> Iterator[None]:
+        """Close the file, and let all other calls wait. The first one after that opens it."""
+        with self._write_lock, self._read_lock:
+            self._disconnect()
+            yield
+
+    def disconnect_if_unused(self, then: Callable[[], None]) -> None:
+        """Close the file and call ``then``, unless a call is in progress. The next call opens it."""
+        with ExitStack() as locks:
+            for lock in (self._write_lock, self._read_lock):
+                if not lock.acquire(blocking=False):
+                    return
+                locks.callback(lock.release)
+            self._disconnect()
+            then()
 
     def close(self) -> None:
         with self._write_lock, self._read_lock:

@@ -18,14 +18,16 @@ _numbers = count()
 
 
 @pytest.fixture(
-    scope="module", params=["memory", "file", pytest.param("cluster", marks=pytest.mark.cluster)]
+    scope="module",
+    params=["memory", "file", "exclusive", pytest.param("cluster", marks=pytest.mark.cluster)],
 )
 def address(request, tmp_path_factory):
     with ExitStack() as stack:
         if request.param == "memory":
             yield "memory:"
-        elif request.param == "file":
-            address = f"file:{tmp_path_factory.mktemp('shared')}"
+        elif request.param in ("file", "exclusive"):
+            options = "?exclusive=1" if request.param == "exclusive" else ""
+            address = f"file:{tmp_path_factory.mktemp(request.param)}{options}"
             stack.enter_context(quorumlog.connect(address)).list_topics()  # keeps its node
             yield address
         else:

@@ -111,6 +111,10 @@ def place_at(address: Address) -> list[str] | Connector:
         from quorumlog.local.memory import memory_connector
 
         return memory_connector(address.name)
+    if isinstance(address, DirectoryAddress) and address.exclusive:
+        from quorumlog.local.exclusive import exclusive_connector
+
+        return exclusive_connector(address)
     if isinstance(address, DirectoryAddress):
         from quorumlog.client.directory import directory_connector
 

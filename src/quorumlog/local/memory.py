@@ -1,18 +1,20 @@
-"""``memory:``, a node in the event loop of its client. It opens no file and no socket."""
+"""``memory:`` and ``memory:NAME``: a node in this process on a disk in memory."""
 
 import asyncio
 import random
+import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack
 from typing import Any, Final, TypeVar
+from weakref import WeakSet, WeakValueDictionary
 
 from quorumlog.client.local_transport import ClientLink, LocalConnector
-from quorumlog.errors import Closed, QuorumlogError
+from quorumlog.local.in_process import InProcessNode, OpenNode, in_node_thread, serve_shared
 from quorumlog.local.node import LocalNode
-from quorumlog.local.sessions import Session
 from quorumlog.log.key_index.store import MemoryKeyStore
-from quorumlog.net.local_calls import Link
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Machine, Workers
+from quorumlog.runtime.affinity import at_fork, forks
 from quorumlog.runtime.memory_disk import MemoryDisk
 from quorumlog.runtime.system import SystemClock, ThreadWorker
 from quorumlog.types import GroupId
@@ -27,61 +29,92 @@ SETTINGS: Final[dict[str, Any]] = {
 
 
 def memory_connector(name: str = "") -> LocalConnector:
-    """The node starts at the first call, and ends with the connector."""
-    gone: QuorumlogError | None = None
+    """The node starts at the first call. Without a ``name``, its data ends with the connector."""
+    return _NamedConnector(name) if name else _PrivateConnector()
 
-    async def attach(link: ClientLink) -> None:
-        nonlocal gone
-        if gone is not None:  # a second node would look as if there had never been any data
-            raise gone
-        gone = Closed("the data of this client has ended with its tasks")
+
+class _Data:
+    """What a node in memory stores. It outlasts the node, as a directory does."""
+
+    def __init__(self) -> None:
+        self.connectors: WeakSet[_NamedConnector] = WeakSet()
+        self._forks = forks()
+        self._disk, self._key_stores = MemoryDisk(), MemoryKeyStores()
+
+    async def start_node(self, stack: AsyncExitStack) -> OpenNode:
+        if self._forks != forks():
+            # A thread of the parent may have been in the middle of a write.
+            self._forks = forks()
+            self._disk, self._key_stores = MemoryDisk(), MemoryKeyStores()
         at_once = InlineWorker()
         compaction = ThreadWorker(1)  # it sleeps to keep its rate
         workers = Workers(at_once, at_once, at_once, compaction)
-        machine = Machine(MemoryDisk(), SystemClock(), workers, MemoryKeyStores(), random.Random())
+        machine = Machine(self._disk, SystemClock(), workers, self._key_stores, random.Random())
         node = LocalNode(NodeConfig(**SETTINGS), machine)
-        try:
-            await node.start()
-            node.failure.add_done_callback(lambda _: link.abort())
-            await serve_link(Session(node.services.methods), link)
-        finally:
-            gone = node.failure.result() if node.failure.done() else gone
-            await node.close()
-
-    return LocalConnector("memory:", attach)
+        stack.push_async_callback(node.close)
+        await node.start()
+        return OpenNode(node)
 
 
-async def serve_link(session: Session, link: ClientLink) -> None:
-    """Connect both within this event loop, until one of them ends the connection."""
-    session.connection_made(_Pipe(session, link))
-    link.connection_made(_Pipe(link, session))
-    try:
-        await link.ended.wait()
-    finally:
-        await session.end_calls()
+class _PrivateConnector(LocalConnector):
+    """Its node runs in the event loop of its client, which may have a virtual clock."""
+
+    def __init__(self) -> None:
+        self._node: InProcessNode | None = InProcessNode(_Data().start_node)
+        super().__init__("memory:", self._serve)
+
+    async def close(self) -> None:
+        self._node = None
+        await super().close()
+
+    async def _serve(self, link: ClientLink) -> None:
+        if self._node is not None:
+            await self._node.serve(link, asyncio.get_running_loop())
 
 
-class _Pipe(asyncio.Transport):
-    def __init__(self, own: Link, other: Link) -> None:
-        super().__init__()
-        self._own, self._other = own, other
-        self._call_soon = asyncio.get_running_loop().call_soon
-        self._is_closing = False
+class _Names:
+    """The data of each name, for as long as a connector refers to it."""
 
-    def write(self, data: "bytes | bytearray | memoryview[Any]") -> None:
-        self._call_soon(self._other.data_received, bytes(data))
+    def __init__(self) -> None:
+        self.data: WeakValueDictionary[str, _Data] = WeakValueDictionary()
+        self.new_lock()
 
-    def get_write_buffer_size(self) -> int:
-        return 0
+    def new_lock(self) -> None:
+        # Reentrant, because the garbage collector may close a client in the thread that holds it.
+        self.lock = threading.RLock()
 
-    def is_closing(self) -> bool:
-        return self._is_closing
 
-    def abort(self) -> None:
-        if not self._is_closing:
-            self._is_closing = True
-            self._call_soon(self._own.connection_lost, None)
-            self._call_soon(self._other.abort)
+_names: Final = _Names()
+at_fork(after_in_child=_names.new_lock)
+
+
+class _NamedConnector(LocalConnector):
+    """It keeps the data from its creation on, and not only from its first call. So a test can
+    create a client, run an application, and then read what that has written."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"memory:{name}", self._serve)
+        with _names.lock:
+            data = _names.data.get(name)
+            if data is None or not data.connectors:
+                data = _names.data[name] = _Data()
+            data.connectors.add(self)
+        self._data: _Data | None = data
+
+    async def close(self) -> None:
+        self.release()
+        await super().close()
+
+    def release(self) -> None:
+        data, self._data = self._data, None
+        if data is not None:
+            with _names.lock:
+                data.connectors.discard(self)
+
+    async def _serve(self, link: ClientLink) -> None:
+        data, loop = self._data, asyncio.get_running_loop()
+        if data is not None:
+            await in_node_thread(serve_shared(data, data.start_node, link, loop))
 
 
 class InlineWorker:

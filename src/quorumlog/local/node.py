@@ -14,6 +14,7 @@ from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import NEWEST, parse_level
 from quorumlog.errors import OwnedByNode, QuorumlogError, Unavailable
+from quorumlog.local.node_thread import WorkerShare
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Machine, NodeCore, failure_of, load_keys, replication_config
 from quorumlog.node.identity import Seat
@@ -88,8 +89,8 @@ class LocalNode:
         data = self._data = DataDirectory.open(machine.disk, config.data_dir, "", self._new_id)
         stack.callback(data.release)
         for worker in machine.workers:
-            if isinstance(worker, ThreadWorker):  # its writes end before the lock does
-                stack.callback(worker.close)
+            if isinstance(worker, ThreadWorker | WorkerShare):
+                stack.callback(worker.close)  # its writes end before the lock does
         self._form_cluster()
         identity = data.identity
         self._name = config.name or f"node-{identity.node_id[:8]}"

@@ -14,7 +14,7 @@ from importlib import import_module
 from typing import Final
 
 from quorumlog.errors import QuorumlogError, UnusableDirectory
-from quorumlog.local.file_systems import check_file_system, check_lock
+from quorumlog.local.file_systems import check_file_system, check_has_no_logs, check_lock
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.runtime.system import lock_file, raise_descriptor_limit
 
@@ -44,7 +44,7 @@ def main(path: str, first: socket.socket) -> None:
     writes = shared.may_write(path)
     check_file_system(path)
     if writes:
-        _check_has_no_logs(path)
+        check_has_no_logs(path)
         _become_owner(path)
         try:
             lock_file(shared.LOCK_NAME)  # until this process ends
@@ -74,21 +74,6 @@ def main(path: str, first: socket.socket) -> None:
         os.unlink(shared.WRITERS_SOCKET)
     shared.sign(".")
     return serve(path, first if first.fileno() >= 0 else None, writes=True)
-
-
-def _check_has_no_logs(path: str) -> None:
-    """The data of an embedded log or table would look lost, and get foreign files beside it."""
-    if os.path.exists(shared.IDENTITY_NAME):
-        return
-    from quorumlog.log.paths import first_indexes_of
-
-    for directory in (".", *os.listdir()):
-        with suppress(OSError):
-            if first_indexes_of(os.listdir(directory)):
-                raise UnusableDirectory(
-                    f"{path} has logs of quorumlog.open, open_event_store or open_tables: bring "
-                    "them into a new directory with `quorumlog import`, and connect to that"
-                )
 
 
 def _become_owner(path: str) -> None:

@@ -53,9 +53,10 @@ class Workers(NamedTuple):
     compaction: Worker
 
 
-def new_threads() -> list[ThreadWorker]:
+def new_threads(*, closes_at_exit: bool = True) -> list[ThreadWorker]:
     """One for each of :class:`Workers`."""
-    return [ThreadWorker(threads) for threads in (_DISK_THREADS, HARD_STATE_THREADS, 1, 1)]
+    counts = (_DISK_THREADS, HARD_STATE_THREADS, 1, 1)
+    return [ThreadWorker(threads, closes_at_exit=closes_at_exit) for threads in counts]
 
 
 @dataclass(frozen=True, slots=True)

@@ -146,6 +146,14 @@ class SystemLock:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
 
+    def status(self) -> os.stat_result:
+        """That of the file that is locked, wherever it is now."""
+        return os.fstat(self._descriptor)
+
+    def unlock(self) -> None:
+        """End the lock also for the children that have a copy of the descriptor."""
+        fcntl.flock(self._descriptor, fcntl.LOCK_UN)
+
     def release(self) -> None:
         if self._descriptor >= 0:
             descriptor, self._descriptor = self._descriptor, -1
@@ -443,15 +451,19 @@ class ThreadWorker:
     """Runs blocking functions in its own threads: as many as are needed, up to ``threads``.
 
     With ``ThreadPoolExecutor``, the second future and its locks cost as much as a small flush.
+
+    Args:
+        closes_at_exit: a program that ends without closing this worker waits for its functions.
     """
 
-    def __init__(self, threads: int) -> None:
+    def __init__(self, threads: int, *, closes_at_exit: bool = True) -> None:
         # Imported here, because an embedded log for threads does not need them.
         from asyncio import get_running_loop
         from queue import SimpleQueue
 
         self._running_loop = get_running_loop
         self._max_threads = threads
+        self._closes_at_exit = closes_at_exit
         self._threads: list[threading.Thread] = []
         self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
         self._lock = threading.Lock()
@@ -493,8 +505,7 @@ class ThreadWorker:
         name = f"quorumlog-disk_{len(self._threads)}"
         thread = threading.Thread(target=self._work, name=name, daemon=True)
         thread.start()
-        if not self._threads:
-            # A program that ends without closing still finishes its writes.
+        if not self._threads and self._closes_at_exit:
             atexit.register(self._close_at_exit, os.getpid())
         self._threads.append(thread)
 
