@@ -103,6 +103,13 @@ LEASES: Final = {
 HANDLES: Final = {"Election", "Lock", "SyncGroup", "SyncProducer", "SyncQueue", "Table"}
 """Results that are created again in the child of a fork."""
 
+DIRECT: Final = {
+    "Client": ("append_keyed", "read_key"),
+    "Table": ("get", "get_many", "list", "put", "delete"),
+    "TopicLog": ("append_keyed", "read_key", "version_at", "newest"),
+}
+"""Methods that begin in the calling thread. They follow the rules of runtime/calling_thread.py."""
+
 ASYNCIO_PARAMETER: Final = "cancel_on_loss"
 """A thread cannot be cancelled."""
 
@@ -171,7 +178,10 @@ def generated(module: str) -> str:
             present.update(LEFT_OUT.get(kind.name, "").split())
             missing = [name for name in originals if name not in present]
             if twin.inner:
-                written = [_forwarder(originals[name], twin.inner) for name in missing]
+                direct = DIRECT.get(kind.name, ())
+                written = [
+                    _forwarder(originals[name], twin.inner, name in direct) for name in missing
+                ]
                 lines[lines.index(MARK, kind.lineno) + 1 : kind.end_lineno] = written
                 for name in missing:
                     imports |= _origins(originals[name].module)
@@ -190,7 +200,7 @@ def generated(module: str) -> str:
 # ---------------------------------------------------------------------------------- writing
 
 
-def _forwarder(method: Method, inner: str) -> str:
+def _forwarder(method: Method, inner: str, is_direct: bool) -> str:
     lines = []
     for original in method.definitions:
         function = _signature(original)
@@ -207,12 +217,13 @@ def _forwarder(method: Method, inner: str) -> str:
         elif "property" in decorators:
             body = [f"return self.{inner}.{function.name}"]
         else:
-            body = list(_body(function, f"self.{inner}.{function.name}", method.module))
+            target = f"self.{inner}.{function.name}"
+            body = list(_body(function, target, method.module, is_direct))
         lines += [*_docstring(original), *(f"        {line}" for line in body)]
     return "\n".join(lines)
 
 
-def _body(function: Function, target: str, module: str) -> Iterator[str]:
+def _body(function: Function, target: str, module: str, is_direct: bool) -> Iterator[str]:
     result, arguments = _result(function), _arguments(function)
     call = f"{target}({arguments})"
     bound = f"partial({target}, {arguments})" if arguments else target
@@ -221,7 +232,8 @@ def _body(function: Function, target: str, module: str) -> Iterator[str]:
     if leases := [LEASES[name] for name in names if name in LEASES]:
         yield f"return kept({leases[0]}, self._background, {bound})"
     elif names[0] == "AsyncGenerator":
-        yield f"return self._background.iterate({call})"
+        option = ", direct=True" if is_direct else ""
+        yield f"return self._background.iterate({call}{option})"
     elif wrapped := [name for name in names if name in _COPIES]:
         # An original with its result in quotes imports that class with the first call.
         if is_late := isinstance(function.returns, ast.Constant):
@@ -235,7 +247,8 @@ def _body(function: Function, target: str, module: str) -> Iterator[str]:
         again = f"partial(self.{function.name}, {arguments})"
         yield from _wrapping(wrapped, module, again, is_late=is_late)
     elif isinstance(function, ast.AsyncFunctionDef):
-        yield f"{returned}self._background.run({call})"
+        run = "run_direct" if is_direct else "run"
+        yield f"{returned}self._background.{run}({call})"
     else:
         yield f"{returned}self._background.call({bound})"
 

@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 from weakref import WeakSet
 
+from quorumlog.client.direct_calls import DirectCalls
 from quorumlog.client.local_transport import ClientLink, LocalConnector
 from quorumlog.errors import ProtocolError, Unavailable, UnusableDirectory
 from quorumlog.net import local_calls as calls
@@ -35,7 +36,8 @@ _sockets: Final[WeakSet[socket.socket]] = WeakSet()
 def directory_connector(address: DirectoryAddress) -> LocalConnector:
     """Nothing is opened before the first call."""
     path = address.path
-    connector = LocalConnector(SCHEME + path, _Directory(path).attach)
+    directory = _Directory(path)
+    connector = LocalConnector(SCHEME + path, directory.attach, directory.direct_calls())
     connector.messages = f"{path}/{shared.LOG_NAME}"
     connector.reopen = lambda: directory_connector(address)
     return connector
@@ -45,6 +47,9 @@ class _Directory:
     def __init__(self, path: str) -> None:
         self._path = path
         self._disk = SystemDisk()
+
+    def direct_calls(self) -> DirectCalls:
+        return DirectCalls(self._connect, self._wake, self._describe)
 
     async def attach(self, link: ClientLink) -> None:
         link.describe_node = self._describe
@@ -138,15 +143,16 @@ class _Directory:
         return own
 
     async def _keep_awake(self, link: ClientLink) -> None:
-        """The serving process has no terminal that would resume it after SIGSTOP."""
         while True:
             await asyncio.sleep(_WAKE_S)
-            with suppress(OSError):
-                is_needed = (
-                    link.responses or link.streams or link.is_leaving
-                ) and shared.is_served(self._path)
-                if is_needed and (serving := shared.signature(self._path)):
-                    os.killpg(serving.process_group, signal.SIGCONT)
+            if link.responses or link.streams or link.is_leaving:
+                self._wake()
+
+    def _wake(self) -> None:
+        """The serving process has no terminal that would resume it after SIGSTOP."""
+        with suppress(OSError):
+            if shared.is_served(self._path) and (serving := shared.signature(self._path)):
+                os.killpg(serving.process_group, signal.SIGCONT)
 
     def _describe(self) -> str:
         found = shared.signature(self._path)

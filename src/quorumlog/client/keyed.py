@@ -1,6 +1,5 @@
 """Implements the calls of ``AsyncClient`` for topics with a key index."""
 
-import asyncio
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from copy import copy
@@ -23,6 +22,7 @@ from quorumlog.errors import (
     FailedOffset,
     InvalidArgument,
     OutcomeUnknown,
+    QuorumlogError,
     RecordIdReused,
     StaleFencingToken,
     TopicRecreated,
@@ -38,6 +38,7 @@ from quorumlog.protocol.doubt import Doubt, unconfirmed_refusal
 from quorumlog.protocol.leader_epochs import forgotten_outcome
 from quorumlog.protocol.partitioning import partition_of_key
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
+from quorumlog.runtime.calling_thread import enter_loop
 from quorumlog.scalars import as_bytes
 from quorumlog.tracing import hooks
 from quorumlog.types import (
@@ -150,6 +151,8 @@ class KeyedCalls:
     ) -> pb.AppendKeyedResponse:
         request.partition = partition
         place = request.topic, partition, topic_id, record_id
+        if place in self._doubts:
+            await enter_loop()  # where no signal can make this call lose the doubt
         doubt = self._doubts.pop(place, None) or Doubt()
         try:
             with doubt:
@@ -159,11 +162,13 @@ class KeyedCalls:
             raise OutcomeUnknown(
                 f"the records may or may not have been appended: {error}"
             ) from error
-        except (OutcomeUnknown, asyncio.CancelledError):
-            if record_id:
-                if len(self._doubts) >= _MAX_DOUBTS:
-                    del self._doubts[next(iter(self._doubts))]
+        except BaseException as error:
+            # A cancellation and the exception of a signal handler leave the outcome unknown too.
+            is_unknown = isinstance(error, OutcomeUnknown) or not isinstance(error, QuorumlogError)
+            if record_id and is_unknown:
                 self._doubts[place] = doubt
+                if len(self._doubts) > _MAX_DOUBTS:
+                    self._doubts.pop(next(iter(self._doubts)), None)
             raise
 
     async def _decided(

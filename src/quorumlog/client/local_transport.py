@@ -2,16 +2,19 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from copy import copy
 from itertools import count
 from typing import Final, Generic
 
 from google.protobuf.message import Message
 
+from quorumlog.client.direct_calls import DirectCalls
 from quorumlog.client.transport import AddressedConnector, MessageT, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
 from quorumlog.net.local_calls import Link, Messages
+from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
 
 _MAX_UNSENT_BYTES: Final = 128 * 1024 * 1024
 _LEAVE_S: Final = 4.0
@@ -90,10 +93,18 @@ class LocalConnector(AddressedConnector):
         address: as ``quorumlog.connect`` takes it.
         attach: connects a link to the node, and returns when that connection has ended. It is
             called at the first call, and at the first one after each end.
+        direct: makes the unary calls that begin outside of the event loop.
     """
 
-    def __init__(self, address: str, attach: Callable[[ClientLink], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        address: str,
+        attach: Callable[[ClientLink], Awaitable[None]],
+        direct: DirectCalls | None = None,
+    ) -> None:
         self.address = address
+        self.has_direct_calls = direct is not None
+        self._direct = direct
         self._attach = attach
         self._link: ClientLink | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -106,20 +117,37 @@ class LocalConnector(AddressedConnector):
     async def unary(
         self, method: str, request: Message, response_type: type[MessageT], timeout_s: float
     ) -> MessageT:
-        link, call, loop = self._current(), next(self._numbers), asyncio.get_running_loop()
-        link.send(calls.UNARY, call, b"\0".join((method.encode(), request.SerializeToString())))
+        call = next(self._numbers)
+        payload = b"\0".join((method.encode(), request.SerializeToString()))
+        outcome = None
+        if self._direct is not None and not is_in_loop():
+            outcome = self._direct.call(call, payload, timeout_s)
+            if isinstance(outcome, bytes):
+                return response_type.FromString(outcome)
+            # Errors are handled there too, where no signal can interrupt that.
+            await enter_loop()
+            if outcome is None and self._current().transport is not None:
+                self._direct.prepare()
+        if outcome is None:
+            outcome = await self._call_on_link(call, payload, timeout_s)
+        if isinstance(outcome, QuorumlogError):
+            raise outcome
+        return response_type.FromString(outcome)
+
+    async def _call_on_link(
+        self, call: int, payload: bytes, timeout_s: float
+    ) -> bytes | QuorumlogError:
+        link, loop = self._current(), asyncio.get_running_loop()
+        link.send(calls.UNARY, call, payload)
         response = link.responses[call] = loop.create_future()
         timer = loop.call_later(timeout_s, link.expire, call)
         try:
-            outcome = await response
+            return await response
         except asyncio.CancelledError:
             link.cancel(call)
             raise
         finally:
             timer.cancel()
-        if isinstance(outcome, QuorumlogError):
-            raise outcome
-        return response_type.FromString(outcome)
 
     def stream(
         self, method: str, response_type: type[MessageT], request: Message | None = None
@@ -135,17 +163,27 @@ class LocalConnector(AddressedConnector):
         """If this was the last client of its node, the node has stopped on return."""
         self._is_closed = True
         link, self._link = self._link, None
-        if link is None or not self._tasks:
-            return
-        link.fail_calls(Closed("this client is closed"))
         try:
-            if link.transport is not None:
-                link.is_leaving = True
-                link.send(calls.LEAVE)
-                await asyncio.wait(self._tasks, timeout=_LEAVE_S)
+            if link is not None and self._tasks:
+                link.fail_calls(Closed("this client is closed"))
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_LEAVE_S):
+                        await self._leave(link)
         finally:
+            if self._direct is not None:
+                self._direct.abort()
             for task in self._tasks:
                 task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+
+    async def _leave(self, link: ClientLink) -> None:
+        if link.transport is None:
+            return
+        link.is_leaving = True
+        if self._direct is not None:
+            await self._direct.leave()  # the node stops only for its last connection
+        link.send(calls.LEAVE)
         if self._tasks:
             await asyncio.wait(self._tasks)
 

@@ -6,6 +6,7 @@ from typing import Generic, TypeVar
 
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.runtime.call_groups import CallGroups
+from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
 
 K = TypeVar("K", bound=Hashable)
 Q = TypeVar("Q")
@@ -28,6 +29,10 @@ class SharedWrites(Generic[K, Q, R]):
 
     async def send(self, target: K, request: Q, doubt: Doubt, size_bytes: int | None) -> R:
         """Send a write. Without ``size_bytes``, it shares no call."""
+        if not is_in_loop():
+            if not (doubt.exists or self._in_flight):
+                return await self._groups.send_alone(target, (request, doubt))
+            await enter_loop()
         if self._in_flight and (done := self._in_flight.get(id(doubt))) is not None:
             # The task that has sent this write before was cancelled, but its call continues.
             await done.wait()

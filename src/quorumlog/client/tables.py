@@ -29,6 +29,7 @@ from quorumlog.protocol.table_results import is_refusal
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.protocol.wire_errors import error_from
 from quorumlog.runtime.call_groups import CallGroups
+from quorumlog.runtime.calling_thread import enter_loop
 from quorumlog.runtime.tasks import Tasks
 
 T = TypeVar("T")
@@ -106,8 +107,11 @@ class TableCalls:
     ) -> MessageT | None:
         """None: no known replica has answered. Only the errors of the usual path are final."""
         table, request.topic_id = target
-        self.nodes.affinity.check_loop(asyncio.get_running_loop())
         replicas = self.routes.known_followers(table, 0)
+        if not replicas:
+            return None
+        await enter_loop()
+        self.nodes.affinity.check_loop(asyncio.get_running_loop())
         self.rng.shuffle(replicas)
         # Staying with one replica keeps the reads from going back in time.
         replicas.sort(key=lambda address: address != self._local.get(table))

@@ -22,6 +22,7 @@ from quorumlog.log.key_index.selectors import Selector, selected
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.topic_config import COMPACT
 from quorumlog.protocol.topic_id import parse_topic_id
+from quorumlog.runtime.calling_thread import enter_loop
 from quorumlog.types import (
     Appended,
     ExpectedVersions,
@@ -141,6 +142,7 @@ class AsyncTopicLog:
             raise Closed("the event store is closed")
         if self._topic_id is not None:
             return self._topic_id
+        await enter_loop()
         async with self._opening:
             if self._topic_id is None:
                 self._topic_id = await self._find_or_create()

@@ -84,6 +84,8 @@ class AddressedConnector:
     address: str
     messages: str = "the log of this program"
     """Where that node logs its errors."""
+    has_direct_calls: bool = False
+    """Whether ``unary`` may be called outside of the event loop (``runtime/calling_thread.py``)."""
     reopen: "Callable[[], Connector] | None" = None
     """Returns a connector to the same data for the child of a fork. None: no other process can
     reach the node."""

@@ -309,7 +309,7 @@ class Transaction(TransactionBuilder[V]):
             OutcomeUnknown: an attempt got no result. Call ``commit`` again soon to find out: the
                 transaction takes effect once.
         """
-        return self._background.run(self._commit())
+        return self._background.run_direct(self._commit())
 
 
 def _put(key: str, value: bytes, ttl_s: float | None) -> pb.Change:

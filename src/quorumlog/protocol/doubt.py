@@ -5,7 +5,6 @@ can. Otherwise it raises ``OutcomeUnknown``. Clients and forwarding nodes both f
 (docs/decisions/0036).
 """
 
-import asyncio
 import secrets
 from collections.abc import Awaitable, Callable
 from types import TracebackType
@@ -23,6 +22,7 @@ from quorumlog.errors import (
     StorageError,
     Unavailable,
 )
+from quorumlog.runtime.calling_thread import loop_time_s
 
 R = TypeVar("R")
 
@@ -148,7 +148,7 @@ class KnownEpochs:
             request: has the fields ``topic_id`` and ``attempt``.
             send: sends it, and returns a response with the field ``epoch``.
         """
-        place, now_s = (request.topic_id, partition), asyncio.get_running_loop().time()
+        place, now_s = (request.topic_id, partition), loop_time_s()
         known = self._epochs.get(place)
         if known is not None and now_s > known.learned_s + EPOCH_AGE_S:
             known = None

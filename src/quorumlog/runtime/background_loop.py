@@ -5,12 +5,15 @@ import concurrent.futures
 import contextlib
 import os
 import threading
+import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from contextvars import Context, copy_context
 from typing import Any, Final, Generic, Self, TypeVar
 from weakref import WeakKeyDictionary
 
 from quorumlog.errors import Closed, WrongContext
 from quorumlog.runtime.affinity import Affinity
+from quorumlog.runtime.calling_thread import Interruption, is_in_loop
 
 T = TypeVar("T")
 
@@ -54,7 +57,8 @@ class BackgroundLoop:
     processes.
     """
 
-    def __init__(self, *, reopens_handles: bool = False) -> None:
+    def __init__(self, *, reopens_handles: bool = False, has_direct_calls: bool = False) -> None:
+        """Without ``has_direct_calls``, :meth:`run_direct` is the same as :meth:`run`."""
         self._affinity = Affinity("this client")
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
@@ -63,6 +67,11 @@ class BackgroundLoop:
         self._closed = False
         self._reopens_handles = reopens_handles
         self._handles: WeakKeyDictionary[Handle, Callable[[], Handle]] = WeakKeyDictionary()
+        self._has_direct_calls = has_direct_calls
+        self._direct_calls: dict[object, None] = {}
+        """The coroutines of the threads that are in :meth:`run_direct`."""
+        self._abandoned: set[_Call[Any]] = set()
+        """Calls that were interrupted, until their cancellation is complete."""
 
     @property
     def runs_in_parent(self) -> bool:
@@ -93,20 +102,51 @@ class BackgroundLoop:
             Closed: the loop was closed before the end of the coroutine.
             WrongContext: the loop does not run in this process, or this is its own thread.
         """
-        call = _Call(coroutine)
+        return self._run(coroutine, None)
+
+    def run_direct(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """As :meth:`run`, but in this thread for as long as ``coroutine`` needs no event loop. It
+        must follow the rules of :mod:`quorumlog.runtime.calling_thread`.
+
+        Concurrent calls run in the event loop, where they can share requests.
+        """
+        # After an interruption, the next call must know what the cancelled one has left in doubt.
+        if not self._has_direct_calls or self._loop is None or self._abandoned or is_in_loop():
+            return self.run(coroutine)
+        # Not a lock: signal handlers run in calls, so they could raise between it and the `try`.
+        self._direct_calls[coroutine] = None
         try:
+            if len(self._direct_calls) > 1 or self._affinity.is_unusable:
+                return self.run(coroutine)
+            return self._run(coroutine, copy_context())
+        except Interruption as interruption:
+            raise interruption.error from interruption.error.__cause__
+        finally:
+            del self._direct_calls[coroutine]
+
+    def _run(self, coroutine: Coroutine[Any, Any, T], context: Context | None) -> T:
+        """With a ``context``, the coroutine begins in this thread. It keeps that context."""
+        loop = None
+        try:
+            if context is not None:
+                try:
+                    context.run(coroutine.send, None)
+                except StopIteration as end:
+                    result: T = end.value
+                    return result
+            call = _Call(coroutine, context)
             self._affinity.check_process()
             with self._lock:
                 loop = self._running_loop()
                 loop.call_soon_threadsafe(call.start, loop)
-        except (Closed, RuntimeError):
-            coroutine.close()
-            raise
-        try:
             call.wait()
         except BaseException:
-            with contextlib.suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(call.cancel)
+            if loop is None:
+                _discard(coroutine, context)
+            else:
+                self._abandoned.add(call)
+                with contextlib.suppress(RuntimeError):  # the loop is closed
+                    loop.call_soon_threadsafe(call.cancel, self._abandoned.discard)
             raise
         if call.task.cancelled():
             raise Closed("this client is closed")
@@ -120,14 +160,15 @@ class BackgroundLoop:
 
         return self.run(called())
 
-    def iterate(self, source: AsyncGenerator[T, None]) -> Iterator[T]:
+    def iterate(self, source: AsyncGenerator[T, None], *, direct: bool = False) -> Iterator[T]:
         """Iterate over ``source``, which must not wait for items that do not exist yet. Raises as
-        :meth:`run`."""
+        :meth:`run`. With ``direct``, this uses :meth:`run_direct`."""
+        run = self.run_direct if direct else self.run
         # The event loop closes a source that is dropped. A ``finally`` here must not wait for that:
         # the garbage collector may run it in the thread of the event loop.
         has_more = True
         while has_more:
-            items, error = self.run(_next_items(source))
+            items, error = run(_next_items(source))
             has_more = len(items) == _ITEMS
             yield from items
             if error is not None:
@@ -148,6 +189,9 @@ class BackgroundLoop:
             raise Closed("this client is closed")
         if self._loop is None:
             self._loop = new_event_loop()
+            if self._has_direct_calls:
+                # The clock of uvloop stands still between its turns, and may have another origin.
+                self._loop.time = time.monotonic  # type: ignore[method-assign]
             self._thread = threading.Thread(
                 target=self._loop.run_forever, name="quorumlog-client", daemon=True
             )
@@ -191,30 +235,44 @@ class _Call(Generic[T]):
     """A coroutine for which a thread waits. This costs half as much as a ``concurrent.futures``
     future that is chained to a task."""
 
-    __slots__ = ("_coroutine", "_running", "task")
+    __slots__ = ("_context", "_coroutine", "_running", "task")
 
     task: "asyncio.Task[T]"
 
-    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+    def __init__(self, coroutine: Coroutine[Any, Any, T], context: Context | None) -> None:
         self._coroutine = coroutine
+        self._context = context
         self._running = threading.Lock()
         """Held until the task has ended."""
         self._running.acquire()
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.task = loop.create_task(self._coroutine)
+        self.task = loop.create_task(self._coroutine, context=self._context)
         self.task.add_done_callback(self._end)
 
     def wait(self) -> None:
         self._running.acquire()
 
-    def cancel(self) -> None:
-        self.task.cancel()
+    def cancel(self, on_end: Callable[[Self], None]) -> None:
+        if hasattr(self, "task"):
+            self.task.cancel()
+            self.task.add_done_callback(lambda _: on_end(self))
+        else:  # the thread was interrupted before it had scheduled the start
+            _discard(self._coroutine, self._context)
+            on_end(self)
 
     def _end(self, task: "asyncio.Task[T]") -> None:
         if not task.cancelled():
             task.exception()  # the thread may be gone, and asyncio would log an unread error
         self._running.release()
+
+
+def _discard(coroutine: Coroutine[Any, Any, Any], context: Context | None) -> None:
+    """End a coroutine that no task has run. If it has begun, ``context`` is where it did."""
+    if context is None:
+        coroutine.close()
+    else:
+        context.run(coroutine.close)
 
 
 async def _next_items(source: AsyncGenerator[T, None]) -> tuple[list[T], Exception | None]:

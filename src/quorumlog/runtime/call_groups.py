@@ -12,6 +12,7 @@ from typing import Final, Generic, TypeVar
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError, QuorumlogError
+from quorumlog.runtime.calling_thread import is_in_loop
 
 K = TypeVar("K", bound=Hashable)
 Q = TypeVar("Q")
@@ -55,6 +56,8 @@ class CallGroups(Generic[K, Q, R]):
 
     async def send(self, target: K, request: Q, size_bytes: int) -> R:
         """Send a request that may be repeated whenever another one of its group has to be."""
+        if not is_in_loop():
+            return await self.send_alone(target, request)
         key = asyncio.get_running_loop(), target
         call: _Call[Q, R] = _Call(request)
         newest = self._newest.get(key)

@@ -1,7 +1,8 @@
 """``Client``: the client for programs without asyncio.
 
 Each method runs the method of ``AsyncClient`` with the same name in the event loop of a background
-thread, and waits for it.
+thread, and waits for it. On a shared directory, the most frequent calls run in the calling thread
+instead (decision 0079).
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -105,7 +106,13 @@ class Client(Coordinator):
         self._new_connector = (
             connector.reopen if isinstance(connector, AddressedConnector) else None
         )
-        self._background = BackgroundLoop(reopens_handles=self._new_connector is not None)
+        self._make_background = partial(
+            BackgroundLoop,
+            reopens_handles=self._new_connector is not None,
+            has_direct_calls=isinstance(connector, AddressedConnector)
+            and connector.has_direct_calls,
+        )
+        self._background = self._make_background()
         if self._new_connector is not None:
             _directory_clients.add(self)
 
@@ -115,7 +122,7 @@ class Client(Coordinator):
             return
         background, client = self._background, self._client
         self._client = self._make_client(connector=self._new_connector())
-        self._background = BackgroundLoop(reopens_handles=True)
+        self._background = self._make_background()
         vars(self).pop("permissions", None)
         self._background.take_over(background, client)
 
@@ -697,7 +704,7 @@ class Client(Coordinator):
             OutcomeUnknown: no answer within the time limit. The records may have been appended.
                 Repeat the call with the same record ids to find out.
         """
-        return self._background.run(
+        return self._background.run_direct(
             self._client.append_keyed(
                 topic,
                 records,
@@ -755,7 +762,8 @@ class Client(Coordinator):
             reverse: return the newest record first.
         """
         return self._background.iterate(
-            self._client.read_key(topic, key, start_version, reverse=reverse, topic_id=topic_id)
+            self._client.read_key(topic, key, start_version, reverse=reverse, topic_id=topic_id),
+            direct=True,
         )
 
     def list_keys(

@@ -49,19 +49,21 @@ class TopicLog(Handle):
     def append_keyed(
         self, records: Sequence[RecordData], *, expected: ExpectedVersions | None = None
     ) -> Appended:
-        return self._background.run(self._log.append_keyed(records, expected=expected))
+        return self._background.run_direct(self._log.append_keyed(records, expected=expected))
 
     def read_key(
         self, key: bytes, start_version: int | None = None, *, reverse: bool = False
     ) -> Iterator[VersionedRecord]:
-        return self._background.iterate(self._log.read_key(key, start_version, reverse=reverse))
+        return self._background.iterate(
+            self._log.read_key(key, start_version, reverse=reverse), direct=True
+        )
 
     def version_at(self, key: bytes, offset: int) -> int:
-        return self._background.run(self._log.version_at(key, offset))
+        return self._background.run_direct(self._log.version_at(key, offset))
 
     def newest(self, key: bytes) -> VersionedRecord | None:
         """The newest record of ``key``."""
-        return self._background.run(self._log.newest(key))
+        return self._background.run_direct(self._log.newest(key))
 
     def list_keys(self, prefix: bytes = b"") -> Iterator[bytes]:
         return self._background.iterate(self._log.list_keys(prefix))

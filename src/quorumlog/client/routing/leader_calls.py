@@ -5,10 +5,11 @@ import random
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.client.routing.loop_clock import LoopClock
 from quorumlog.client.routing.nodes import Nodes, attempt_limit_s
 from quorumlog.client.routing.retry import BACKOFF_S, can_retry, gave_up, unserved
@@ -25,8 +26,35 @@ from quorumlog.errors import (
 from quorumlog.protocol.doubt import Doubt, KnownEpochs
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, parse_topic_id
 from quorumlog.runtime.backoff import Backoff
+from quorumlog.runtime.calling_thread import enter_loop, is_in_loop, loop_time_s
 
 T = TypeVar("T")
+
+
+@dataclass(slots=True, eq=False)
+class _Call(Generic[MessageT]):
+    """The arguments of :meth:`LeaderCalls.call`, and what its attempts have found so far.
+
+    Attributes:
+        spent_s: the time of an attempt in the calling thread, which no ``LoopClock`` has measured.
+        failed_address: the node of the last attempt that has failed.
+        failure: the error to report if there is no time for another attempt.
+    """
+
+    topic: str
+    partition: int
+    method: str
+    request: Any
+    response_type: type[MessageT]
+    timeout_s: float
+    held_s: float
+    topic_id: TopicId
+    repetition: Message | None
+    doubt: Doubt | None
+    spent_s: float = 0.0
+    failures: int = 0
+    failed_address: str | None = None
+    failure: QuorumlogError | None = None
 
 
 class LeaderCalls:
@@ -72,21 +100,26 @@ class LeaderCalls:
             QuorumlogError: the error of the last attempt, after ``timeout_s``. ``Unavailable``
                 names the partition.
         """
+        call = _Call(
+            topic,
+            partition,
+            method,
+            request,
+            response_type,
+            timeout_s,
+            held_s,
+            topic_id,
+            repetition,
+            doubt,
+        )
+        if not is_in_loop():
+            response = await self._attempt_directly(call)
+            if response is not None:
+                return response
+            await enter_loop()
         self._nodes.affinity.check_loop(asyncio.get_running_loop())
         with self._nodes.clock as clock:
-            return await self._call(
-                clock,
-                topic,
-                partition,
-                method,
-                request,
-                response_type,
-                timeout_s,
-                held_s,
-                topic_id,
-                repetition,
-                doubt,
-            )
+            return await self._call(clock, call)
 
     async def write(
         self,
@@ -111,86 +144,88 @@ class LeaderCalls:
                 doubt=doubt,
             )
 
-    async def _call(
-        self,
-        clock: LoopClock,
-        topic: str,
-        partition: int,
-        method: str,
-        request: Message,
-        response_type: type[MessageT],
-        timeout_s: float,
-        held_s: float,
-        topic_id: TopicId,
-        repetition: Message | None,
-        doubt: Doubt | None,
-    ) -> MessageT:
-        addressed: Any = request
-        start_s = clock.time()
-        deadline_s = start_s + timeout_s
-        backoff = Backoff(*BACKOFF_S, self._rng)
-        avoid: str | None = None
+    async def _attempt_directly(self, call: _Call[MessageT]) -> MessageT | None:
+        """Make the first attempt in the calling thread, if the leader is known. Returns None if
+        the event loop has to continue the call."""
+        address = self._routes.ready_leader(call.topic, call.partition, call.topic_id)
+        if address is None or (call.doubt is not None and call.doubt.exists):
+            return None
+        start_s = loop_time_s()
+        limit_s = attempt_limit_s(0, call.timeout_s, call.held_s)
+        try:
+            return await self._attempt(call, address, limit_s)
+        except QuorumlogError as error:
+            # Any time beyond the limit is time for which the program was suspended.
+            call.spent_s = min(loop_time_s() - start_s, limit_s)
+            await enter_loop()
+            await self._note_attempt(call, address, error)
+            call.failure = error
+            return None
+
+    async def _call(self, clock: LoopClock, call: _Call[MessageT]) -> MessageT:
+        start_s = clock.time() - call.spent_s
+        deadline_s = start_s + call.timeout_s
+        backoff: Backoff | None = None
         followed: str | None = None
-        failures = 0
-        failure: QuorumlogError | None = None
         while True:
-            if doubt is not None and doubt.exists:
+            if call.doubt is not None and call.doubt.exists:
                 # A new topic of this name knows nothing of the earlier attempts.
-                topic_id = TopicId(doubt.topic_id)
+                call.topic_id = TopicId(call.doubt.topic_id)
+            avoid = call.failed_address
             try:
-                address = await self._routes.leader(topic, partition, avoid, topic_id)
-                if failure is not None and clock.time() >= deadline_s:
-                    raise failure  # an attempt without time would only hide this error
+                address = await self._routes.leader(
+                    call.topic, call.partition, avoid, call.topic_id
+                )
+                if call.failure is not None and clock.time() >= deadline_s:
+                    raise call.failure  # an attempt without time would only hide this error
             except QuorumlogError as error:
                 if not can_retry(error):
                     raise
-                failure = error
+                call.failure = error
             else:
-                expected_id = topic_id or self._routes.topic_id(topic)
-                addressed.topic_id = expected_id
+                limit_s = attempt_limit_s(call.failures, deadline_s - clock.time(), call.held_s)
                 try:
-                    limit_s = attempt_limit_s(failures, deadline_s - clock.time(), held_s)
-                    response = await self._attempt(
-                        address, partition, method, addressed, response_type, limit_s, doubt
-                    )
-                    self._routes.was_used(topic, expected_id)
-                    return response
+                    return await self._attempt(call, address, limit_s)
                 except QuorumlogError as error:
-                    if doubt is not None:
-                        doubt.note(error)
-                    await self.note_failure(topic, partition, address, error, topic_id)
-                    failures += 1
-                    if repetition is not None:
-                        addressed, held_s = repetition, 0.0
+                    await self._note_attempt(call, address, error)
                     hint = error.leader if isinstance(error, NotLeader) else None
                     # Until their election, all followers name the leader that has failed.
                     if hint not in (None, address, avoid, followed):
-                        avoid, followed = address, hint
+                        followed = hint
                         continue
-                    avoid = address
-                    failure = error
+                    call.failure = error
+            backoff = backoff or Backoff(*BACKOFF_S, self._rng)
             delay_s = backoff.next_s()
-            if clock.time() + delay_s >= start_s + self._nodes.retry_budget_s(timeout_s):
-                unanswered = unserved(topic, partition, failure)
-                raise self._nodes.exhausted(unanswered, timeout_s) from failure
+            if clock.time() + delay_s >= start_s + self._nodes.retry_budget_s(call.timeout_s):
+                unanswered = unserved(call.topic, call.partition, call.failure)
+                raise self._nodes.exhausted(unanswered, call.timeout_s) from call.failure
             await asyncio.sleep(delay_s)
 
-    def _attempt(
-        self,
-        address: str,
-        partition: int,
-        method: str,
-        request: Any,
-        response_type: type[MessageT],
-        limit_s: float,
-        doubt: Doubt | None,
-    ) -> Awaitable[MessageT]:
-        send = partial(self._nodes.call_once, address, method, request, response_type, limit_s)
+    async def _attempt(self, call: _Call[MessageT], address: str, limit_s: float) -> MessageT:
+        request, doubt = call.request, call.doubt
+        expected_id = call.topic_id or self._routes.topic_id(call.topic)
+        request.topic_id = expected_id
+        send = partial(
+            self._nodes.call_once, address, call.method, request, call.response_type, limit_s
+        )
         if doubt is not None:
-            doubt.topic_id = request.topic_id
-            if hasattr(request, "attempt"):
-                return self._epochs.attempt(request, partition, doubt, send)
-        return send()
+            doubt.topic_id = expected_id
+        if doubt is not None and hasattr(request, "attempt"):
+            response = await self._epochs.attempt(request, call.partition, doubt, send)
+        else:
+            response = await send()
+        self._routes.was_used(call.topic, expected_id)
+        return response
+
+    async def _note_attempt(self, call: _Call[Any], address: str, error: QuorumlogError) -> None:
+        """Prepare ``call`` for the attempt after a failed one. Raises as :meth:`note_failure`."""
+        if call.doubt is not None:
+            call.doubt.note(error)
+        await self.note_failure(call.topic, call.partition, address, error, call.topic_id)
+        call.failures += 1
+        call.failed_address = address
+        if call.repetition is not None:
+            call.request, call.held_s = call.repetition, 0.0
 
     async def topic_id(self, topic: str, timeout_s: float) -> TopicId:
         """Return the id of the topic, from the cache if possible. Raises as :meth:`identify`."""
@@ -214,6 +249,7 @@ class LeaderCalls:
             UnknownTopic: a majority of the nodes do not know it.
             Unavailable: too few nodes responded within ``timeout_s``.
         """
+        await enter_loop()
         self._nodes.affinity.check_loop(asyncio.get_running_loop())
         backoff = Backoff(*BACKOFF_S, self._rng)
         with self._nodes.clock as clock:
@@ -246,6 +282,7 @@ class LeaderCalls:
         Raises:
             TopicRecreated, and what :meth:`identify` raises.
         """
+        await enter_loop()
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + timeout_s
         while True:

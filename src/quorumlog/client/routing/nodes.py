@@ -26,6 +26,7 @@ from quorumlog.net.addresses import parse_address
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.backoff import Backoff
+from quorumlog.runtime.calling_thread import enter_loop
 
 FIRST_ATTEMPT_TIMEOUT_S: Final = 2.5
 """Time limit of the first attempt. If the node hangs, another one usually responds."""
@@ -88,6 +89,8 @@ class Nodes:
         self._connect_timeout_s = connect_timeout_s
         self._connections: dict[str, Connection] = {}
         self._streams: dict[str, KeptStreams] = {}
+        self._kept_methods = () if isinstance(connector, AddressedConnector) else STREAMS
+        """Without gRPC, a call costs less than a message on a stream."""
         self._addresses: dict[str, str] = {}
         self._preferred: str | None = None
         self._answered = False
@@ -145,7 +148,7 @@ class Nodes:
         began_s = perf_counter()
         try:
             connection = self.connection(address)
-            call = self._streams[address].call if method in STREAMS else connection.unary
+            call = self._streams[address].call if method in self._kept_methods else connection.unary
             response = await call(method, request, response_type, timeout_s)
         except QuorumlogError as error:
             if isinstance(error, Unavailable) and error.is_tls_failure:
@@ -183,6 +186,7 @@ class Nodes:
             doubt: that of a write. It gets the error of each attempt.
             held_s: a node may wait for this time before it responds.
         """
+        await enter_loop()
         self.affinity.check_loop(asyncio.get_running_loop())
         with self.clock as clock:
             return await self._call(clock, method, request, response_type, timeout_s, doubt, held_s)

@@ -39,6 +39,7 @@ from quorumlog.protocol.topic_id import (
     parse_topic_id,
     topic_id_of,
 )
+from quorumlog.runtime.calling_thread import enter_loop, loop_time_s
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Tasks, shielded
 from quorumlog.types import MAX_RECORD_BYTES
@@ -112,7 +113,7 @@ class Routes:
     def recent_layout(self, topic: str, max_age_s: float) -> TopicLayout | None:
         """Return the cached layout if it is at most ``max_age_s`` old, otherwise None."""
         known = self._topics.get(topic)
-        if known is None or asyncio.get_running_loop().time() - known.learned_s > max_age_s:
+        if known is None or loop_time_s() - known.learned_s > max_age_s:
             return None
         return TopicLayout(known.id, len(known.partitions))
 
@@ -121,6 +122,7 @@ class Routes:
 
         If ``size_bytes`` exceeds what is known, the cluster is asked again.
         """
+        await enter_loop()
         self._nodes.affinity.check_loop(asyncio.get_running_loop())
         if size_bytes > self._max_record_bytes:
             # After an error, the known limit applies.
@@ -180,6 +182,16 @@ class Routes:
         entry.turn += 1
         return others[entry.turn % len(others)]
 
+    def ready_leader(self, topic: str, partition: int, topic_id: TopicId) -> str | None:
+        """Return what :meth:`leader` would, if that is the cached leader. Otherwise None."""
+        known = self._topics.get(topic)
+        if known is None or (topic_id and known.id != topic_id):
+            return None
+        if not 0 <= partition < len(known.partitions):
+            return None
+        leader = known.partitions[partition].leader
+        return leader if leader is not None and self._is_reachable(leader) else None
+
     def known_leader(self, topic: str, partition: int) -> str | None:
         """Return the cached address of the partition's leader, or None."""
         known = self._topics.get(topic)
@@ -214,7 +226,7 @@ class Routes:
             entry.leader = None
 
     def _is_reachable(self, address: str) -> bool:
-        return self._unreached.get(address, 0.0) <= asyncio.get_running_loop().time()
+        return address not in self._unreached or self._unreached[address] <= loop_time_s()
 
     def forget(self, topic: str) -> None:
         """Drop the cached layout: the next use asks the cluster."""

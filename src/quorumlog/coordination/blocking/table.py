@@ -107,11 +107,11 @@ class Table(KeepsFormerNames, Locks, Handle, Generic[V]):
         Args:
             local: let any replica answer, also without a majority. The entry may be out of date.
         """
-        return self._background.run(self._table.get(key, local=local))
+        return self._background.run_direct(self._table.get(key, local=local))
 
     def get_many(self, keys: Iterable[str], *, local: bool = False) -> dict[str, Entry[V]]:
         """Return the entries of up to 1,000 keys, at one revision. Missing keys are left out."""
-        return self._background.run(self._table.get_many(keys, local=local))
+        return self._background.run_direct(self._table.get_many(keys, local=local))
 
     def list(
         self, prefix: str = "", *, after: str = "", limit: int | None = None, local: bool = False
@@ -126,7 +126,9 @@ class Table(KeepsFormerNames, Locks, Handle, Generic[V]):
             limit: return at most this number of entries.
             local: as in ``get``.
         """
-        return self._background.run(self._table.list(prefix, after=after, limit=limit, local=local))
+        return self._background.run_direct(
+            self._table.list(prefix, after=after, limit=limit, local=local)
+        )
 
     def history(self, key: str) -> Iterator[Change[V]]:
         """Return the changes of ``key``, newest first, as far as compaction has kept them."""
@@ -168,7 +170,7 @@ class Table(KeepsFormerNames, Locks, Handle, Generic[V]):
                 was changed.
             OutcomeUnknown: no answer within the time limit. The key may have been set.
         """
-        return self._background.run(
+        return self._background.run_direct(
             self._table.put(
                 key,
                 value,
@@ -184,7 +186,7 @@ class Table(KeepsFormerNames, Locks, Handle, Generic[V]):
         self, key: str, *, if_revision: int | None = None, fencing_token: int | None = None
     ) -> bool:
         """Delete ``key``, and return whether it existed. Arguments and errors are as in ``put``."""
-        return self._background.run(
+        return self._background.run_direct(
             self._table.delete(key, if_revision=if_revision, fencing_token=fencing_token)
         )
 
