@@ -34,8 +34,9 @@ from quorumlog.types import (
     ABSENT,
     PRESENT,
     CheckpointMove,
+    Expectation,
     ExpectedVersions,
-    KeyState,
+    KeySpan,
 )
 
 
@@ -97,12 +98,17 @@ def error_message(error: QuorumlogError) -> quorumlog_pb2.Error:
     )
 
 
-def conditions_of(messages: Iterable[quorumlog_pb2.KeyCondition]) -> ExpectedVersions:
-    """The conditions in a request. One without an expected state means that the key is absent."""
-    return {each.key: _expected(each) for each in messages}
+def conditions_of(
+    messages: Iterable[quorumlog_pb2.KeyCondition], incarnation: int
+) -> ExpectedVersions:
+    """The conditions in a request. One without an expected state means that the key is absent.
+    ``incarnation`` is that of this node."""
+    return {each.key: _expected(each, incarnation) for each in messages}
 
 
-def _expected(message: quorumlog_pb2.KeyCondition) -> int | KeyState:
+def _expected(message: quorumlog_pb2.KeyCondition, incarnation: int) -> Expectation:
+    if message.HasField("span") and message.span.incarnation == incarnation:
+        return KeySpan(message.span.first_offset, message.span.last_offset, incarnation)
     if message.WhichOneof("expected") == "version":
         return message.version
     return PRESENT if message.present else ABSENT
@@ -127,7 +133,7 @@ def checkpoint_move_of(request: quorumlog_pb2.AppendKeyedRequest) -> CheckpointM
 
 
 def joinable_appends(
-    request: quorumlog_pb2.AppendKeyedGroupRequest, limits: Limits
+    request: quorumlog_pb2.AppendKeyedGroupRequest, limits: Limits, incarnation: int
 ) -> list[tuple[Draft, ExpectedVersions]] | None:
     """The appends of a group. None: their form does not allow them to share a batch."""
     if request.ByteSize() > min(MAX_JOINED_BYTES, limits.max_batch_bytes):
@@ -139,19 +145,22 @@ def joinable_appends(
         if has_more_conditions or batch.producer_id or batch.codec:
             return None
         try:
-            appends.append((draft_of(batch, limits), conditions_of(each.conditions)))
+            appends.append((draft_of(batch, limits), conditions_of(each.conditions, incarnation)))
         except QuorumlogError:
             return None
         tokens.add(batch.fencing_token)
     return appends if len(tokens) == 1 else None
 
 
-def group_response(acks: Iterable[KeyedAck]) -> quorumlog_pb2.AppendKeyedGroupResponse:
+def group_response(
+    acks: Iterable[KeyedAck], incarnation: int
+) -> quorumlog_pb2.AppendKeyedGroupResponse:
     response = quorumlog_pb2.AppendKeyedGroupResponse()
     for number, ack in enumerate(acks):
         each = response.responses[number]
         each.base_offset, each.timestamp_ms = ack.base_offset, ack.timestamp_ms
         each.versions.extend(ack.versions)
+        each.incarnation = incarnation
     return response
 
 

@@ -333,13 +333,14 @@ class LogService:
     async def _append_group(
         self, request: quorumlog_pb2.AppendKeyedGroupRequest, admission: Admission | None
     ) -> quorumlog_pb2.AppendKeyedGroupResponse:
-        if (appends := joinable_appends(request, self._limits)) is not None:
+        appends = joinable_appends(request, self._limits, self._broker.incarnation)
+        if appends is not None:
             token, topic_id = request.appends[0].batch.fencing_token, TopicId(request.topic_id)
             acks = await self._broker.append_together(
                 request.topic, request.partition, appends, token, topic_id, admission
             )
             if acks is not None:
-                return group_response(acks)
+                return group_response(acks, self._broker.incarnation)
         outcomes = await asyncio.gather(
             *(self._append_keyed(request, each, admission) for each in request.appends),
             return_exceptions=True,
@@ -371,7 +372,7 @@ class LogService:
                 target.topic,
                 target.partition,
                 draft_of(batch, self._limits),
-                conditions_of(request.conditions),
+                conditions_of(request.conditions, self._broker.incarnation),
                 request.expected_end if request.HasField("expected_end") else None,
                 batch.fencing_token,
                 TopicId(target.topic_id),
@@ -388,6 +389,7 @@ class LogService:
             timestamp_ms=ack.timestamp_ms,
             versions=ack.versions,
             is_duplicate=ack.is_duplicate,
+            incarnation=self._broker.incarnation,
         )
 
     async def ReadKey(

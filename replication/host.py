@@ -103,9 +103,11 @@ class GroupHost:
             reopen=self._reopen,
             retry_s=self._config.disk_full_retry_s,
         )
+        self.incarnation = rng.getrandbits(64)
+        """Differs between two runs of a node, and between nodes."""
         self._quiescer = Quiescer(
             node_id=node_id,
-            incarnation=rng.getrandbits(64),
+            incarnation=self.incarnation,
             replicas=self.replicas,
             config=self._config,
             clock=clock,

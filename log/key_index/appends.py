@@ -11,13 +11,14 @@ from typing import Final, NamedTuple
 from quorumlog.errors import ConditionFailed, FailedCondition
 from quorumlog.log.batch import Batch, BatchHeader, Draft, Kind
 from quorumlog.log.compression import decompress
+from quorumlog.log.key_index.conditions import shown_expectation
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.store import Entry
 from quorumlog.log.key_index.truncation import truncation_of
 from quorumlog.log.key_index.versions import KeyedRecord, keyed_records, versions_of, with_versions
 from quorumlog.log.readable import ReadableLog
 from quorumlog.log.records import parse_body
-from quorumlog.types import ABSENT, ExpectedVersions, Index, KeyState, Offset
+from quorumlog.types import ABSENT, ExpectedVersions, Index, KeySpan, KeyState, Offset
 
 DEFAULT_MAX_GAP: Final = 10_000
 
@@ -257,10 +258,23 @@ class KeyedAppends:
             actual = None if known is None or known.is_tombstone else known.version
             if isinstance(wanted, KeyState):
                 is_met = (actual is None) == (wanted is ABSENT)
+            elif isinstance(wanted, KeySpan):
+                is_newest = known is not None and known.offset == wanted.last_offset
+                is_met = is_newest and self._still_has(key, wanted.first_offset)
             else:
                 is_met = known is not None and known.version == wanted
             if not is_met:
-                shown = wanted.value if isinstance(wanted, KeyState) else wanted
-                failed.append(FailedCondition(key, shown, actual))
+                failed.append(FailedCondition(key, shown_expectation(wanted), actual))
         if failed:
             raise ConditionFailed(failed)
+
+    def _still_has(self, key: bytes, offset: int) -> bool:
+        """Whether it is certain that neither retention, a truncation nor compaction has removed
+        the record of ``key`` at ``offset``. They all remove the oldest records of a key."""
+        is_truncation_pending = self._truncated_index > self._released_index
+        if is_truncation_pending or offset < self._index.start_offset:
+            return False
+        if self._batches and offset >= self._first_offset:
+            return True
+        oldest = self._index.entries(key, 0, 1)
+        return bool(oldest) and oldest[0].offset <= offset

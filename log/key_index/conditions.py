@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from quorumlog.errors import ConditionFailed, FailedOffset, InvalidArgument, WrongExpectedOffset
 from quorumlog.scalars import argument, as_bytes
-from quorumlog.types import MAX_VERSION, ExpectedVersions, KeyState
+from quorumlog.types import MAX_VERSION, Expectation, ExpectedVersions, KeySpan, KeyState
 
 T = TypeVar("T")
 
@@ -50,13 +50,23 @@ def checked_versions(expected: object) -> ExpectedVersions:
     checked: dict[bytes, int | KeyState] = {}
     for key, version in expected.items():
         name = key if type(key) is bytes else as_bytes("the keys in expected", key)
-        checked[name] = version if type(version) is KeyState else _version(version)
+        checked[name] = checked_version(version)
     if len(checked) < len(expected):
         raise InvalidArgument("expected has the same key as str and as bytes: remove one of them")
     return checked
 
 
-def _version(version: object) -> int:
+def shown_expectation(expected: Expectation) -> int | str:
+    """``expected`` as a ``FailedCondition`` has it."""
+    if isinstance(expected, KeySpan):
+        return "unchanged"
+    return expected.value if isinstance(expected, KeyState) else expected
+
+
+def checked_version(version: object) -> int | KeyState:
+    """One value of :func:`checked_versions`."""
+    if type(version) is KeyState:
+        return version
     try:
         # Also the integers of numpy, but not True.
         number = -1 if isinstance(version, bool) else index(version)  # type: ignore[arg-type]

@@ -9,7 +9,7 @@ from typing import Final
 
 from quorumlog.log.batch import Draft
 from quorumlog.log.key_index.appends import PreparedBatch
-from quorumlog.types import ExpectedVersions, KeyState
+from quorumlog.types import Expectation, ExpectedVersions
 
 MAX_JOINED_BYTES: Final = 256 * 1024
 """Larger appends are not joined, because a read of one record checks its whole batch."""
@@ -21,7 +21,7 @@ class NotIndependent(Exception):
 
 def joined(appends: Sequence[tuple[Draft, ExpectedVersions]]) -> tuple[Draft, ExpectedVersions]:
     """One append with the records and conditions of all ``appends``, which are not compressed."""
-    conditions: dict[bytes, int | KeyState] = {}
+    conditions: dict[bytes, Expectation] = {}
     count = 0
     for draft, expected in appends:
         conditions.update(expected)

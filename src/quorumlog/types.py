@@ -1,6 +1,6 @@
 """The basic types and limits. Separate types keep offsets, indexes and file positions apart."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field
 from datetime import datetime
 from enum import Enum
@@ -245,10 +245,34 @@ MAX_VERSION: Final = (1 << 63) - 1
 ABSENT: Final = KeyState.ABSENT
 PRESENT: Final = KeyState.PRESENT
 
-ExpectedVersions = Mapping[bytes, int | KeyState]
-"""Conditions of an append: the version of the newest record of each key, or a :class:`KeyState`."""
 
-Conditions = ExpectedVersions | Mapping[str, int | KeyState] | Mapping[bytes | str, int | KeyState]
+class KeySpan(NamedTuple):
+    """The condition that a key has the same records as when its writer last saw it. A version does
+    not say that: old records may have been deleted, and versions can begin again.
+
+    A log may also refuse it when it is met. Only aggregates use it (decision 0048).
+
+    Attributes:
+        first_offset: the key still has this record, and so all later ones.
+        last_offset: its newest record.
+        incarnation: from the :class:`Receipt` for the newest record.
+    """
+
+    first_offset: int
+    last_offset: int
+    incarnation: int
+
+
+Expectation = int | KeyState | KeySpan
+
+ExpectedVersions = Mapping[bytes, Expectation]
+"""Conditions of an append: the version of the newest record of each key, or its state."""
+
+Conditions = (
+    Mapping[bytes, int | KeyState]
+    | Mapping[str, int | KeyState]
+    | Mapping[bytes | str, int | KeyState]
+)
 """``ExpectedVersions`` as a program passes them: a key may be a str."""
 
 
@@ -282,6 +306,22 @@ class Appended(NamedTuple):
     offset: Offset
     versions: tuple[int, ...]
     is_duplicate: bool = False
+
+
+class Receipt(NamedTuple):
+    """All that a writer needs to know its records without reading them.
+
+    Attributes:
+        records: as they were stored. Tracing may have added headers.
+        timestamp_ms: the time of the append. Not reliable for a duplicate.
+        incarnation: identifies the run of the node that has appended them. During one run, an
+            offset never gets another record. 0: the node cannot check a :class:`KeySpan`.
+    """
+
+    appended: Appended
+    records: Sequence[RecordData]
+    timestamp_ms: int
+    incarnation: int
 
 
 class VersionedRecord(NamedTuple, Generic[V_co]):

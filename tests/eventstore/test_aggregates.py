@@ -116,11 +116,11 @@ def test_a_command_id_appends_once_whatever_is_decided_later(store):
 def test_an_unknown_outcome_is_not_decided_again(monkeypatch):
     def lose_answer(*arguments, **named):
         monkeypatch.undo()
-        store._log.append_keyed(*arguments, **named)
+        store._log._append_events(*arguments, **named)
         raise quorumlog.OutcomeUnknown("lost")
 
     with quorumlog.open_event_store(None, types=types) as store:
-        monkeypatch.setattr(store._log, "append_keyed", lose_answer)
+        monkeypatch.setattr(store._log, "_append_events", lose_answer)
         with pytest.raises(quorumlog.OutcomeUnknown):
             accounts_of(store).execute("a", Account.move, 1, command_id="x")
         assert accounts_of(store).execute("a", Account.move, 1, command_id="x").state.balance == 1

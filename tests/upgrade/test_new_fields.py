@@ -54,6 +54,7 @@ HARMLESS = {
     "quorumlog.peer.v1.BootstrapQuery.node_id": "The caller waits for the coordinator instead.",
     "quorumlog.peer.v1.IdentifyRequest.node_id": "The response names no unreachable nodes.",
     "quorumlog.v1.AppendKeyedRequest.attempt": _NO_EPOCHS,
+    "quorumlog.v1.KeyCondition.span": "It comes with a version that no record has.",
     "quorumlog.v1.AppendKeyedGroupRequest.attempt": _NO_EPOCHS,
     "quorumlog.tables.v1.WriteRequest.attempt": _NO_EPOCHS,
     "quorumlog.v1.AlterTopicRequest.force": _ALWAYS_FORCED,

@@ -88,6 +88,7 @@ class Broker:
         self.node_id = node_id
         self._metadata = controller.metadata
         self._host = host
+        self.incarnation = host.incarnation
         self._controller = controller
         self._membership = membership
         self._in_flight: dict[tuple[GroupId, int], asyncio.Future[ProduceAck]] = {}

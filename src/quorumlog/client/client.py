@@ -319,7 +319,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             OutcomeUnknown: no answer within the time limit. The records may have been appended.
                 Repeat the call with the same record ids to find out.
         """
-        return await self._keyed_calls.append(
+        receipt = await self._keyed_calls.append(
             topic,
             records,
             cast(ExpectedVersions, expected or {}),
@@ -329,6 +329,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
             topic_id,
             checkpoint,
         )
+        return receipt.appended
 
     async def append_once(
         self, topic: str, records: Mapping[str, RecordLike], *, window_s: float

@@ -30,6 +30,7 @@ from quorumlog.errors import (
     WrongExpectedOffset,
 )
 from quorumlog.log.batch import Draft
+from quorumlog.log.key_index.conditions import shown_expectation
 from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.log.records import encode_body, record_data
@@ -43,13 +44,17 @@ from quorumlog.scalars import as_bytes
 from quorumlog.tracing import hooks
 from quorumlog.types import (
     MAX_GROUPED_APPENDS,
+    MAX_VERSION,
     PAGE_BYTES,
     PRESENT,
     Appended,
     CheckpointMove,
+    Expectation,
     ExpectedVersions,
+    KeySpan,
     KeyState,
     Offset,
+    Receipt,
     RecordData,
     RecordLike,
     VersionedRecord,
@@ -109,7 +114,7 @@ class KeyedCalls:
         fencing_token: int | None,
         topic_id: str | None,
         checkpoint: CheckpointMove | None,
-    ) -> Appended:
+    ) -> Receipt:
         """Implement ``AsyncClient.append_keyed``."""
         with hooks.tracer.send(topic) as span:
             if expected_end is not None:
@@ -142,9 +147,10 @@ class KeyedCalls:
             if _is_refusal(response):
                 raise _refusal(request, response, conditions)
             span.set_position(partition, response.base_offset)
-        return Appended(
+        appended = Appended(
             Offset(response.base_offset), tuple(response.versions), response.is_duplicate
         )
+        return Receipt(appended, data, response.timestamp_ms, response.incarnation)
 
     async def _send(
         self, request: pb.AppendKeyedRequest, record_id: bytes, partition: int, topic_id: TopicId
@@ -424,7 +430,13 @@ def _partition_of(topic: str, layout: TopicLayout, keys: set[bytes]) -> int:
     return partitions.pop()
 
 
-def _condition(key: bytes, expected: int | KeyState) -> pb.KeyCondition:
+def _condition(key: bytes, expected: Expectation) -> pb.KeyCondition:
+    if isinstance(expected, KeySpan):
+        # A node that cannot check the span checks the version, which no record has.
+        condition = pb.KeyCondition(key=key, version=MAX_VERSION)
+        span = condition.span
+        span.first_offset, span.last_offset, span.incarnation = expected
+        return condition
     if isinstance(expected, KeyState):
         return pb.KeyCondition(key=key, present=expected is PRESENT)
     return pb.KeyCondition(key=key, version=expected)
@@ -457,10 +469,9 @@ def _refusal(
 
 
 def _failed(message: pb.FailedCondition, conditions: ExpectedVersions) -> FailedCondition:
-    expected = conditions[message.key]
     return FailedCondition(
         message.key,
-        expected.value if isinstance(expected, KeyState) else expected,
+        shown_expectation(conditions[message.key]),
         message.actual if message.HasField("actual") else None,
     )
 

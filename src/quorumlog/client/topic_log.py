@@ -25,8 +25,10 @@ from quorumlog.protocol.topic_id import parse_topic_id
 from quorumlog.runtime.calling_thread import enter_loop
 from quorumlog.types import (
     Appended,
+    Conditions,
     ExpectedVersions,
     Offset,
+    Receipt,
     RecordData,
     Start,
     VersionedRecord,
@@ -59,9 +61,14 @@ class AsyncTopicLog:
         self._closed = asyncio.Event()
 
     async def append_keyed(
-        self, records: Sequence[RecordData], *, expected: ExpectedVersions | None = None
+        self, records: Sequence[RecordData], *, expected: Conditions | None = None
     ) -> Appended:
-        topic_id, conditions = await self._open(), checked_versions(expected)
+        return (await self._append_events(records, checked_versions(expected))).appended
+
+    async def _append_events(
+        self, records: Sequence[RecordData], conditions: ExpectedVersions
+    ) -> Receipt:
+        topic_id = await self._open()
         return await self._client._keyed_calls.append(
             self._topic,
             records,
@@ -79,6 +86,18 @@ class AsyncTopicLog:
         topic_id = await self._open()
         async for record in self._keyed.records(self._topic, key, start_version, reverse, topic_id):
             yield record
+
+    async def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]:
+        topic_id = await self._open()
+        records: list[VersionedRecord] = []
+        version: int | None = 0
+        # A page has fewer records than were asked for if they are large.
+        while version is not None and len(records) < count:
+            missing = count - len(records)
+            page = await self._keyed.read(self._topic, key, version, False, missing, 0, topic_id)
+            records += page.records
+            version = page.next_version
+        return records
 
     async def version_at(self, key: bytes, offset: int) -> int:
         found = await self._keyed.read(self._topic, key, 0, False, 1, offset, await self._open())

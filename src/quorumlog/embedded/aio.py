@@ -7,7 +7,15 @@ loop, and all that arrive during a flush, share the next flush.
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import suppress
 from copy import copy
 from datetime import datetime
@@ -17,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.embedded.byte_semaphore import ByteSemaphore
-from quorumlog.embedded.commit import Ticket
+from quorumlog.embedded.commit import ONLY_INCARNATION, Ticket
 from quorumlog.embedded.log import EmbeddedLog
 from quorumlog.embedded.log_read import AsyncLogRead, Part, parts
 from quorumlog.embedded.reading import (
@@ -49,7 +57,9 @@ from quorumlog.types import (
     Conditions,
     ExpectedVersions,
     Offset,
+    Receipt,
     Record,
+    RecordData,
     RecordLike,
     Start,
     V,
@@ -225,6 +235,18 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         conditions = checked_versions(expected)
         body, count = self._log._drafter.joined(self._encoded(records))
         return (await self._append(body, count, expected_end, conditions)).appended
+
+    async def _append_events(
+        self, records: Sequence[RecordData], conditions: ExpectedVersions
+    ) -> Receipt:
+        """For an event store, whose log has no codec."""
+        self._log._require_keyed()
+        body, count = self._log._drafter.joined(records)
+        done = await self._append(body, count, None, conditions)
+        return Receipt(done.appended, records, done.timestamp_ms, ONLY_INCARNATION)
+
+    async def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]:
+        return await self._run_read(partial(self._log._oldest, key, count))
 
     async def newest(self, key: bytes | str) -> VersionedRecord[V] | None:
         """See :meth:`quorumlog.EmbeddedLog.newest`."""

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from threading import Condition, Lock
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.embedded.watches import Watches
@@ -28,6 +28,9 @@ if TYPE_CHECKING:
     from quorumlog.log.key_index.appends import KeyedAppends, PreparedBatch
 
 _FIRST_TERM = 1
+
+ONLY_INCARNATION: Final = 1
+"""For a :class:`Receipt`. What a store knows of an embedded log ends when the log is closed."""
 
 
 @dataclass(slots=True, eq=False)
@@ -49,6 +52,7 @@ class Ticket:
     is_done: bool = False
     error: DiskFull | None = None
     versions: tuple[int, ...] = ()
+    timestamp_ms: int = 0
 
     @property
     def is_settled(self) -> bool:
@@ -202,7 +206,7 @@ class GroupCommit:
             )
             header = batch.header
             ticket = Ticket(header.index, header.base_offset, header.next_offset, self._gate)
-            ticket.versions = versions
+            ticket.versions, ticket.timestamp_ms = versions, header.timestamp_ms
             try:
                 self._waiting.append(ticket)
                 log.append([batch])

@@ -70,6 +70,7 @@ class KeyedAppend:
     is_done: bool = False
     error: BaseException | None = None
     appended: Appended = _NOTHING
+    timestamp_ms: int = 0
 
     @property
     def is_settled(self) -> bool:
@@ -132,8 +133,8 @@ class KeyedLog:
 
     def append(
         self, draft: Draft, expected_end: int | None, conditions: ExpectedVersions
-    ) -> Appended:
-        """Implement :meth:`EmbeddedLog.append_keyed`."""
+    ) -> Ticket | KeyedAppend:
+        """Implement :meth:`EmbeddedLog.append_keyed`. The returned append has succeeded."""
         is_busy = self._of_threads or self._appending.locked() or self._commits.flush_mutex.locked()
         # A signal handler may interrupt the main thread, so no other append may depend on it.
         if is_busy and get_ident() != main_thread().ident:
@@ -141,11 +142,12 @@ class KeyedLog:
         try:
             ticket = self.submit(draft, expected_end, conditions)
         except KnownRecordId as known:
-            return self._earlier(draft, known)
+            earlier = self._earlier(draft, known)
+            return KeyedAppend(draft, expected_end, conditions, is_done=True, appended=earlier)
         self._commits.commit(ticket)
-        return ticket.appended
+        return ticket
 
-    def _append_with_others(self, append: KeyedAppend) -> Appended:
+    def _append_with_others(self, append: KeyedAppend) -> KeyedAppend:
         """Wait for the present flush. Then one thread carries out the appends of all that have
         waited. The gate works as in :meth:`GroupCommit.commit`."""
         self._of_threads.append(append)
@@ -156,7 +158,7 @@ class KeyedLog:
                         self._append_for_threads()
         if append.error is not None:
             raise append.error
-        return append.appended
+        return append
 
     def _append_for_threads(self) -> None:
         with self._commits.flush_mutex:
@@ -204,7 +206,7 @@ class KeyedLog:
         finally:  # another thread may have flushed, and then closed the log
             for each, ticket in tickets:
                 each.appended, each.error = ticket.appended, ticket.error
-                each.is_done = ticket.is_done
+                each.timestamp_ms, each.is_done = ticket.timestamp_ms, ticket.is_done
         for each, earlier in repeated:
             try:
                 each.appended = self._earlier(each.draft, earlier)
@@ -236,6 +238,7 @@ class KeyedLog:
         finally:
             for each, (delta, versions) in zip(appends, shares, strict=True):
                 each.appended = Appended(Offset(ticket.base_offset + delta), versions)
+                each.timestamp_ms = ticket.timestamp_ms
                 each.error, each.is_done = ticket.error and copy(ticket.error), ticket.is_done
         return True
 

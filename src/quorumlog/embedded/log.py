@@ -1,9 +1,10 @@
 """The log that ``quorumlog.open`` returns, for any number of threads of one process."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
+from itertools import islice
 from threading import Lock
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -15,7 +16,7 @@ from quorumlog.embedded.background import (
     Syncer,
     create_maintenance,
 )
-from quorumlog.embedded.commit import GroupCommit
+from quorumlog.embedded.commit import ONLY_INCARNATION, GroupCommit
 from quorumlog.embedded.directory import IN_MEMORY, lock_directory, unusable
 from quorumlog.embedded.log_read import LogRead, log_read, parts
 from quorumlog.embedded.options import Options
@@ -46,8 +47,11 @@ from quorumlog.types import (
     MAX_VERSION,
     Appended,
     Conditions,
+    ExpectedVersions,
     Offset,
+    Receipt,
     Record,
+    RecordData,
     RecordLike,
     Start,
     V,
@@ -320,10 +324,24 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
         draft = self._drafter.of_values(self._encoded(records))
         conditions = checked_versions(expected)
         try:
-            return keyed.append(draft, expected_end, conditions)
+            return keyed.append(draft, expected_end, conditions).appended
         except BaseException:
             self._wake_if_fenced()
             raise
+
+    def _append_events(
+        self, records: Sequence[RecordData], conditions: ExpectedVersions
+    ) -> Receipt:
+        """For an event store, whose log has no codec."""
+        try:
+            done = self._require_keyed().append(self._drafter.of_values(records), None, conditions)
+        except BaseException:
+            self._wake_if_fenced()
+            raise
+        return Receipt(done.appended, records, done.timestamp_ms, ONLY_INCARNATION)
+
+    def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]:
+        return list(islice(self._require_keyed().read(key, 0, reverse=False, page=count), count))
 
     def newest(self, key: bytes | str) -> VersionedRecord[V] | None:
         """The newest record of ``key``, or None. Needs ``key_index``."""

@@ -37,7 +37,7 @@ from quorumlog.eventstore.ports import EventLog, RecordReader
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import (
     ABSENT,
-    ExpectedVersions,
+    Conditions,
     KeyState,
     Offset,
     RecordData,
@@ -118,7 +118,7 @@ class QuorumlogDCBRecorder(DCBRecorder):
         newest = self._log.newest(_EVENTS)
         return 0 if newest is None else newest.version + 1
 
-    def _expected(self, condition: DCBAppendCondition) -> ExpectedVersions:
+    def _expected(self, condition: DCBAppendCondition) -> Conditions:
         """What holds as long as no new event matches the condition. Raises IntegrityError."""
         items = condition.fail_if_events_match.items
         expected: dict[bytes, int | KeyState] = {}

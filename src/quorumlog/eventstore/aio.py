@@ -11,7 +11,8 @@ from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
 from quorumlog.eventstore.aggregates.api import AsyncAggregates
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import TaskCalls
-from quorumlog.eventstore.aggregates.engine import Engine, S
+from quorumlog.eventstore.aggregates.engine import Engine
+from quorumlog.eventstore.aggregates.states import S
 from quorumlog.eventstore.aio_subscription import AsyncSubscription
 from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
@@ -36,7 +37,7 @@ from quorumlog.eventstore.translation import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.scalars import argument
-from quorumlog.types import RecordData, Start, VersionedRecord
+from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
 
 
 class AsyncEventStore:
@@ -118,19 +119,18 @@ class AsyncEventStore:
         Otherwise as :meth:`append`.
         """
         records = new_records(self._types, events, caused_by, metadata)
-        return await self._append(records, expected or {})
+        receipt = await self._append(records, conditions(expected or {}))
+        return AppendedEvents(*receipt.appended)
 
-    async def _append(
-        self, records: list[RecordData], expected: Mapping[str, Expected]
-    ) -> AppendedEvents:
+    async def _append(self, records: list[RecordData], expected: ExpectedVersions) -> Receipt:
+        self._cache.expect_change(records)
         if subjects_of(records):
             await self._check_keys()
             records = await asyncio.to_thread(self._subjects.encrypted, records)
         try:
-            appended = await self._log.append_keyed(records, expected=conditions(expected))
+            return await self._log._append_events(records, expected)
         except ConditionFailed as error:
             raise conflict_of(error) from None
-        return AppendedEvents(*appended)
 
     async def load(self, stream: str) -> LoadedStream:
         """All events of a stream, and the version that an append which depends on them expects."""
@@ -328,6 +328,7 @@ class AsyncEventStore:
 
     async def _drop_snapshots(self, stream: str) -> None:
         """They are not valid any more, but contain data of the deleted events."""
+        self._cache.drop_span(stream_key(stream))
         if self._snapshots is not None:
             with self._cache.dropping():
                 await self._snapshots.drop(stream_key(stream))

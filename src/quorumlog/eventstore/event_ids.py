@@ -26,3 +26,9 @@ def new_record_id() -> bytes:
     bits = (time.time_ns() // 1_000_000) << 80 | _random.getrandbits(76)
     # The version is in bits 76 to 79, and the variant in bits 62 and 63.
     return (bits & ~(0x3 << 62) | 0x7 << 76 | 0x2 << 62).to_bytes(16)
+
+
+def is_made_between(record_id: bytes, begin_ms: int, end_ms: int) -> bool:
+    """Whether ``record_id`` begins with a time from ``begin_ms`` through ``end_ms``, as a new id
+    of that period does."""
+    return begin_ms <= int.from_bytes(record_id[:6]) <= end_ms

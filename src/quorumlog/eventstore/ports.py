@@ -11,8 +11,10 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.types import (
     Appended,
+    Conditions,
     ExpectedVersions,
     Offset,
+    Receipt,
     RecordData,
     Start,
     VersionedRecord,
@@ -66,8 +68,18 @@ class EventLog(Protocol):
     """A log for threads. All methods block. :class:`quorumlog.EmbeddedLog` describes them."""
 
     def append_keyed(
-        self, records: Sequence[RecordData], *, expected: ExpectedVersions | None = None
+        self, records: Sequence[RecordData], *, expected: Conditions | None = None
     ) -> Appended: ...
+
+    def _append_events(
+        self, records: Sequence[RecordData], conditions: ExpectedVersions
+    ) -> Receipt:
+        """As ``append_keyed``, with ``conditions`` that are valid already."""
+        ...
+
+    def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]:
+        """The oldest ``count`` records of ``key``. Fewer only if it has no more."""
+        ...
 
     def read_key(
         self, key: bytes, start_version: int | None = None, *, reverse: bool = False
@@ -119,12 +131,18 @@ class AsyncEventLog(Protocol):
     """A log for asyncio. :class:`quorumlog.AsyncLog` describes the methods."""
 
     async def append_keyed(
-        self, records: Sequence[RecordData], *, expected: ExpectedVersions | None = None
+        self, records: Sequence[RecordData], *, expected: Conditions | None = None
     ) -> Appended: ...
 
     def read_key(
         self, key: bytes, start_version: int | None = None, *, reverse: bool = False
     ) -> AsyncIterator[VersionedRecord]: ...
+
+    async def _append_events(
+        self, records: Sequence[RecordData], conditions: ExpectedVersions
+    ) -> Receipt: ...
+
+    async def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]: ...
 
     async def newest(self, key: bytes) -> VersionedRecord | None: ...
 

@@ -11,7 +11,8 @@ from quorumlog.errors import Closed, ConditionFailed, OffsetOutOfRange, TimedOut
 from quorumlog.eventstore.aggregates.api import Aggregates
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import ThreadCalls
-from quorumlog.eventstore.aggregates.engine import Engine, S
+from quorumlog.eventstore.aggregates.engine import Engine
+from quorumlog.eventstore.aggregates.states import S
 from quorumlog.eventstore.encryption import subjects_of
 from quorumlog.eventstore.event_types import EventTypes, checked_types
 from quorumlog.eventstore.limits import PAGE_EVENTS
@@ -36,7 +37,7 @@ from quorumlog.eventstore.translation import (
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.scalars import argument
-from quorumlog.types import RecordData, Start, VersionedRecord
+from quorumlog.types import ExpectedVersions, Receipt, RecordData, Start, VersionedRecord
 
 
 class EventStore:
@@ -117,19 +118,18 @@ class EventStore:
         Otherwise as :meth:`append`.
         """
         records = new_records(self._types, events, caused_by, metadata)
-        return self._append(records, expected or {})
+        receipt = self._append(records, conditions(expected or {}))
+        return AppendedEvents(*receipt.appended)
 
-    def _append(
-        self, records: list[RecordData], expected: Mapping[str, Expected]
-    ) -> AppendedEvents:
+    def _append(self, records: list[RecordData], expected: ExpectedVersions) -> Receipt:
+        self._cache.expect_change(records)
         if subjects_of(records):
             self._check_keys()
             records = self._subjects.encrypted(records)
         try:
-            appended = self._log.append_keyed(records, expected=conditions(expected))
+            return self._log._append_events(records, expected)
         except ConditionFailed as error:
             raise conflict_of(error) from None
-        return AppendedEvents(*appended)
 
     def load(self, stream: str) -> LoadedStream:
         """All events of a stream, and the version that an append which depends on them expects."""
@@ -338,6 +338,7 @@ class EventStore:
 
     def _drop_snapshots(self, stream: str) -> None:
         """They are not valid any more, but contain data of the deleted events."""
+        self._cache.drop_span(stream_key(stream))
         if self._snapshots is not None:
             with self._cache.dropping():
                 self._snapshots.drop(stream_key(stream))

@@ -17,8 +17,9 @@ header meta-NAME        one for each entry of the metadata
 ======================  ========================================================================
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
+from types import MappingProxyType
 from typing import Any, Final
 from uuid import UUID
 
@@ -45,12 +46,24 @@ from quorumlog.eventstore.models import (
     NewEvent,
 )
 from quorumlog.log.filtering.read_filter import ReadFilter
+from quorumlog.log.key_index.conditions import checked_version
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.scalars import time_in_ms
-from quorumlog.types import PRESENT, ExpectedVersions, RecordData, VersionedRecord
+from quorumlog.types import (
+    PRESENT,
+    Conditions,
+    ExpectedVersions,
+    Offset,
+    RecordData,
+    VersionedRecord,
+    with_event_time,
+)
 
 CODEC: Final = "codec"
 SCHEMA: Final = "schema"
+
+NO_POSITION: Final = -1
+"""The position of an event that is not appended yet."""
 
 
 def stream_key(stream: str) -> bytes:
@@ -150,7 +163,7 @@ def deletion_record(stream: str) -> RecordData:
     return RecordData(None, stream_key(stream), headers)
 
 
-def deletion_condition(stream: str, expected: Expected) -> ExpectedVersions:
+def deletion_condition(stream: str, expected: Expected) -> Conditions:
     """The condition for the deletion of a stream: without a version, it must exist."""
     return {stream_key(stream): PRESENT if expected is None else expected}
 
@@ -160,7 +173,9 @@ def conditions(expected: Mapping[str, Expected]) -> ExpectedVersions:
     if not isinstance(expected, Mapping):
         raise _wrong_type("expected", "a dict from stream to version", expected)
     return {
-        stream_key(stream): version for stream, version in expected.items() if version is not None
+        stream_key(stream): checked_version(version)
+        for stream, version in expected.items()
+        if version is not None
     }
 
 
@@ -185,6 +200,24 @@ def events_of(types: EventTypes, records: Iterable[VersionedRecord]) -> list[Eve
         return decoder(record.value or b"")
 
     return [Event(record, decode) for record in records]
+
+
+def stored_records(
+    records: Sequence[RecordData], position: int, version: int, timestamp_ms: int
+) -> list[VersionedRecord]:
+    """New records of one stream as a read would return them. The first one has ``position`` and
+    ``version``. With ``NO_POSITION``, all have that."""
+    stored = []
+    for number, record in enumerate(records):
+        offset = Offset(position if position == NO_POSITION else position + number)
+        headers: Any = MappingProxyType(
+            record.headers or {}
+        )  # an event store has encoded their values
+        read = VersionedRecord(
+            offset, record.value, record.key, headers, timestamp_ms, version + number
+        )
+        stored.append(with_event_time(read, record.timestamp))
+    return stored
 
 
 def is_event(record: VersionedRecord) -> bool:

@@ -14,8 +14,10 @@ from quorumlog.log.key_index.selectors import Selector
 from quorumlog.runtime.background_loop import BackgroundLoop, Handle
 from quorumlog.types import (
     Appended,
+    Conditions,
     ExpectedVersions,
     Offset,
+    Receipt,
     RecordData,
     Start,
     VersionedRecord,
@@ -44,10 +46,18 @@ class TopicLog(Handle):
         reader = self._background.run(opening)
         return SyncTopicReader(reader, self._background)
 
+    def _append_events(
+        self, records: Sequence[RecordData], conditions: ExpectedVersions
+    ) -> Receipt:
+        return self._background.run(self._log._append_events(records, conditions))
+
+    def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]:
+        return self._background.run(self._log._oldest(key, count))
+
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
     def append_keyed(
-        self, records: Sequence[RecordData], *, expected: ExpectedVersions | None = None
+        self, records: Sequence[RecordData], *, expected: Conditions | None = None
     ) -> Appended:
         return self._background.run_direct(self._log.append_keyed(records, expected=expected))
 

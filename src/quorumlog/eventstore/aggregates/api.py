@@ -5,7 +5,8 @@ from typing import Generic, TypeVarTuple
 from uuid import UUID
 
 from quorumlog.eventstore.aggregates.calls import TaskCalls, ThreadCalls, finish
-from quorumlog.eventstore.aggregates.engine import Aggregate, Command, Engine, S
+from quorumlog.eventstore.aggregates.engine import Aggregate, Command, Engine
+from quorumlog.eventstore.aggregates.states import S
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.translation import stream_key
 
@@ -52,8 +53,9 @@ class Aggregates(Generic[S]):
                 ``command_id``.
         """
         command = Command(stream, decide, arguments, command_id, caused_by, metadata)
-        with self._calls.turn(stream_key(stream)):
-            return finish(self._engine.execute(command))
+        key = stream_key(stream)
+        with self._calls.turn(key):
+            return finish(self._engine.execute(key, command))
 
 
 class AsyncAggregates(Generic[S]):
@@ -97,5 +99,6 @@ class AsyncAggregates(Generic[S]):
                 ``command_id``.
         """
         command = Command(stream, decide, arguments, command_id, caused_by, metadata)
-        async with self._calls.turn(stream_key(stream)):
-            return await self._engine.execute(command)
+        key = stream_key(stream)
+        async with self._calls.turn(key):
+            return await self._engine.execute(key, command)

@@ -27,7 +27,7 @@ from quorumlog.eventstore.aggregates.fingerprint import fingerprint
 from quorumlog.eventstore.aggregates.state_codec import StateCodec
 from quorumlog.eventstore.subjects import Subjects, UsedKey
 from quorumlog.log.key_index.versions import RECORD_ID
-from quorumlog.types import VersionedRecord
+from quorumlog.types import KeySpan, VersionedRecord
 
 _FORMAT: Final = 1
 
@@ -73,6 +73,10 @@ class Snapshot(NamedTuple):
     Attributes:
         keys: those of its encrypted events, and whether each one existed.
         unsaved: the number of records since the stored snapshot.
+        oldest_position: that of the oldest record of the stream, which is ``first`` or the
+            deletion before it. It is not stored: the check of a stored snapshot finds it.
+        span: set if this process has appended ``last``, and expects no other writer. It is the
+            condition under which the snapshot is still the state of the stream.
     """
 
     state: FrozenState
@@ -80,6 +84,8 @@ class Snapshot(NamedTuple):
     last: Anchor
     keys: Mapping[UsedKey, bool]
     unsaved: int = 0
+    oldest_position: int = 0
+    span: KeySpan | None = None
 
 
 def secrets_of(subjects: Subjects, keys: Mapping[UsedKey, bool]) -> bytes | None:

@@ -81,14 +81,26 @@ class ProduceAtRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., batch: _Optional[_Union[Batch, _Mapping]] = ..., expected_end: _Optional[int] = ..., topic_id: _Optional[int] = ...) -> None: ...
 
 class KeyCondition(_message.Message):
-    __slots__ = ("key", "version", "present")
+    __slots__ = ("key", "version", "present", "span")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     PRESENT_FIELD_NUMBER: _ClassVar[int]
+    SPAN_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     version: int
     present: bool
-    def __init__(self, key: _Optional[bytes] = ..., version: _Optional[int] = ..., present: bool = ...) -> None: ...
+    span: KeySpan
+    def __init__(self, key: _Optional[bytes] = ..., version: _Optional[int] = ..., present: bool = ..., span: _Optional[_Union[KeySpan, _Mapping]] = ...) -> None: ...
+
+class KeySpan(_message.Message):
+    __slots__ = ("first_offset", "last_offset", "incarnation")
+    FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    LAST_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    first_offset: int
+    last_offset: int
+    incarnation: int
+    def __init__(self, first_offset: _Optional[int] = ..., last_offset: _Optional[int] = ..., incarnation: _Optional[int] = ...) -> None: ...
 
 class Attempt(_message.Message):
     __slots__ = ("epoch", "ends_epoch", "since", "caller")
@@ -153,7 +165,7 @@ class FailedCondition(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., actual: _Optional[int] = ...) -> None: ...
 
 class AppendKeyedResponse(_message.Message):
-    __slots__ = ("base_offset", "timestamp_ms", "versions", "is_duplicate", "failed", "actual_checkpoint", "actual_end", "epoch", "may_be_forgotten", "has_stream")
+    __slots__ = ("base_offset", "timestamp_ms", "versions", "is_duplicate", "failed", "actual_checkpoint", "actual_end", "epoch", "may_be_forgotten", "has_stream", "incarnation")
     BASE_OFFSET_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
@@ -164,6 +176,7 @@ class AppendKeyedResponse(_message.Message):
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     MAY_BE_FORGOTTEN_FIELD_NUMBER: _ClassVar[int]
     HAS_STREAM_FIELD_NUMBER: _ClassVar[int]
+    INCARNATION_FIELD_NUMBER: _ClassVar[int]
     base_offset: int
     timestamp_ms: int
     versions: _containers.RepeatedScalarFieldContainer[int]
@@ -174,7 +187,8 @@ class AppendKeyedResponse(_message.Message):
     epoch: LeaderEpoch
     may_be_forgotten: bool
     has_stream: bool
-    def __init__(self, base_offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., is_duplicate: bool = ..., failed: _Optional[_Iterable[_Union[FailedCondition, _Mapping]]] = ..., actual_checkpoint: _Optional[int] = ..., actual_end: _Optional[int] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ..., may_be_forgotten: bool = ..., has_stream: bool = ...) -> None: ...
+    incarnation: int
+    def __init__(self, base_offset: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., is_duplicate: bool = ..., failed: _Optional[_Iterable[_Union[FailedCondition, _Mapping]]] = ..., actual_checkpoint: _Optional[int] = ..., actual_end: _Optional[int] = ..., epoch: _Optional[_Union[LeaderEpoch, _Mapping]] = ..., may_be_forgotten: bool = ..., has_stream: bool = ..., incarnation: _Optional[int] = ...) -> None: ...
 
 class AppendKeyedGroupRequest(_message.Message):
     __slots__ = ("topic", "partition", "appends", "topic_id", "attempt")
