@@ -183,6 +183,10 @@ class GroupHost:
         )
         transport.on_message(self._receive)
 
+    @property
+    def election_timeout_s(self) -> float:
+        return self._config.raft.election_timeout_s
+
     def has_contact(self, node: NodeId) -> bool:
         """Whether a heartbeat of ``node`` has arrived within the last election timeout.
 

@@ -35,9 +35,13 @@ class Others:
         return {group: self.led[peer][group] for group in groups if group in self.led[peer]}
 
 
-def survey_of(others: Others, replicas: Mapping[GroupId, object] | None = None) -> GroupSurvey:
-    host = cast(GroupHost, SimpleNamespace(replicas=dict(replicas or {})))
-    return GroupSurvey(node_id=A, host=host, calls=cast(PeerCalls, others))
+def survey_of(
+    others: Others,
+    replicas: Mapping[GroupId, object] | None = None,
+    election_timeout_s: float = 0.3,
+) -> GroupSurvey:
+    host = SimpleNamespace(replicas=dict(replicas or {}), election_timeout_s=election_timeout_s)
+    return GroupSurvey(node_id=A, host=cast(GroupHost, host), calls=cast(PeerCalls, others))
 
 
 def leading(members: Members, silent: set[NodeId], serving: bool = True) -> object:
@@ -88,6 +92,15 @@ async def test_the_survey_waits_for_an_election_if_a_group_has_no_leader() -> No
     assert ELECTION_WAIT_S - 0.5 < loop.time() < ELECTION_WAIT_S + 0.5
     # Groups with a known leader are not requested again.
     assert {count for _, count in others.asked} == {3, 2, 1}
+
+
+@simulated
+async def test_the_survey_waits_for_two_rounds_of_a_long_election_timeout() -> None:
+    seen = LedGroup(3, (B,))
+    others = Others(b={})
+    asyncio.get_running_loop().call_later(8.0, others.led["b"].update, {ONE: seen})
+    survey = survey_of(others, election_timeout_s=2.0)
+    assert await survey.led_groups([ONE], [A, B]) == {ONE: seen}
 
 
 @simulated

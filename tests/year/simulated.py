@@ -10,6 +10,7 @@ import os
 import pkgutil
 import random
 import sys
+import threading
 import time
 import uuid
 from collections.abc import Callable, Coroutine, Iterator, Sequence
@@ -34,6 +35,7 @@ from quorumlog.log.key_ring import KeyRing
 from quorumlog.net.buckets.locations import open_bucket
 from quorumlog.node.backup.lost_nodes import check_lost
 from quorumlog.ports import Bucket
+from quorumlog.replication import trimmer
 from quorumlog.runtime import logger, time_slices
 from quorumlog.runtime.system import SystemClock, SystemDisk, ThreadWorker
 from sim.clock import SimClock
@@ -176,6 +178,7 @@ class SimulatedWorld:
                 (uuid, "uuid4", lambda: uuid.UUID(int=chance.getrandbits(128))),
                 (event_ids, "_random", chance),
                 (time, "time_ns", lambda: self.now_ms() * 1_000_000),
+                (trimmer, "Event", _StopWithoutWaits),
                 (time_slices, "perf_counter", lambda: 0.0),
                 (joining, "socket", SimpleNamespace(gethostname=lambda: "host")),
                 (joining, "os", SimpleNamespace(getpid=lambda: 1)),
@@ -240,6 +243,14 @@ def _with_small_parts(*arguments: Any, **named: Any) -> TieringConfig:
     """So that small topics have several blocks and pages, and the cache hides no lost object."""
     config = TieringConfig(*arguments, **named)
     return replace(config, cache_bytes=16 * 1024, block_bytes=4096, page_objects=4)
+
+
+class _StopWithoutWaits(threading.Event):
+    """Compaction keeps its rate by waiting for this signal. Here it runs within one moment of
+    virtual time, so a wait would pay off nothing, and each would be longer than the last."""
+
+    def wait(self, timeout: float | None = None) -> bool:
+        return self.is_set()
 
 
 @contextmanager

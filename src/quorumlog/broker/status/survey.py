@@ -27,7 +27,11 @@ MAX_GROUPS: Final = 5000
 """Groups in one request. The answer is about 1 MB."""
 
 ELECTION_WAIT_S: Final = 3.0
-"""How long to wait for an election if a group has no leader."""
+"""How long to wait at least for an election if a group has no leader."""
+
+_ELECTION_WAIT_TIMEOUTS: Final = 5
+"""The same in election timeouts, for nodes with a long one. A round of an election begins after at
+most two of them, and a split vote needs a second round."""
 
 GROUPS_PER_TURN: Final = 500
 """Groups that are checked in one turn of the event loop. That takes about 2 ms."""
@@ -73,11 +77,12 @@ class GroupSurvey:
     async def led_groups(self, groups: Sequence[GroupId], nodes: Collection[NodeId]) -> LedGroups:
         """The ``groups`` as their leaders among ``nodes`` see them.
 
-        If all nodes answer, and none leads a group, they are asked again until ``ELECTION_WAIT_S``
-        has passed.
+        If all nodes answer, and none leads a group, they are asked again for as long as an election
+        may take.
         """
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + ELECTION_WAIT_S
+        wait_s = max(ELECTION_WAIT_S, _ELECTION_WAIT_TIMEOUTS * self._host.election_timeout_s)
+        deadline = loop.time() + wait_s
         found: dict[GroupId, LedGroup | None] = {}
         while True:
             missing = [group for group in groups if group not in found]
