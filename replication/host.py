@@ -187,6 +187,11 @@ class GroupHost:
     def election_timeout_s(self) -> float:
         return self._config.raft.election_timeout_s
 
+    @property
+    def is_alone(self) -> bool:
+        """Whether this node has no network."""
+        return self._config.is_alone
+
     def has_contact(self, node: NodeId) -> bool:
         """Whether a heartbeat of ``node`` has arrived within the last election timeout.
 

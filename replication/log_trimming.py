@@ -79,16 +79,20 @@ class LogTrimming:
                 async with asyncio.timeout(self._pause_s()):
                     await self._wake.wait()
             self._wake.clear()
-            try:
-                await self.run_once()
-            except (Closed, LogFenced, Unavailable):
-                pass  # the replica closes, or another node leads now
-            except Corrupt as error:
-                self._on_damage(error)
-            except InvariantViolation:
-                raise
-            except (QuorumlogError, OSError) as error:
-                _log.warning("trimming_failed", error=str(error))
+            await self.take_turn()
+
+    async def take_turn(self) -> None:
+        """Call :meth:`run_once`, and handle its errors, except InvariantViolation."""
+        try:
+            await self.run_once()
+        except (Closed, LogFenced, Unavailable):
+            pass  # the replica closes, or another node leads now
+        except Corrupt as error:
+            self._on_damage(error)
+        except InvariantViolation:
+            raise
+        except (QuorumlogError, OSError) as error:
+            _log.warning("trimming_failed", error=str(error))
 
     def _pause_s(self) -> float:
         with suppress(Unavailable):

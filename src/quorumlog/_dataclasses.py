@@ -49,7 +49,8 @@ def _decorated(kind: type[Any], options: dict[str, bool]) -> type[Any]:
         if name not in vars(kind):
             setattr(kind, name, _DeferredMethod(kind, name))
     if compares and vars(kind).get("__hash__") is None:
-        kind.__hash__ = _DeferredMethod(kind, "__hash__") if is_frozen else None
+        hashing: Any = _DeferredMethod(kind, "__hash__") if is_frozen else None
+        kind.__hash__ = hashing
     if is_frozen:
         for name, method in _FROZEN_METHODS.items():
             if name not in vars(kind):

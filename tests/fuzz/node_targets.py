@@ -10,6 +10,7 @@ from fuzz.target import Target, expect, file_with
 from quorumlog.api.convert import draft_of, settings_of, start_of
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.limits import Limits
+from quorumlog.broker.reconcilers.lone_clock import ClockState, Gap
 from quorumlog.errors import (
     ConfigError,
     Corrupt,
@@ -19,6 +20,7 @@ from quorumlog.errors import (
     RecordTooLarge,
     UnusableDirectory,
 )
+from quorumlog.local.last_run import LastRun
 from quorumlog.log.batch import Draft
 from quorumlog.log.records import encode_body
 from quorumlog.net.addresses import parse_address
@@ -160,7 +162,20 @@ def _check_start_or_topic(data: bytes) -> None:
     )
 
 
+def _last_runs() -> list[bytes]:
+    clocks = ClockState(5, 1), ClockState(2**41, 10, (Gap(1, 2), Gap(7, 2**40)))
+    return [LastRun(clock, 3).encode().strip() for clock in clocks]
+
+
+def _check_last_run(data: bytes) -> None:
+    run = LastRun.decode(data)
+    if run is None:
+        raise ProtocolError("the node ignores this file")
+    expect(LastRun.decode(run.encode()) == run, "an encoded run decodes to the same run")
+
+
 NODE_TARGETS: Final = (
+    Target("last-run", _check_last_run, (ProtocolError,), _last_runs),
     Target("identity", _check_identity, (Corrupt, UnusableDirectory), _identities),
     Target("config-file", _check_config, (ConfigError,), _configs),
     Target("address", _check_address, (ConfigError,), lambda: [b"127.0.0.1:7400", b"[::1]:1"]),

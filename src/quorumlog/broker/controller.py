@@ -15,7 +15,7 @@ from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
 from quorumlog.broker.metadata.levels import LEVEL_0_1, LEVEL_0_2, LEVEL_0_3, LEVEL_0_4
 from quorumlog.broker.metadata.machine import MetadataMachine, trim_draft
-from quorumlog.broker.metadata.model import ClusterSettings
+from quorumlog.broker.metadata.model import LOCAL_ADDRESS, ClusterSettings
 from quorumlog.broker.metadata.past_groups import is_durable_here
 from quorumlog.broker.metadata.proposer import MetadataProposer
 from quorumlog.broker.metadata.state import MetadataState
@@ -36,6 +36,7 @@ from quorumlog.broker.reconcilers.leader_balance import BalanceConfig, LeaderBal
 from quorumlog.broker.reconcilers.liveness import FailureDetector, LivenessReconciler
 from quorumlog.broker.reconcilers.local_compaction import LocalCompactionReconciler
 from quorumlog.broker.reconcilers.local_replicas import LocalReplicaReconciler
+from quorumlog.broker.reconcilers.lone_clock import ClockState, LoneClock
 from quorumlog.broker.reconcilers.loop import ReconcileLoop, Reconciler
 from quorumlog.broker.reconcilers.metadata_voters import MetadataVoterReconciler
 from quorumlog.broker.reconcilers.move_room import MoveRoom
@@ -83,6 +84,11 @@ _INTERVAL_S: Final = 1.0
 
 _DELAY_S: Final = 0.05
 """One call handles all changes of this time: many groups can change their leaders at once."""
+
+
+_SERVING_POLL_S: Final = 0.001
+_SERVING_POLLS: Final = 500
+"""The only member of a group becomes its leader within two syncs. A client waits for the rest."""
 
 
 class Controller:
@@ -133,7 +139,8 @@ class Controller:
         self.clock = clock
         self._calls = calls
         self._log_config = self.log_config = log_config
-        self._first_last_index = 0
+        self.first_last_index = 0
+        """The last index of the metadata's log when this node started."""
         self._caught_up = False
         self._tasks: list[asyncio.Task[None]] = []
         self._waiting: list[asyncio.Future[None]] = []
@@ -233,6 +240,8 @@ class Controller:
             capacity=capacity,
         )
         self.partitions = local_replicas.machines
+        self.deferred = local_replicas.deferred
+        """The partitions that stay closed until :meth:`open_partitions`."""
         self._rates = RateMeter(self.partitions, self.metadata, self.clock)
         self.usage = UsageSurvey(
             self.node_id, self._host, self._calls, self._complete_usage, key_stores.sizes
@@ -438,11 +447,13 @@ class Controller:
         members: Members,
         first_level: Level = LEVEL_0_1,
         first_settings: metadata_pb2.SetCluster | None = None,
+        last_clock: ClockState | None = None,
     ) -> None:
         """Open group 0, whose first configuration is ``members``, and run the reconcilers.
 
         ``first_level`` is the feature level with which this node and others formed the cluster.
         A new cluster with level 0.3 gets ``first_settings``. An upgraded one keeps its behaviour.
+        ``last_clock`` is the state of :attr:`lone_clock` in the previous process, if it is known.
         """
         self.cluster_id = self.metadata.cluster_id = cluster_id
         config = self._log_config(TopicConfig())
@@ -452,7 +463,11 @@ class Controller:
             MetadataMachine(self.metadata, self._host.path_of(METADATA_GROUP), self._batch_applied),
             replace(config, segment_bytes=min(config.segment_bytes, METADATA_SEGMENT_BYTES)),
         )
-        self._first_last_index = replica.log.last_index
+        self.first_last_index = replica.log.last_index
+        newest = ClockState(replica.log.last_timestamp_ms or self.clock.wall_ms())
+        self.lone_clock = LoneClock(self.clock, last_clock or newest)
+        if self._host.is_alone:
+            self._retention.ages.lone_clock = self.lone_clock
         self._local_replicas.metadata_opened(replica)
         registration = RegistrationReconciler(
             node_id=self.node_id,
@@ -463,19 +478,21 @@ class Controller:
             propose=self._proposer.propose_as_leader,
         )
         first = _FirstLevel(self, self._proposer, first_level, first_settings, then=registration)
+        self._purge = PurgeReconciler(
+            node_id=self.node_id,
+            host=self._host,
+            metadata=self.metadata,
+            storage=self.bucket_reader.storage,
+            bucket=self.bucket,
+            propose=self.propose,
+            lone_clock=self.lone_clock,
+        )
         periodic: list[Reconciler] = [
             self._liveness,
             self._replacement,
             self._growth,
             self.balance,
-            PurgeReconciler(
-                node_id=self.node_id,
-                host=self._host,
-                metadata=self.metadata,
-                storage=self.bucket_reader.storage,
-                bucket=self.bucket,
-                propose=self.propose,
-            ),
+            self._purge,
             self._rates,
             self.reachability,
             self._metadata_voters,
@@ -521,6 +538,35 @@ class Controller:
         """See :meth:`MetadataProposer.propose`."""
         self._host.wake()
         return await self._proposer.propose(command)
+
+    async def open_partitions(self, groups: Sequence[GroupId]) -> None:
+        """For a node without other nodes: open ``groups``, also if they are :attr:`deferred`, and
+        wait a moment until they serve. Those that cannot be opened do not delay the call."""
+        replicas = self._host.replicas
+        self.deferred.difference_update(groups)
+        if any(group not in replicas for group in groups):
+            await self._replica_loop.call()
+            await self._index_loop.call()
+        for _ in range(_SERVING_POLLS):
+            opened = (replicas[group] for group in groups if group in replicas)
+            if all(each.serving or not each.takes_part for each in opened):
+                return
+            await asyncio.sleep(_SERVING_POLL_S)
+
+    async def do_due_work(self) -> bool:
+        """Make one turn of everything that deletes, compacts or uploads, without waiting for its
+        interval. Return whether another turn has work."""
+        if self.metadata.deleted_topics():
+            await self._purge.reconcile()
+        await self._trimming.take_turn()
+        if self.has_bucket:
+            await self._upload_loop.call()
+        for loop in (self.retention_loop, self._compaction_loop, self._local_compaction_loop):
+            await loop.call()
+        if self._local_replicas.has_removals:
+            await self._replica_loop.call()
+        cleaners = self._uploads, self._retention, self._compaction, self._local_compaction
+        return any(each.is_busy for each in cleaners)
 
     def _task_ended(self, task: "asyncio.Task[None]") -> None:
         error = None if task.cancelled() else task.exception()
@@ -607,7 +653,7 @@ class Controller:
                 and replica.pending_state is None
                 # A replica that lost its log does not know how much it lacks.
                 and not core.recovering
-                and replica.applied_index >= min(self._first_last_index, log.last_index)
+                and replica.applied_index >= min(self.first_last_index, log.last_index)
                 and replica.applied_index >= core.commit_index > 0
             )
         return self._caught_up
@@ -729,7 +775,9 @@ class Controller:
 
 class _FirstLevel:
     """A reconciler that gives a new cluster its feature level and its settings before ``then``
-    registers the first node. So no node is ready without them."""
+    registers the first node. So no node is ready without them.
+
+    The same holds for a directory of ``file:`` that becomes a cluster, and for its backup."""
 
     def __init__(
         self,
@@ -754,7 +802,26 @@ class _FirstLevel:
         is_due = is_new and self._settings is not None and metadata.settings == ClusterSettings()
         if is_due and self._controller.replica.serving:
             await self._proposer.propose_as_leader(metadata_pb2.Command(set_cluster=self._settings))
+        if self._has_left_directory() and self._controller.replica.serving:
+            await self._keep_deleted_topics()
         await self._then.reconcile()
+
+    def _has_left_directory(self) -> bool:
+        """Whether the last node with this id had no network, and this one has."""
+        controller = self._controller
+        registered = controller.metadata.node(controller.node_id)
+        if registered is None or registered.address != LOCAL_ADDRESS:
+            return False
+        return controller.gossip.address_of(controller.node_id) != LOCAL_ADDRESS
+
+    async def _keep_deleted_topics(self) -> None:
+        """This is the only setting in which a new directory differs from a new cluster."""
+        metadata = self._controller.metadata
+        if self._settings is None or not metadata.has_level(LEVEL_0_3):
+            return
+        if self._settings.keep_deleted_s and not metadata.settings.keep_deleted_s:
+            change = metadata_pb2.SetCluster(keep_deleted_s=self._settings.keep_deleted_s)
+            await self._proposer.propose_as_leader(metadata_pb2.Command(set_cluster=change))
 
 
 class _UnknownMetadata:

@@ -3,6 +3,7 @@
 import asyncio
 import zlib
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from quorumlog.broker import table_deletion
@@ -16,7 +17,7 @@ from quorumlog.broker.partition.leader import Lead, LedPartition
 from quorumlog.broker.partition.table_log import PartitionTableLog
 from quorumlog.broker.reconcilers.loop import ReconcileLoop
 from quorumlog.broker.values import Fetch, Latest, ProduceAck, Since, Start
-from quorumlog.errors import InvalidArgument, NotFound, NotLeader, Unavailable
+from quorumlog.errors import InvalidArgument, NotFound, NotLeader, QuorumlogError, Unavailable
 from quorumlog.log.batch import Draft
 from quorumlog.ports import Clock, ClockReading
 from quorumlog.protocol._pb import table_pb2 as pb
@@ -102,12 +103,34 @@ class NodeTables:
             finally:
                 self._tasks = None
 
-    async def reconcile(self) -> float | None:
-        names = {
+    async def do_due_work(self) -> None:
+        """Let each table with an open replica expire its keys and leases now."""
+        for group, name in self._names().items():
+            if group in self._host.replicas:
+                with suppress(QuorumlogError):  # its server logs a lasting failure
+                    await self.table(name, ANY_TOPIC).do_due_work()
+
+    def has_delivered_all(self) -> bool:
+        """Whether it is known that no table with an open replica has parts of transactions that
+        their targets lack."""
+        for group in self._names().keys() & self._host.replicas.keys():
+            server = self.server_of(group)
+            if server is None or not server.replica.term:
+                return False
+            if server.replica.state.parts.keys() - server.replica.courier.delivered:
+                return False
+        return True
+
+    def _names(self) -> dict[GroupId, str]:
+        """The tables of which this node holds a replica."""
+        return {
             partition.group: topic.name
             for topic in self._known_metadata.topics()
             if topic.config.table and self._node_id in (partition := topic.partitions[0]).holders
         }
+
+    async def reconcile(self) -> float | None:
+        names = self._names()
         for group, known in list(self._open.items()):
             if self._host.replicas.get(group) is not known.log.replica:
                 self._close(group)

@@ -175,10 +175,11 @@ class _Clients:
         before_sending: Callable[[], None] | None = None,
     ) -> None:
         self.sockets: list[str] = []
-        self._node = node
         self._check = check
         self._before_sending = before_sending
         self._sessions: set[Session] = set()
+        self._node = node
+        self._finishing: asyncio.Task[None] | None = None
         self._stop = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -194,12 +195,18 @@ class _Clients:
             session = partial(self.new_session, may_write=may_write)
             await self._loop.connect_accepted_socket(session, first)
         await self._stop.wait()
+        if self._finishing is not None:
+            self._finishing.cancel()
         for each in list(self._sessions):
             await each.end_calls()
 
     def new_session(self, *, may_write: bool) -> asyncio.Protocol:
         if self._stop.is_set():
             return asyncio.Protocol()  # without a greeting, the client waits for the next process
+        if self._finishing is not None:
+            self._finishing.cancel()
+            self._finishing = None
+            self._sessions.pop().abort()  # its client need not wait any more
         session = _Greeting(self._node.services.methods, self._left, may_write=may_write)
         session.before_sending = self._before_sending
         self._sessions.add(session)
@@ -207,10 +214,15 @@ class _Clients:
 
     def _left(self, session: Session) -> None:
         if self._sessions == {session}:
-            self._stop.set()
+            self._finishing = asyncio.create_task(self._finish())
         else:
             self._sessions.remove(session)
             session.abort()
+
+    async def _finish(self) -> None:
+        """A client that arrives meanwhile is served, and cancels this."""
+        await self._node.finish_due_work()
+        self._stop.set()
 
     def _stop_if_unused(self) -> None:
         if not self._sessions:

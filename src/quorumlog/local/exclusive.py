@@ -81,7 +81,7 @@ async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
         raise _in_use(path) from error
     check_lock(path, f"{path}/{LOCK_NAME}")
     disk.watch()
-    return OpenNode(node, may_receive=disk.is_in_place)
+    return OpenNode(node, may_receive=disk.is_in_place, keeps_data=True)
 
 
 async def _start_reader(path: str, stack: AsyncExitStack) -> OpenNode:

@@ -33,11 +33,13 @@ class OpenNode:
     Attributes:
         may_receive: called before requests are passed to the node.
         may_respond: called before responses are passed to a client.
+        keeps_data: the data outlasts the node, so due work is done before it stops.
     """
 
     node: LocalNode
     may_receive: Callable[[], bool] = _always
     may_respond: Callable[[], bool] = _always
+    keeps_data: bool = False
 
 
 class InProcessNode:
@@ -54,6 +56,7 @@ class InProcessNode:
         self._stack = AsyncExitStack()
         self._sessions: set[Session] = set()
         self._is_usable = False
+        self._finishing: asyncio.Task[None] | None = None
         self._turn = asyncio.Lock()
         """Held while the node starts or stops."""
         self.clients = 0
@@ -87,6 +90,8 @@ class InProcessNode:
     async def _serve(
         self, link: ClientLink, client_loop: asyncio.AbstractEventLoop, may_write: bool
     ) -> None:
+        if self._finishing is not None:
+            self._finishing.cancel()  # the next node continues that work
         async with self._turn:
             opened = await self._usable_node()
             session = _CheckedSession(opened, self._give_up, may_write=may_write)
@@ -127,7 +132,11 @@ class InProcessNode:
     async def _stop(self) -> None:
         while self._sessions:
             await self._sessions.pop().end_calls()
-        self._open = None
+        opened, self._open = self._open, None
+        if opened is not None and opened.keeps_data and self._is_usable and opened.may_receive():
+            self._finishing = asyncio.create_task(opened.node.finish_due_work())
+            await asyncio.wait([self._finishing])
+            self._finishing = None
         try:
             await self._stack.aclose()
         except (QuorumlogError, OSError) as error:

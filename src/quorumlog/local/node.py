@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Coroutine, Iterable, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -13,7 +13,11 @@ from quorumlog.broker.access.audit import AuditLog
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import NEWEST, parse_level
+from quorumlog.broker.metadata.model import LOCAL_ADDRESS
 from quorumlog.errors import OwnedByNode, QuorumlogError, Unavailable
+from quorumlog.local.due_work import do_due_work, partitions_to_visit
+from quorumlog.local.first_use import FirstUse
+from quorumlog.local.last_run import LastRun, load_last_run, save_last_run
 from quorumlog.local.node_thread import WorkerShare
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Machine, NodeCore, failure_of, load_keys, replication_config
@@ -29,14 +33,10 @@ if TYPE_CHECKING:
     from quorumlog.node.metrics.node_metrics import NodeMetrics
     from quorumlog.node.metrics.problems import Reports
 
-ADDRESS: Final = "local:0"
-"""What the node advertises. Nothing can be reached at port 0."""
-
 _SCRUB_AFTER_S: Final = 60.0
 _PARTITIONS_S: Final = 0.5
-_POLL_S: Final = 0.002
 _FIRST_SETTINGS: Final = metadata_pb2.SetCluster(balance=True)
-"""The directory may become the first node of a cluster."""
+"""The directory may become the first node of a cluster. Only then does it keep deleted topics."""
 
 
 class LocalNode:
@@ -56,6 +56,8 @@ class LocalNode:
         self._stack = AsyncExitStack()
         self._tasks: list[asyncio.Task[Any]] = []
         self._metrics: NodeMetrics | None = None
+        self._last_run: LastRun | None = None
+        self._is_ready = False
 
     async def start(self) -> None:
         """Return when ``services`` can be called. Call :meth:`close` also if this fails.
@@ -75,8 +77,30 @@ class LocalNode:
         await asyncio.wait([ready, self.failure], return_when=asyncio.FIRST_COMPLETED)
         if self.failure.done():
             raise self.failure.result()
+        self._is_ready = True
+
+    async def finish_due_work(self) -> None:
+        """Delete, compact and expire what is due, because the last client has left. This takes
+        about a millisecond if nothing is due. It can be cancelled, and raises nothing."""
+        if self._is_read_only or self.failure.done():
+            return
+        visited = partitions_to_visit(
+            self.core.controller.metadata,
+            since_ms=self._last_run.clock.wall_ms if self._last_run else 0,
+            now_ms=self._machine.clock.wall_ms(),
+            interval_ms=self._config.retention_interval_ms,
+        )
+        work = self._run(do_due_work(self.core, visited))
+        try:
+            await asyncio.wait([work, self.failure], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            work.cancel()
+            self._tasks.remove(work)
 
     async def close(self) -> None:
+        if self._is_ready:
+            self._is_ready = False
+            self._save_run(is_settled=self._is_settled())
         for task in self._tasks:
             task.cancel()
         if self._tasks:
@@ -97,7 +121,7 @@ class LocalNode:
         tags = {
             "id": identity.node_id,
             "cluster": identity.cluster_id,
-            "rpc": ADDRESS,
+            "rpc": LOCAL_ADDRESS,
             "ver": quorumlog.__version__,
         } | (machine.capacity.tags() if machine.capacity else {})
         self._peers = peers = _NoPeers(Member(self._name, "", 0, MemberState.ALIVE, tags))
@@ -133,8 +157,42 @@ class LocalNode:
             release=quorumlog.__version__,
         )
         voters = Members((identity.node_id,))
-        await controller.start(identity.cluster_id, voters, identity.first_level, _FIRST_SETTINGS)
+        last_run = self._last_run = load_last_run(machine.disk, config.data_dir)
+        last_clock = last_run.clock if last_run else None
+        await controller.start(
+            identity.cluster_id, voters, identity.first_level, _FIRST_SETTINGS, last_clock
+        )
         self._check_alone(controller.replica.core.members.all_nodes)
+        self._defer_partitions()
+        self._save_run(is_settled=False)
+
+    def _defer_partitions(self) -> None:
+        """Leave the partitions closed until they are used. Call it before the reconcilers run.
+
+        After a crash, tables may have to complete transactions in any partition. And a node
+        recognises its bucket by the objects of all partitions."""
+        controller, last_run = self.core.controller, self._last_run
+        found_index = controller.first_last_index - 1  # this start has elected the node already
+        is_settled = last_run is not None and 0 < last_run.settled_index == found_index
+        if is_settled and not controller.has_bucket:
+            held = controller.metadata.groups_of(controller.node_id)
+            controller.deferred.update(partition.group for _, partition in held)
+        self._run(FirstUse(controller, self.services.methods.values()).open_all_later())
+
+    def _is_settled(self) -> bool:
+        """Whether the next node may open the partitions late."""
+        controller = self.core.controller
+        held = {each.group for _, each in controller.metadata.groups_of(controller.node_id)}
+        if self.failure.done() or held - controller.deferred - self.core.host.replicas.keys():
+            return False
+        return self.core.broker.tables.has_delivered_all()
+
+    def _save_run(self, *, is_settled: bool) -> None:
+        if not self._is_read_only:
+            controller = self.core.controller
+            index = controller.replica.log.last_index if is_settled else 0
+            run = LastRun(controller.lone_clock.state(), index)
+            save_last_run(self._machine.disk, self._config.data_dir, run)
 
     def _form_cluster(self) -> None:
         identity = self._data.identity
@@ -160,12 +218,14 @@ class LocalNode:
 
     async def _wait_ready(self) -> None:
         """A client would wait for partitions too, but in longer steps."""
-        controller, replicas = self.core.controller, self.core.host.replicas
+        controller = self.core.controller
         await controller.wait_applied(self._is_registered)
-        for _ in range(round(_PARTITIONS_S / _POLL_S)):
-            if controller.has_opened_partitions and all(each.serving for each in replicas.values()):
-                return
-            await asyncio.sleep(_POLL_S)
+        held = (each.group for _, each in controller.metadata.groups_of(controller.node_id))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_PARTITIONS_S):
+                await controller.open_partitions(
+                    [it for it in held if it not in controller.deferred]
+                )
 
     def _is_registered(self) -> bool:
         controller = self.core.controller
@@ -200,7 +260,7 @@ class LocalNode:
             self._stack.push_async_callback(self._metrics.close)
         return await self._metrics.problems.of_nodes(nodes)
 
-    def _run(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Future[Any]":
+    def _run(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
         def ended(task: "asyncio.Task[Any]") -> None:
             if not task.cancelled() and (error := task.exception()) is not None:
                 self._fail(error)

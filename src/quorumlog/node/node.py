@@ -27,6 +27,7 @@ from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
 from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, parse_level
+from quorumlog.broker.metadata.model import LOCAL_ADDRESS
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
 from quorumlog.broker.status.gossip_view import HTTP_TAG, KAFKA_TAG, RUNNING, claims_of
 from quorumlog.broker.tiering.registry import TOKEN_TAG
@@ -580,7 +581,9 @@ class Node(KeepsFormerNames):
 
     def _is_registered(self) -> bool:
         controller = self._controller
-        return controller.caught_up and controller.metadata.node(self.node_id) is not None
+        known = controller.metadata.node(self.node_id)
+        # A directory of `file:` first gets the settings of a cluster, and then its new address.
+        return controller.caught_up and known is not None and known.address != LOCAL_ADDRESS
 
     def _hello(self, cluster_id: str) -> peer_pb2.Hello:
         return peer_pb2.Hello(

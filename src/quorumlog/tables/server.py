@@ -457,6 +457,18 @@ class TableServer:
                 commands.write_time(changes)
                 replica.append(changes)
 
+    async def do_due_work(self) -> None:
+        """At the leader, before a stop: expire what is due, and store the clock. Otherwise the
+        clock would stand still after a reboot, if no process lives until its first tick.
+
+        Raises NotLeader, Unavailable and what appending raises.
+        """
+        await self.replica.lead()
+        while self.replica.term and self._maintain():
+            await self.replica.committed()
+        self.write_time()
+        await self.replica.committed()
+
     def _until_due_s(self) -> float:
         replica = self.replica
         deadline = replica.state.next_deadline()

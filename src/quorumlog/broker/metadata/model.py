@@ -19,6 +19,10 @@ MAX_REPLICAS: Final = 0xFFFF
 """Limit of a partition, from the format of Raft configurations."""
 
 
+LOCAL_ADDRESS: Final = "local:0"
+"""The address of the node behind ``memory:`` or ``file:``. Nothing can be reached at port 0."""
+
+
 class MembershipStatus(StrEnum):
     """What operators decided about a node. It does not tell whether the node is up."""
 

@@ -70,6 +70,8 @@ class CompactionReconciler:
                 the bucket (:mod:`.erasure`).
             unscavenged_objects: returns some objects from ``scavenged_to`` on, without a request.
         """
+        self.is_busy = False
+        """Whether the last call has left further steps for the next one."""
         self._erases_objects = erases_objects
         self._unscavenged_objects = unscavenged_objects
         self._host = host
@@ -97,6 +99,7 @@ class CompactionReconciler:
                     is_busy |= await self._step(partition)
         decided, self._decided = self._decided, []
         await self._partitions.propose_confirmed(decided, "compaction_failed")
+        self.is_busy = is_busy or bool(self._proposed)
         return self._busy_interval_s if is_busy else None
 
     async def _step(self, partition: OpenPartition) -> bool:

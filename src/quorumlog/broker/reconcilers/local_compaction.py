@@ -60,6 +60,8 @@ class LocalCompactionReconciler:
         config: RetentionConfig,
     ) -> None:
         """``worker`` is only for compaction, because a pass can take hours."""
+        self.is_busy = False
+        """Whether the last call has left further steps for the next one."""
         self._host = host
         self._partitions = partitions
         self._indexes = indexes
@@ -84,6 +86,7 @@ class LocalCompactionReconciler:
                     work = self._work[replica.group] = _Work(replica)
                 with self._partitions.isolated(replica, "compaction_failed"):
                     is_busy |= await self._step(partition, work)
+        self.is_busy = is_busy
         return min(self._config.interval_s, BUSY_INTERVAL_S) if is_busy else None
 
     async def _step(self, partition: OpenPartition, work: _Work) -> bool:

@@ -103,6 +103,8 @@ class LocalReplicaReconciler:
         self.machines: dict[GroupId, PartitionMachine] = {}
         self.has_tried_all = False
         """Whether this object has tried to open all partitions that were known at the start."""
+        self.deferred: set[GroupId] = set()
+        """Partitions that stay closed for now. Trigger a call after removing some."""
         self.bugs: deque[Exception] = deque(maxlen=8)
         """The last exceptions that only a bug can cause; for simulators."""
         self._node_id = node_id
@@ -145,6 +147,11 @@ class LocalReplicaReconciler:
     def closed(self) -> dict[GroupId, str]:
         """The partitions that could not be opened or removed, with the reasons."""
         return {group: failure.reason for group, failure in self._failures.items()}
+
+    @property
+    def has_removals(self) -> bool:
+        """Whether partitions were deleted that are still to be closed or removed."""
+        return bool(self._removed)
 
     def has_descriptors(self, group: GroupId) -> bool:
         """Whether the file descriptors are reserved that the settings of ``group`` need."""
@@ -353,6 +360,8 @@ class LocalReplicaReconciler:
             self._reserve(group, 0)
         due: list[tuple[GroupId, LogConfig]] = []
         for topic, partition in self._metadata.groups_of(self._node_id):
+            if partition.group in self.deferred:
+                continue
             group, config = partition.group, config_of(topic.config)
             is_open = group in self._host.replicas and self._opened_with[group] == config
             is_reserved = self._reserved.get(group) == descriptors_of(topic.config)

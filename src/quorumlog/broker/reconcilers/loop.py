@@ -39,10 +39,18 @@ class ReconcileLoop:
         self._interval_s = interval_s
         self._delay_s = delay_s
         self._triggered = asyncio.Event()
+        self._next_call: asyncio.Event | None = None
+        """Is set when the next call has ended, if something waits for that."""
 
     def trigger(self) -> None:
         """Call the reconciler soon, or once more if it is running."""
         self._triggered.set()
+
+    async def call(self) -> None:
+        """Trigger a call, and wait until it has ended. :meth:`run` must be running."""
+        ended = self._next_call = self._next_call or asyncio.Event()
+        self.trigger()
+        await ended.wait()
 
     async def run(self, reconciler: Reconciler) -> None:
         """Call ``reconciler`` until this task is cancelled. After an error, call it again soon.
@@ -61,6 +69,7 @@ class ReconcileLoop:
                 await asyncio.sleep(self._delay_s)
             self._triggered.clear()
             wait_s = self._interval_s
+            ended, self._next_call = self._next_call, None
             try:
                 next_s = await reconciler.reconcile()
             except InvariantViolation:
@@ -73,3 +82,6 @@ class ReconcileLoop:
             else:
                 if next_s is not None:
                     wait_s = max(next_s, _MIN_WAIT_S)
+            finally:
+                if ended is not None:
+                    ended.set()

@@ -5,6 +5,7 @@ majority of the nodes agrees on, otherwise that of the earliest clock, or the ti
 process itself has seen the records (:mod:`quorumlog.log.cleaning.record_ages`).
 """
 
+from quorumlog.broker.reconcilers.lone_clock import LoneClock
 from quorumlog.log.cleaning.record_ages import IsOlder, RecordAges, SteadyClock
 from quorumlog.ports import Clock
 from quorumlog.replication.clocks import ClockTrust
@@ -21,6 +22,9 @@ class PartitionAges:
 
     def __init__(self, host: GroupHost, clock: Clock) -> None:
         """``clock`` must be the clock that timestamps the batches: ``host.clock``."""
+        self.lone_clock: LoneClock | None = None
+        """That of a node without a network, which knows how much time has passed between its runs.
+        """
         self._host = host
         self._clock = clock
         self._ages: dict[GroupId, dict[str, RecordAges]] = {}
@@ -77,6 +81,10 @@ class PartitionAges:
         ages.observe(replica.high_watermark.value if seen_offset is None else seen_offset, age_s)
         if self._now_ms is not None:
             return ages.by_cluster_time(age_s, self._now_ms)
+        if (lone_clock := self.lone_clock) is not None:
+            is_known = ages.by_monotonic_clock(age_s)
+            age_ms = 1000 * age_s
+            return lambda part: lone_clock.age_ms(part.last_timestamp_ms) > age_ms or is_known(part)
         if self._host.clock_trust is ClockTrust.ALONE:
             return ages.by_local_clock(age_s)
         return ages.by_monotonic_clock(age_s)

@@ -6,9 +6,11 @@ from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.deleted import DeletedTopic, is_staged
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.reconcilers.bucket_identity import BucketIdentity
+from quorumlog.broker.reconcilers.lone_clock import LoneClock
 from quorumlog.broker.tiering.registry import Registry
 from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import ConfigError, StorageError, Unavailable
+from quorumlog.replication.clocks import ClockTrust
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
@@ -30,6 +32,7 @@ class PurgeReconciler:
         storage: ObjectStorage,
         bucket: BucketIdentity,
         propose: Callable[[metadata_pb2.Command], Awaitable[object]],
+        lone_clock: LoneClock,
     ) -> None:
         self._node_id = node_id
         self._host = host
@@ -37,6 +40,7 @@ class PurgeReconciler:
         self._storage = storage
         self._bucket = bucket
         self._propose = propose
+        self._lone_clock = lone_clock
         self._uploaded: dict[GroupId, bool] = {}
         """By the first group of a deleted topic, whether it has uploaded records."""
 
@@ -48,10 +52,17 @@ class PurgeReconciler:
         }
         if not kept or replica is None:
             return
-        if replica.serving and (now := self._host.cluster_time) is not None:
-            await self._purge([each for each in kept if each.kept_until_ms <= now.wall_ms], "time")
+        if replica.serving and (now_ms := self._now_ms()) is not None:
+            await self._purge([each for each in kept if each.kept_until_ms <= now_ms], "time")
         if self._host.space.is_low:
             await self._free_space()
+
+    def _now_ms(self) -> int | None:
+        """None: the clocks of the other nodes are not known yet."""
+        if (agreed := self._host.cluster_time) is not None:
+            return agreed.wall_ms
+        is_alone = self._host.clock_trust is ClockTrust.ALONE
+        return self._lone_clock.earliest_now_ms() if is_alone else None
 
     async def _free_space(self) -> None:
         """Purge one topic, unless earlier purges may free enough."""

@@ -95,6 +95,8 @@ class RetentionReconciler:
         returns some objects from the start of a partition on, without a request to the bucket."""
         self.partitions = OpenPartitions(node_id, host, metadata, confirm)
         self.ages = PartitionAges(host, clock)
+        self.is_busy = False
+        """Whether the last call has left further steps for the next one."""
         self._host = host
         self._clock = clock
         self._config = config
@@ -104,7 +106,9 @@ class RetentionReconciler:
     async def reconcile(self) -> float:
         """Check every partition of this node; the next call is due soon if it deleted something."""
         interval_s = self._config.interval_s
-        if await self.delete_due():
+        has_stepped = await self.delete_due()
+        self.is_busy = has_stepped or bool(self._proposed)
+        if has_stepped:
             interval_s = min(interval_s, BUSY_INTERVAL_S)
         if self._host.space.is_low:
             interval_s = min(interval_s, _LOW_SPACE_INTERVAL_S)

@@ -135,6 +135,11 @@ class UploadReconciler:
     async def close(self) -> None:
         await self._tasks.close()
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a partition uploads or removes objects, or checks if it has to."""
+        return any(each.is_working for each in self._progress.values())
+
     def oldest_objects(self, group: GroupId) -> Sequence[Extent]:
         """At the leader: some objects from the start of the partition on, if they are loaded."""
         progress = self._progress.get(group)

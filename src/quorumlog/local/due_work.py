@@ -1,0 +1,50 @@
+"""Does the periodic work of a directory's node before it stops (decision 0081).
+
+The node of a script does not live until its first interval is over. So it makes the turns of
+retention and compaction at its end, in the partitions that it has opened, and in some others.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from quorumlog.broker.metadata.state import MetadataState
+from quorumlog.errors import OutcomeUnknown, StorageError, Unavailable
+from quorumlog.node.core import NodeCore
+from quorumlog.protocol.topic_config import DELETE
+from quorumlog.types import GroupId
+
+TURNS_S: Final = 2.0
+"""No turn begins after this time. The next program continues the work. A pass of compaction that
+has begun is completed, because a long one would otherwise never be."""
+
+_PAUSE_S: Final = 0.002
+"""Between two turns, the logs seal their segments, and commit the commands of the last turn."""
+
+
+async def do_due_work(core: NodeCore, visited: Sequence[GroupId]) -> None:
+    """Open the ``visited`` partitions, and make turns until nothing is due in any open one."""
+    loop, controller = asyncio.get_running_loop(), core.controller
+    deadline_s = loop.time() + TURNS_S
+    await controller.open_partitions(visited)
+    await core.broker.tables.do_due_work()
+    with suppress(StorageError, Unavailable, OutcomeUnknown, OSError):  # the next run tries again
+        while await controller.do_due_work() and loop.time() < deadline_s:  # noqa: ASYNC110
+            await asyncio.sleep(_PAUSE_S)
+
+
+def partitions_to_visit(
+    metadata: MetadataState, *, since_ms: int, now_ms: int, interval_ms: int
+) -> list[GroupId]:
+    """One partition with retention or compaction for each interval that has begun since the last
+    run. They take turns. So a script that runs often visits at most one, however many there are,
+    and a daily one visits them all."""
+    groups = sorted(
+        partition.group
+        for topic in metadata.topics()
+        if topic.config.retention.is_limited or topic.config.cleanup != DELETE
+        for partition in topic.partitions
+    )
+    intervals = range(since_ms // interval_ms + 1, now_ms // interval_ms + 1)
+    return [groups[number % len(groups)] for number in intervals[: len(groups)]]

@@ -1,0 +1,37 @@
+"""A directory that becomes a cluster has the protections of a new one."""
+
+import pytest
+
+import quorumlog
+from support.local_nodes import client_of
+from support.waiting import until
+
+pytestmark = pytest.mark.cluster
+
+
+async def settings_of(client):
+    return (await client.cluster_status()).settings
+
+
+async def test_a_directory_gets_the_settings_of_a_new_cluster_once(tmp_path):
+    async with client_of(tmp_path / "new") as client:
+        expected = await settings_of(client)
+    async with quorumlog.connect_async(tmp_path / "data") as client:
+        assert (await settings_of(client)).keep_deleted_s == 0
+    async with client_of(tmp_path / "data") as client:
+        assert await settings_of(client) == expected
+        await client.create_topic("orders")
+        await client.delete_topic("orders")
+        await client.undelete_topic("orders")
+        await client.alter_cluster(keep_deleted_s=0)
+    async with client_of(tmp_path / "data") as client:
+        assert (await settings_of(client)).keep_deleted_s == 0
+
+
+@pytest.mark.slow
+async def test_a_cluster_of_one_node_purges_deleted_topics(tmp_path):
+    async with client_of(tmp_path) as client:
+        await client.alter_cluster(keep_deleted_s=1)
+        await client.create_topic("orders")
+        await client.delete_topic("orders")
+        await until(lambda: not (tmp_path / "groups/1").exists())
