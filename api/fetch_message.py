@@ -10,9 +10,10 @@ batches that compaction has removed. So a client can tell removed records from m
 
 import struct
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.broker.values import Fetch
 from quorumlog.log.batch import HEADER_SIZE, MAX_GAP, gap_batch
 from quorumlog.runtime.heap import keep_freed_memory

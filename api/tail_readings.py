@@ -7,10 +7,11 @@ they are at the same offset, so a commit costs one read, and then only a message
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Hashable
 from contextlib import aclosing, suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.api.fetch_message import FetchMessage
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.quotas.rates import Rates

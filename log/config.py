@@ -1,8 +1,8 @@
 """The settings of one log."""
 
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ConfigError
 from quorumlog.scalars import convert_fields
 

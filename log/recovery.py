@@ -12,9 +12,10 @@ before the next segment was created.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, IncompleteLog, UnusableDirectory
 from quorumlog.log.batch import HEADER_SIZE, BatchHeader
 from quorumlog.log.cipher import SegmentCipher, check_library

@@ -12,9 +12,10 @@ Matching).
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, ProtocolError
 from quorumlog.log.batch import Batch, BatchHeader
 from quorumlog.log.cipher import SegmentCipher

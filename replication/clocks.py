@@ -17,11 +17,11 @@ offset  size  field         meaning
 """
 
 import struct
-from dataclasses import dataclass
 from enum import Enum
 from statistics import median_low
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError
 from quorumlog.types import Buffer, GroupId, NodeId
 

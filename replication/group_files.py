@@ -5,10 +5,10 @@ Every call blocks.
 
 from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.batch import Kind
 from quorumlog.log.hard_state import HardState, HardStateFile

@@ -3,10 +3,10 @@
 import asyncio
 import random
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Closed, Corrupt, InvariantViolation, StorageError
 from quorumlog.log.cleaning.compaction import Compactor
 from quorumlog.log.cleaning.compaction_pass import OnRemoved

@@ -6,10 +6,11 @@ valid, or none can be saved, the log contains everything.
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError, StorageError
 from quorumlog.log.batch import HEADER_SIZE, Batch, BatchHeader, Kind
 from quorumlog.log.disk_errors import is_full

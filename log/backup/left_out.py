@@ -1,6 +1,6 @@
 """Describes records that a backup, a restore or an import does not have."""
 
-from dataclasses import dataclass
+from quorumlog._dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,10 +18,11 @@ A copy can catch up with its log later. That costs only what was appended or com
 
 from bisect import bisect_right
 from contextlib import closing
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from itertools import pairwise
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, IncompleteLog, StorageError, UnusableDirectory
 from quorumlog.log.backup.left_out import LeftOut
 from quorumlog.log.batch import BatchHeader

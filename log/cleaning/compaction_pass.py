@@ -10,9 +10,9 @@ MiB.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, InvalidBatch
 from quorumlog.log.batch import Batch, BatchHeader, Kind
 from quorumlog.log.cleaning.compaction_plan import (

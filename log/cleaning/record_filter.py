@@ -4,10 +4,11 @@ All functions are pure. Index, offset, term and timestamp of the remaining recor
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.log.batch import (
     CODEC_NONE,
     MAX_BODY_BYTES,

@@ -11,10 +11,10 @@ segment is built here, from the headers between one mark and the next.
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from threading import Lock
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, IncompleteLog, StorageError, UnusableDirectory
 from quorumlog.log.batch import Batch
 from quorumlog.log.cipher import SegmentCipher

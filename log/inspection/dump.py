@@ -2,8 +2,8 @@
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import (
     ConfigError,
     Corrupt,

@@ -7,12 +7,13 @@ file is complete and synced before it counts. From then on, the next open also p
 
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from threading import Event
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import DiskFull, InvariantViolation, LogLocked, StorageError
 from quorumlog.log.batch import Batch, BatchHeader, Kind
 from quorumlog.log.compacted_file import CompactedFile

@@ -3,9 +3,10 @@
 ``--json`` contains the names of the subclasses of :class:`Action`, so they must not change.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.log.batch import MAX_GAP
 from quorumlog.log.inspection.damage import ORIGIN, Point, Span
 from quorumlog.log.inspection.survey import Run

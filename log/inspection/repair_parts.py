@@ -1,7 +1,8 @@
 """Segments from the point of view of a repair plan."""
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.log.inspection.damage import Flaw, Point
 from quorumlog.log.inspection.examined import Examined, point_at
 from quorumlog.log.inspection.survey import Run

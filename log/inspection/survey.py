@@ -6,11 +6,12 @@ offsets have no gaps, so a batch that does not belong there contradicts one that
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError
 from quorumlog.log.batch import HEADER_SIZE, MAGIC, Fields, decode_fields
 from quorumlog.log.inspection.damage import ORIGIN, Point

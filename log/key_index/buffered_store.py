@@ -5,12 +5,13 @@ would be a transaction of the database. And on a full disk, the index could not 
 """
 
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from heapq import merge
 from itertools import groupby, islice
 from threading import Lock
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import StorageError
 from quorumlog.log.key_index.key_filter import KeyFilter
 from quorumlog.log.key_index.store import (

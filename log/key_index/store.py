@@ -1,9 +1,10 @@
 """The interface of the stores that hold a key index, and the one in memory."""
 
 from bisect import bisect_left, bisect_right, insort
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Final, NamedTuple, Protocol
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.types import Index, Offset
 
 

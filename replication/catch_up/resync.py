@@ -26,11 +26,11 @@ offset  size  field     meaning
 """
 
 import struct
-from dataclasses import dataclass
 from typing import Final
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Corrupt, StorageError
 from quorumlog.log.hard_state import VOTE_LOST, HardState, HardStateFile
 from quorumlog.log.install import install_index_of

@@ -6,9 +6,9 @@ follower.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from math import inf
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvariantViolation, Unavailable
 from quorumlog.log.batch import Batch, size_of
 from quorumlog.replication.core.config import RaftConfig

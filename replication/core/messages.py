@@ -4,9 +4,9 @@ A message does not contain its sender, because the transport knows it.
 ``quorumlog.replication.wire`` encodes them.
 """
 
-from dataclasses import dataclass
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.log.batch import Batch
 from quorumlog.log.fast_dataclass import fast_dataclass
 from quorumlog.types import Index, Term

@@ -1,7 +1,6 @@
 """The output of the core: what the driver has to do, in order."""
 
-from dataclasses import dataclass
-
+from quorumlog._dataclasses import dataclass
 from quorumlog.log.fast_dataclass import fast_dataclass
 from quorumlog.log.hard_state import HardState
 from quorumlog.replication.core.members import Members
