@@ -1,34 +1,38 @@
-"""Keyed calls use streams and share batches only where that is safe with release 0.2."""
+"""Keyed calls use streams, shared batches and spans only where that is safe with older nodes."""
 
 import asyncio
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
 from examples.local_cluster import NodeProcess, free_address
 from quorumlog import ABSENT, AsyncClient, WrongExpectedVersion
 from quorumlog.eventstore import NewEvent
-from upgrade.release import RELEASE_0_2, source_of
+from upgrade.release import RELEASE_0_2, RELEASE_0_3, source_of
+
+
+@contextmanager
+def _running(directory, listen, gossip, release):
+    """A node of ``release``, or for None of this tree."""
+    environment = {} if release is None else {"PYTHONPATH": str(source_of(release))}
+    node = NodeProcess(
+        "node", directory / "node", listen=listen, gossip=gossip, environment=environment
+    )
+    node.start()
+    try:
+        node.wait_serving()
+        yield
+        assert node.terminate() == 0
+    finally:
+        if node.running:
+            node.kill()
 
 
 @pytest.mark.slow
 async def test_one_client_follows_its_node_to_this_release_and_back(tmp_path):
-    listen, gossip = free_address(), free_address()
-    old = {"PYTHONPATH": str(source_of(RELEASE_0_2))}
-
-    @contextmanager
-    def running(environment):
-        node = NodeProcess(
-            "node", tmp_path / "node", listen=listen, gossip=gossip, environment=environment
-        )
-        node.start()
-        try:
-            node.wait_serving()
-            yield
-            assert node.terminate() == 0
-        finally:
-            if node.running:
-                node.kill()
+    listen = free_address()
+    running = partial(_running, tmp_path, listen, free_address())
 
     def append_all(events):
         return asyncio.gather(*(store.append(*each, expected=ABSENT) for each in events.items()))
@@ -36,8 +40,8 @@ async def test_one_client_follows_its_node_to_this_release_and_back(tmp_path):
     stored = {}
     async with AsyncClient(listen) as client:
         store = client.event_store("events")
-        for step, environment in enumerate((old, {}, old)):
-            with running(environment):
+        for step, release in enumerate((RELEASE_0_2, None, RELEASE_0_2)):
+            with running(release):
                 # The event loop was blocked, so the client has not seen the end of its streams.
                 assert all(each.is_duplicate for each in await append_all(stored))
                 for turn in range(3):
@@ -49,3 +53,24 @@ async def test_one_client_follows_its_node_to_this_release_and_back(tmp_path):
                     assert [event.data for event in await store.load(name)] == [name]
                 with pytest.raises(WrongExpectedVersion):
                     await store.append(name, NewEvent(0, "named"), expected=ABSENT)
+
+
+@pytest.mark.slow
+async def test_a_node_of_release_0_3_refuses_a_state_that_it_cannot_check(tmp_path):
+    def count(total):
+        return NewEvent(total, "counted")
+
+    listen = free_address()
+    running = partial(_running, tmp_path, listen, free_address())
+    async with AsyncClient(listen) as client:
+        totals = client.event_store("events").aggregates(int, lambda total, _: total + 1)
+        other = client.event_store("events")
+        with running(RELEASE_0_3):
+            for _ in range(3):
+                await totals.execute("a", count)
+        with running(None):
+            await other.load("a")
+            assert (await totals.execute("a", count)).state == 4
+        with running(RELEASE_0_3):
+            await other.truncate("a", 2)
+            assert (await totals.execute("a", count)).state == 3

@@ -1,0 +1,373 @@
+"""Commands that decide on the state in memory: their requests, and what outdates that state."""
+
+import asyncio
+import shutil
+from dataclasses import dataclass, field
+from random import Random
+from uuid import UUID, uuid4
+
+import pytest
+
+import quorumlog
+from examples.local_cluster import free_address
+from quorumlog.client.keyed import KeyedCalls
+from quorumlog.eventstore import AsyncEventStore, EventStore, NewEvent, SqliteSubjectKeys
+
+
+@dataclass
+class History:
+    """A state in which every difference between events shows."""
+
+    events: list = field(default_factory=list)
+
+    def apply(self, event):
+        self.events.append(describe(event))
+
+    @property
+    def numbers(self):
+        return [data for data, *_ in self.events]
+
+    def count(self):
+        return NewEvent(len(self.events), "counted")
+
+
+def describe(event):
+    record = event.record
+    times = event.time, event.event_time
+    return event.data, event.version, event.position, times, dict(record.headers), record.key
+
+
+def histories_of(store, **options):
+    return store.aggregates(History, History.apply, **options)
+
+
+class Watched:
+    """A decision that notes the states which it gets."""
+
+    def __init__(self, decide=History.count):
+        self._decide = decide
+        self.seen = []
+
+    def __call__(self, history):
+        self.seen.append(history.numbers)
+        return self._decide(history)
+
+
+@pytest.fixture
+def requests(monkeypatch):
+    """Returns the requests since its last call. Those for snapshots have a longer name."""
+    sent = []
+
+    def noting(name, call):
+        def send(self, topic, *arguments, **named):
+            sent.append(f"{name} snapshot" if topic.endswith("snapshots") else name)
+            return call(self, topic, *arguments, **named)
+
+        return send
+
+    for name in ("append", "read"):
+        monkeypatch.setattr(KeyedCalls, name, noting(name, getattr(KeyedCalls, name)))
+
+    def take():
+        taken, sent[:] = sent[:], []
+        return taken
+
+    return take
+
+
+@pytest.fixture
+def stores(client):
+    """Two stores of one topic, as two processes have them."""
+    topic = uuid4().hex
+    return client.event_store(topic), client.event_store(topic)
+
+
+@pytest.fixture(params=["embedded", "cluster"])
+def pair(request, tmp_path):
+    """A store, and another one with the same events and subject keys."""
+    if request.param == "cluster":
+        client, topic = request.getfixturevalue("client"), uuid4().hex
+        both = [client.event_store(topic, subject_keys=tmp_path / "keys") for _ in range(2)]
+    else:
+        log = quorumlog.open(None, key_index=True)
+        both = [EventStore(log, None, SqliteSubjectKeys(tmp_path / "keys")) for _ in range(2)]
+    with both[0], both[1]:
+        yield both
+
+
+# -- requests ----------------------------------------------------------------------------------
+
+
+def test_a_command_is_one_request_and_the_first_is_two(stores, requests):
+    histories, elsewhere = map(histories_of, stores)
+    histories.execute("a", History.count)
+    assert requests() == ["read", "append"]
+    histories.execute("a", History.count)
+    histories.execute("a", History.count, command_id="x")
+    assert requests() == ["append", "append"]
+    assert elsewhere.execute("a", History.count).state.numbers == [0, 1, 2, 3]
+    assert requests() == ["read", "append"]
+
+
+def test_a_long_stream_needs_its_snapshot_once(stores, requests):
+    histories, elsewhere = map(histories_of, stores)
+    histories.execute("a", lambda history: [history.count() for _ in range(500)])
+    requests()
+    elsewhere.execute("a", History.count)
+    assert requests() == ["read", "read snapshot", "read", "append"]
+    for _ in range(15):
+        elsewhere.execute("a", History.count)
+    assert requests() == ["append"] * 15 + ["append snapshot"]
+
+
+def test_a_stream_that_was_deleted_or_truncated_gets_back_to_one_request(stores, requests):
+    store, other = stores
+    histories = histories_of(store)
+    for remove in (lambda: other.delete("a"), lambda: other.truncate("a", 5)):
+        histories.execute("a", History.count)
+        remove()
+        for _ in range(2):
+            histories.execute("a", History.count)
+        requests()
+        histories.execute("a", History.count)
+        assert requests() == ["append"]
+
+
+def test_writers_that_take_turns_stop_presuming(stores, requests):
+    writers = [histories_of(each, snapshot_every=None) for each in stores]
+    for each in writers * 2:
+        each.execute("a", History.count)
+    requests()
+    for each in writers * 2:
+        decide = Watched()
+        each.execute("a", decide)
+        assert (requests(), len(decide.seen)) == (["read", "read", "append"], 1)
+    writers[1].execute("a", History.count)
+    requests()
+    writers[1].execute("a", History.count)
+    assert requests() == ["append"]
+
+
+async def test_tasks_whose_appends_share_a_batch_need_one_request_each(requests):
+    async with quorumlog.connect_async("memory:") as client:
+        store = client.event_store("s")
+        histories = histories_of(store)
+        for _ in range(3):
+            requests()
+            done = await asyncio.gather(*(histories.execute(s, History.count) for s in "abcde"))
+        assert requests() == ["append"] * 5
+        for stream, result in zip("abcde", done, strict=True):
+            assert result.state.events == list(map(describe, await store.load(stream)))
+
+
+async def test_an_embedded_store_for_asyncio_reads_only_for_the_first_command(monkeypatch):
+    async with await quorumlog.open_async(None, key_index=True) as log:
+        store = AsyncEventStore(log)
+        histories = histories_of(store)
+        await asyncio.gather(*(histories.execute(s, History.count) for s in "abc"))
+        with monkeypatch.context() as patch:
+            patch.setattr(log, "_oldest", None)
+            patch.setattr(log, "read_key", None)
+            done = await asyncio.gather(*(histories.execute(s, History.count) for s in "abc"))
+        for stream, result in zip("abc", done, strict=True):
+            assert result.state.events == list(map(describe, await store.load(stream)))
+
+
+# -- what is believed --------------------------------------------------------------------------
+
+
+def refuse_unless_two(history):
+    if len(history.events) != 2:
+        raise ValueError("refused")
+    return history.count()
+
+
+@pytest.mark.parametrize(
+    "decide",
+    [
+        History.count,
+        refuse_unless_two,
+        lambda history: history.count() if len(history.events) == 2 else None,
+        lambda history: NewEvent(2 if len(history.events) == 2 else {1}, "not encodable"),
+        lambda history: NewEvent(2 if len(history.events) == 2 else "x" * 2**23, "too large"),
+    ],
+    ids=["appends", "raises", "does nothing", "cannot be encoded", "is too large"],
+)
+def test_a_decision_on_an_outdated_state_counts_for_nothing(pair, decide):
+    store, other = pair
+    histories_of(store).execute("a", History.count)
+    other.append("a", NewEvent(1, "counted"))
+    watched = Watched(decide)
+    assert histories_of(store).execute("a", watched).state.numbers == [0, 1, 2]
+    assert watched.seen == [[0], [0, 1]]
+
+
+def test_an_outdated_decision_with_the_id_of_a_stored_event_is_no_repetition(pair):
+    def decide(history):
+        return NewEvent("same", "counted", UUID(int=len(history.events)))
+
+    for store in (*pair, *pair):
+        done = histories_of(store).execute("a", decide)
+        assert not done.appended.is_duplicate
+    assert done.version == 3
+
+
+def test_a_decision_on_the_present_state_is_made_once(pair):
+    store, other = pair
+    histories = histories_of(store)
+    histories.execute("a", History.count)
+    failing, idle, appending = Watched(refuse_unless_two), Watched(lambda _: None), Watched()
+    with pytest.raises(ValueError, match="refused"):
+        histories.execute("a", failing)
+    assert histories.execute("a", idle).appended is None
+    # Until the index has this truncation, the log refuses every presumed state.
+    other.append("b", NewEvent(0, "counted"), NewEvent(1, "counted"))
+    other.truncate("b", 1)
+    histories.execute("a", appending)
+    assert failing.seen == idle.seen == appending.seen == [[0]]
+
+
+def test_the_writes_of_the_same_store_never_cause_a_second_decision(pair):
+    store, _ = pair
+    histories = histories_of(store)
+    for write in (
+        lambda: store.append("a", NewEvent("plain", "counted")),
+        lambda: store.append_batch([(stream, NewEvent("batch", "counted")) for stream in "ba"]),
+        lambda: histories_of(store, version=2).execute("a", History.count),
+        lambda: store.truncate("a", 2),
+        lambda: store.delete("a"),
+    ):
+        for _ in range(2):
+            histories.execute("a", History.count)
+        write()
+        present, decide = [event.data for event in store.load("a")], Watched()
+        histories.execute("a", decide)
+        assert decide.seen == [present]
+
+
+@pytest.mark.parametrize("max_attempts", [1, 2, 3])
+def test_max_attempts_limits_the_decisions_and_leaves_one_for_the_present_state(pair, max_attempts):
+    def lose_race(history):
+        other.append("b", NewEvent("faster", "counted"))
+        return history.count()
+
+    store, other = pair
+    histories = histories_of(store, max_attempts=max_attempts)
+    for stream in "ab":
+        histories.execute(stream, History.count)
+    other.append("a", NewEvent(1, "counted"))
+    assert histories.execute("a", History.count).state.numbers == [0, 1, 2]
+    losing = Watched(lose_race)
+    with pytest.raises(quorumlog.WrongExpectedVersion):
+        histories.execute("b", losing)
+    assert len(losing.seen) == max_attempts
+
+
+def test_a_command_id_that_another_process_has_used_appends_nothing(pair):
+    histories, elsewhere = map(histories_of, pair)
+    histories.execute("a", History.count)
+    first = elsewhere.execute("a", History.count, command_id="x")
+    again = histories.execute("a", History.count, command_id="x")
+    assert (again.state, again.appended) == (
+        first.state,
+        first.appended._replace(is_duplicate=True),
+    )
+
+
+# -- changes that leave the version as it is ---------------------------------------------------
+
+
+@pytest.mark.parametrize("is_indexed", [False, True])
+def test_a_truncation_outdates_the_state(pair, is_indexed):
+    store, other = pair
+    for _ in range(3):
+        histories_of(store).execute("a", History.count)
+    other.truncate("a", 2)
+    if is_indexed:
+        other.load("a")
+    assert histories_of(store).execute("a", History.count).state.numbers == [2, 1]
+
+
+def test_a_forgotten_subject_outdates_the_state(pair):
+    store, other = pair
+    histories_of(store).execute("a", lambda _: NewEvent("secret", "told", subject="ada"))
+    other.forget("ada")
+    decide = Watched()
+    histories_of(store).execute("a", decide)
+    assert decide.seen == [[None]]
+
+
+@pytest.mark.parametrize(
+    ("offset", "written_again", "numbers"), [(1, 0, [1, 1]), (2, 2, [7, 7, 2])]
+)
+def test_retention_outdates_the_state_also_if_the_version_repeats(
+    client, offset, written_again, numbers
+):
+    topic = uuid4().hex
+    histories = histories_of(client.event_store(topic))
+    for _ in range(2):
+        histories.execute("a", History.count)
+    client.delete_before(topic, 0, offset, force=True)
+    for _ in range(written_again):
+        client.event_store(topic).append("a", NewEvent(7, "counted"))
+    assert client.event_store(topic).load("a").version == 1
+    assert histories.execute("a", History.count).state.numbers == numbers
+
+
+def test_a_topic_that_was_created_again_gets_no_event(client):
+    topic = uuid4().hex
+    histories = histories_of(client.event_store(topic))
+    histories.execute("a", History.count)
+    client.delete_topic(topic, force=True)
+    client.event_store(topic).append("a", NewEvent(7, "counted"))
+    with pytest.raises(quorumlog.TopicRecreated):
+        histories.execute("a", History.count)
+    assert len(client.event_store(topic).load("a")) == 1
+
+
+@pytest.mark.slow
+async def test_a_restore_outdates_the_state_although_all_offsets_are_the_same(tmp_path):
+    def node_in(name):
+        return quorumlog.Node(data_dir=tmp_path / name, listen=listen, gossip=gossip)
+
+    listen, gossip = free_address(), free_address()
+    async with quorumlog.connect_async(listen) as client:
+        histories = histories_of(client.event_store("s"))
+        async with node_in("data"):
+            await histories.execute("a", History.count)
+        shutil.copytree(tmp_path / "data", tmp_path / "backup")
+        async with node_in("data"):
+            lost = await histories.execute("a", History.count)
+        async with node_in("backup"):
+            other = await client.event_store("s").append("a", NewEvent(7, "counted"))
+            assert other == lost.appended
+            assert (await histories.execute("a", History.count)).state.numbers == [0, 7, 2]
+
+
+def test_every_command_gives_what_folding_all_events_gives(pair):
+    def decide(history, subject, timestamp):
+        seen.append(history.events)
+        return [NewEvent(len(history.events), "counted", subject=subject, timestamp=timestamp)]
+
+    rng, seen = Random(1), []
+    for _ in range(200):
+        store, stream = pair[rng.random() < 0.2], rng.choice("ab")
+        action = rng.choices(
+            ["execute", "load", "append", "truncate", "delete", "forget"], [12, 2, 1, 1, 1, 1]
+        )[0]
+        histories = histories_of(store, snapshot_every=4)
+        if action == "append":
+            store.append(stream, NewEvent("plain", "counted"))
+        elif action == "truncate":
+            store.truncate(stream, rng.randrange(100))
+        elif action == "delete":
+            store.delete(stream)
+        elif action == "forget":
+            store.forget("ada")
+        elif action == "load":
+            assert histories.load(stream).state.events == list(map(describe, store.load(stream)))
+        else:
+            options = rng.choice([None, None, None, "ada"]), rng.choice([None, 1000])
+            done = histories.execute(stream, decide, *options, metadata={"user": "ada"})
+            events = list(map(describe, store.load(stream)))
+            assert (seen[-1], done.state.events) == (events[:-1], events)
