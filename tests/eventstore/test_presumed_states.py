@@ -328,7 +328,8 @@ def test_a_topic_that_was_created_again_gets_no_event(client):
 @pytest.mark.slow
 async def test_a_restore_outdates_the_state_although_all_offsets_are_the_same(tmp_path):
     def node_in(name):
-        return quorumlog.Node(data_dir=tmp_path / name, listen=listen, gossip=gossip)
+        config = quorumlog.NodeConfig(data_dir=str(tmp_path / name), listen=listen, gossip=gossip)
+        return quorumlog.Node(config)
 
     listen, gossip = free_address(), free_address()
     async with quorumlog.connect_async(listen) as client:

@@ -49,10 +49,10 @@ class TopicLog(Handle):
     def _append_events(
         self, records: Sequence[RecordData], conditions: ExpectedVersions
     ) -> Receipt:
-        return self._background.run(self._log._append_events(records, conditions))
+        return self._background.run_direct(self._log._append_events(records, conditions))
 
     def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]:
-        return self._background.run(self._log._oldest(key, count))
+        return self._background.run_direct(self._log._oldest(key, count))
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 
