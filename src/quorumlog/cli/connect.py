@@ -289,7 +289,7 @@ def with_client(context: CliContext, work: "Callable[[AsyncClient], Coroutine[An
 
 def run_async(main: Coroutine[Any, Any, T]) -> T:
     """Run ``main`` in a new event loop. Ctrl-C cancels it and raises Interrupted."""
-    from quorumlog.runtime.background_loop import new_event_loop
+    from quorumlog.runtime.loop_thread import new_event_loop
 
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         try:

@@ -124,7 +124,7 @@ def run_with_handlers(
     asyncio ends the loop if any task or callback raises SystemExit or KeyboardInterrupt. This
     passes the error to ``on_exit``, and continues unless that raises.
     """
-    from quorumlog.runtime.background_loop import new_event_loop
+    from quorumlog.runtime.loop_thread import new_event_loop
 
     loop = new_event_loop()
     task = loop.create_task(main)

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from types import TracebackType
@@ -29,7 +30,7 @@ from quorumlog.client.routing.nodes import Nodes, server_address
 from quorumlog.client.transport import AddressedConnector, Connector
 from quorumlog.codec import Codec
 from quorumlog.coordination.coordinator import AsyncCoordinator
-from quorumlog.errors import InvalidArgument
+from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.ports import Clock
 from quorumlog.runtime import checks
@@ -175,6 +176,13 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 from quorumlog.client.producing.unacknowledged import warn_of
 
                 warn_of(producer.topic, count, "the client is closed")
+
+    async def _close_dropped(self) -> None:
+        """Close a client that the program cannot use any more. Its records are still delivered."""
+        for producer in list(self._producers):
+            with suppress(QuorumlogError):  # futures and callbacks have got the errors
+                await producer.flush()
+        await self.close()
 
     @part
     def permissions(self) -> "Permissions":

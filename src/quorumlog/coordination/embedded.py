@@ -91,7 +91,7 @@ class Tables(Coordinator):
     def __init__(self, tables: AsyncTables) -> None:
         """Use :func:`quorumlog.open_tables`."""
         self._tables = tables
-        self._background = BackgroundLoop()
+        self._background = BackgroundLoop(tables.close)
         try:
             self._background.run(tables.__aenter__())
         except BaseException:

@@ -27,8 +27,8 @@ from quorumlog.node.core import Machine, Workers, new_threads, tune_garbage_coll
 from quorumlog.node.storage import LOCK_NAME
 from quorumlog.ports import Disk
 from quorumlog.protocol import shared_directory as shared
-from quorumlog.runtime.background_loop import new_event_loop
 from quorumlog.runtime.logger import set_level
+from quorumlog.runtime.loop_thread import new_event_loop
 from quorumlog.runtime.system import SystemClock, SystemDisk, SystemFile, descriptor_limit
 
 _CHECK_S: Final = 0.1

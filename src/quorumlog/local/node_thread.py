@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from quorumlog.errors import Closed
 from quorumlog.node.core import Workers, new_threads
 from quorumlog.runtime.affinity import at_fork, check_threads
-from quorumlog.runtime.background_loop import new_event_loop
+from quorumlog.runtime.loop_thread import new_event_loop
 from quorumlog.runtime.system import ThreadWorker
 
 if TYPE_CHECKING:

@@ -379,7 +379,8 @@ class _Fork:
             time.sleep(0.001)
 
     def after_in_child(self) -> None:
-        if self._was_in_use:
+        # After a fork without Python's hooks, the threads of the parent are still listed.
+        if self._was_in_use or _polls():
             self.is_damaged = True
             self._kept += (
                 each for each in gc.get_objects() if str(type(each).__module__).startswith("grpc.")

@@ -9,23 +9,75 @@ import sys
 from _thread import get_ident
 from collections.abc import Callable
 from contextlib import suppress
-from typing import NoReturn, Protocol
+from functools import cache
+from importlib import import_module
+from typing import Final, NoReturn, Protocol
 
 from quorumlog.errors import WrongContext
 
 _forks = 0
 """The number of forks between the first process of the program and this one."""
 
+_process_id = os.getpid()
+"""The process in which the hooks for children have run last."""
+
+_child_hooks: Final[list[Callable[[], object]]] = []
+
 
 def at_fork(**hooks: Callable[[], object]) -> None:
     """Call ``os.register_at_fork``, except on Windows, which has no fork."""
     if sys.platform != "win32":
         os.register_at_fork(**hooks)
+        if "after_in_child" in hooks:
+            _child_hooks.append(hooks["after_in_child"])
+
+
+def notice_fork() -> None:
+    """Run the hooks for a child, if this process was forked without them, as uWSGI does. Their
+    ``before`` has not run then."""
+    if os.getpid() != _process_id:
+        for hook in list(_child_hooks):
+            hook()
+
+
+def watch_forks_of_uwsgi() -> None:
+    """Under uWSGI, make its workers call :func:`notice_fork` before their first request.
+
+    uWSGI has one hook, which other libraries replace. So this can be called again.
+    """
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is not None and not isinstance(vars(uwsgi).get("post_fork_hook"), _UwsgiHook):
+        vars(uwsgi)["post_fork_hook"] = _UwsgiHook(vars(uwsgi).get("post_fork_hook"))
+
+
+class _UwsgiHook:
+    """Notices the fork, and then calls the hook that it has replaced, which may use a client."""
+
+    def __init__(self, replaced: Callable[[], object] | None) -> None:
+        self._replaced = replaced
+
+    def __call__(self) -> None:
+        notice_fork()
+        if self._replaced is not None:
+            self._replaced()
+
+
+@cache
+def is_subinterpreter() -> bool:
+    """Whether this is not the main interpreter of the process, as under mod_wsgi."""
+    is_main = getattr(sys.modules["_thread"], "_is_main_interpreter", None)  # since Python 3.12
+    if is_main is not None:
+        return not is_main()
+    try:
+        interpreters = import_module("_xxsubinterpreters")
+    except ImportError:
+        return bool(getattr(sys.modules.get("mod_wsgi"), "application_group", ""))
+    return bool(interpreters.get_current() != interpreters.get_main())
 
 
 def _count_fork() -> None:
-    global _forks
-    _forks += 1
+    global _forks, _process_id
+    _forks, _process_id = _forks + 1, os.getpid()
 
 
 def _forget_unfinished_imports() -> None:
@@ -45,6 +97,7 @@ def _forget_unfinished_imports() -> None:
 
 at_fork(after_in_child=_count_fork)
 at_fork(after_in_child=_forget_unfinished_imports)
+watch_forks_of_uwsgi()
 
 
 def forks() -> int:
@@ -105,6 +158,7 @@ class Affinity:
 
     def check_process(self) -> None:
         """Raise WrongContext unless the object can be used in this process."""
+        notice_fork()
         if self._forks != _forks or sys.is_finalizing():
             self._enter_process()
 

@@ -1,41 +1,31 @@
 """Runs an event loop in a background thread, for callers without asyncio."""
 
 import asyncio
+import atexit
 import concurrent.futures
 import contextlib
-import os
 import threading
-import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from contextvars import Context, copy_context
 from typing import Any, Final, Generic, Self, TypeVar
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet, finalize
 
-from quorumlog.errors import Closed, WrongContext
-from quorumlog.runtime.affinity import Affinity
+from quorumlog.errors import Closed, QuorumlogError, WrongContext
+from quorumlog.runtime.affinity import (
+    Affinity,
+    is_subinterpreter,
+    notice_fork,
+    watch_forks_of_uwsgi,
+)
 from quorumlog.runtime.calling_thread import Interruption, is_in_loop
+from quorumlog.runtime.loop_thread import LoopThread
 
 T = TypeVar("T")
-
-CLOSE_TIMEOUT_S: Final = 5.0
-"""Time limit for the last coroutine of :meth:`BackgroundLoop.close`."""
 
 _ITEMS: Final = 256
 
 _inherited: Final[list[object]] = []
 """Event loops and other objects of a parent process. Their finalizers must not run in a child."""
-
-
-def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Return a new event loop, of uvloop if it is installed: streams are a third faster with it."""
-    with contextlib.suppress(ImportError, OSError):
-        for standard in range(3):
-            os.fstat(standard)  # libuv aborts the process if it gets one of these descriptors
-        import uvloop
-
-        loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
-        return loop
-    return asyncio.new_event_loop()
 
 
 class Handle:
@@ -52,16 +42,29 @@ H = TypeVar("H", bound=Handle)
 class BackgroundLoop:
     """Runs coroutines for any number of threads.
 
-    Its own thread is a daemon, so it does not keep a program from ending. The thread starts with
-    the first coroutine. So a client that was created but not used before a fork works in the child
-    processes.
+    Its thread starts with the first coroutine. So a client that was created but not used before a
+    fork works in the child processes.
+
+    A client and all of its handles refer to this object, and what runs in the event loop does not.
+    So it is garbage exactly when the program cannot use the client any more.
+
+    Args:
+        on_drop: returns the last coroutine, if this object becomes garbage without ``close``.
+        reopens_handles: whether :meth:`take_over` may be called with this object after a fork.
+        has_direct_calls: without it, :meth:`run_direct` is the same as :meth:`run`.
     """
 
-    def __init__(self, *, reopens_handles: bool = False, has_direct_calls: bool = False) -> None:
-        """Without ``has_direct_calls``, :meth:`run_direct` is the same as :meth:`run`."""
+    def __init__(
+        self,
+        on_drop: Callable[[], Coroutine[Any, Any, None]] | None = None,
+        *,
+        reopens_handles: bool = False,
+        has_direct_calls: bool = False,
+    ) -> None:
         self._affinity = Affinity("this client")
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
+        self._running: LoopThread | None = None
+        self._on_drop = on_drop
+        self._finalizer: finalize[..., BackgroundLoop] | None = None
         # Reentrant, because a signal handler may use it in the thread that holds it.
         self._lock = threading.RLock()
         self._closed = False
@@ -111,12 +114,12 @@ class BackgroundLoop:
         Concurrent calls run in the event loop, where they can share requests.
         """
         # After an interruption, the next call must know what the cancelled one has left in doubt.
-        if not self._has_direct_calls or self._loop is None or self._abandoned or is_in_loop():
+        if not self._has_direct_calls or self._running is None or self._abandoned or is_in_loop():
             return self.run(coroutine)
         # Not a lock: signal handlers run in calls, so they could raise between it and the `try`.
         self._direct_calls[coroutine] = None
         try:
-            if len(self._direct_calls) > 1 or self._affinity.is_unusable:
+            if len(self._direct_calls) > 1:
                 return self.run(coroutine)
             return self._run(coroutine, copy_context())
         except Interruption as interruption:
@@ -128,6 +131,7 @@ class BackgroundLoop:
         """With a ``context``, the coroutine begins in this thread. It keeps that context."""
         loop = None
         try:
+            self._affinity.check_process()
             if context is not None:
                 try:
                     context.run(coroutine.send, None)
@@ -135,7 +139,6 @@ class BackgroundLoop:
                     result: T = end.value
                     return result
             call = _Call(coroutine, context)
-            self._affinity.check_process()
             with self._lock:
                 loop = self._running_loop()
                 loop.call_soon_threadsafe(call.start, loop)
@@ -184,24 +187,29 @@ class BackgroundLoop:
             coroutine.close()
             raise
 
+    def keep_until_done(self, task: "asyncio.Task[Any]") -> None:
+        """In the event loop: do not count as dropped while ``task`` runs."""
+        task.add_done_callback(lambda _: self)
+
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         if self._closed:
             raise Closed("this client is closed")
-        if self._loop is None:
-            self._loop = new_event_loop()
-            if self._has_direct_calls:
-                # The clock of uvloop stands still between its turns, and may have another origin.
-                self._loop.time = time.monotonic  # type: ignore[method-assign]
-            self._thread = threading.Thread(
-                target=self._loop.run_forever, name="quorumlog-client", daemon=True
-            )
-            self._thread.start()
-        elif threading.current_thread() is self._thread:
+        running = self._running or self._start_thread()
+        if threading.current_thread() is running.thread:
             raise WrongContext(
                 "a synchronous client cannot be used from its own callbacks: use it in another "
                 "thread"
             )
-        return self._loop
+        return running.loop
+
+    def _start_thread(self) -> LoopThread:
+        watch_forks_of_uwsgi()
+        running = self._running = LoopThread(shares_clock=self._has_direct_calls)
+        _started.add(self)
+        if self._on_drop is not None:
+            self._finalizer = finalize(self, _end_dropped, running, self._on_drop, self._affinity)
+            self._finalizer.atexit = False
+        return running
 
     def close(self, last: Coroutine[Any, Any, None]) -> None:
         """Run ``last``, cancel all other coroutines and end the thread, each with a time limit. Can
@@ -216,19 +224,24 @@ class BackgroundLoop:
             last.close()
             return
         with self._lock:
-            loop, thread, self._loop, self._thread = self._loop, self._thread, None, None
+            running, self._running = self._running, None
             self._closed = True
-        if loop is None or thread is None:
+            if self._finalizer is not None:
+                self._finalizer.detach()
+        if running is None:
             last.close()
-            return
-        ending = asyncio.run_coroutine_threadsafe(_end(last), loop)
-        concurrent.futures.wait([ending], 2 * CLOSE_TIMEOUT_S)
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join(CLOSE_TIMEOUT_S)
-        if not thread.is_alive():
-            loop.close()
-        with contextlib.suppress(TimeoutError):
-            ending.result(0)
+        else:
+            running.end(last)
+
+
+def _end_dropped(
+    running: LoopThread, last: Callable[[], Coroutine[Any, Any, None]], affinity: Affinity
+) -> None:
+    notice_fork()
+    if affinity.was_forked:
+        _inherited.extend((running, last))
+    else:
+        running.end_later(last())
 
 
 class _Call(Generic[T]):
@@ -289,13 +302,17 @@ async def _next_items(source: AsyncGenerator[T, None]) -> tuple[list[T], Excepti
     return items, None
 
 
-async def _end(last: Coroutine[Any, Any, None]) -> None:
-    try:
-        async with asyncio.timeout(CLOSE_TIMEOUT_S):
-            await last
-    finally:
-        others = asyncio.all_tasks() - {asyncio.current_task()}
-        for task in others:
-            task.cancel()
-        await asyncio.wait(others, timeout=CLOSE_TIMEOUT_S / 2) if others else None
-        await asyncio.get_running_loop().shutdown_asyncgens()
+_started: Final[WeakSet[BackgroundLoop]] = WeakSet()
+
+
+def _close_in_subinterpreter() -> None:
+    """Python aborts the process if a subinterpreter ends while it has threads."""
+    if not _started or not is_subinterpreter():
+        return
+    for background in list(_started):
+        if background._on_drop is not None:
+            with contextlib.suppress(QuorumlogError):
+                background.close(background._on_drop())
+
+
+atexit.register(_close_in_subinterpreter)

@@ -112,7 +112,7 @@ class Client(Coordinator):
             has_direct_calls=isinstance(connector, AddressedConnector)
             and connector.has_direct_calls,
         )
-        self._background = self._make_background()
+        self._background = self._make_background(self._client._close_dropped)
         if self._new_connector is not None:
             _directory_clients.add(self)
 
@@ -122,7 +122,7 @@ class Client(Coordinator):
             return
         background, client = self._background, self._client
         self._client = self._make_client(connector=self._new_connector())
-        self._background = self._make_background()
+        self._background = self._make_background(self._client._close_dropped)
         vars(self).pop("permissions", None)
         self._background.take_over(background, client)
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from datetime import datetime
 from threading import get_ident
 from typing import Any, Final, Generic
+from weakref import proxy
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.producing.callbacks import OnDelivery, not_callable
@@ -36,7 +37,8 @@ class RecordInbox(Generic[V]):
 
     def __init__(self, producer: Producer[V], background: BackgroundLoop) -> None:
         self._producer = producer
-        self._background = background
+        # The event loop refers to the inbox, which must not keep a dropped client alive.
+        self._background: BackgroundLoop = proxy(background)
         self._check_process = producer._services.affinity.check_process
         self._records: deque[list[Any]] = deque()
         """Each with its key, partition and callback. The thread that pops the callback has it."""

@@ -94,7 +94,7 @@ class ConnectedTopicLog(TopicLog):
 
     def __init__(self, client: AsyncClient, topic: str) -> None:
         self._client = client
-        super().__init__(AsyncTopicLog(self._client, topic), BackgroundLoop())
+        super().__init__(AsyncTopicLog(self._client, topic), BackgroundLoop(client.close))
 
     def close(self) -> None:
         super().close()

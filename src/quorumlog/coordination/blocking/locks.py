@@ -38,6 +38,7 @@ class _Kept(KeepsFormerNames, Generic[A]):
         self._background = background
         self._is_revoked = False
         lease.on_loss(self.lost.set)
+        background.keep_until_done(lease._keeper)  # a lock stays held if the program drops this
 
     @property
     def is_valid(self) -> bool:
