@@ -66,6 +66,7 @@
     │       └── OwnedByNode        it belongs to a node, and only that may write to it
     ├── IdentityError
     │   ├── WrongCluster           the data or the peer belongs to another cluster
+    │   ├── DirectoryChanged       the data of file: was moved, deleted or replaced while in use
     │   ├── DuplicateNode          another live node has this id
     │   └── NodeRemoved            the node was removed from the cluster permanently
     ├── AddressInUse               the port is in use
@@ -977,6 +978,12 @@ class IdentityError(QuorumlogError):
 
 class WrongCluster(IdentityError):
     reason = "WRONG_CLUSTER"
+
+
+class DirectoryChanged(IdentityError):
+    """The path of a ``file:`` address no longer leads to the data that this client has used."""
+
+    reason = "DIRECTORY_CHANGED"
 
 
 class DuplicateNode(IdentityError):

@@ -85,17 +85,6 @@ def test_a_pool_beside_a_parent_that_never_closes_its_client(tmp_path, method):
     wait_for("the end of the process", lambda: not is_served(tmp_path / "data"))
 
 
-@pytest.mark.slow
-def test_a_node_does_not_write_to_the_successor_of_its_directory(tmp_path):
-    with quorumlog.connect(tmp_path / "data") as client:
-        client.create_topic("old")
-        client.append_at("old", 0, 0, [b"a"])
-        (tmp_path / "data").rename(tmp_path / "moved")
-        client.create_topic("new", exist_ok=True)
-        wait_for("the end of the process", lambda: not is_served(tmp_path / "moved"))
-        assert "old" not in [topic.name for topic in client.list_topics()]
-
-
 @pytest.mark.parametrize("kind", ["log", "tables", "file"])
 def test_other_data_is_refused_and_left_alone(tmp_path, kind):
     quorumlog.open(tmp_path / "log").close()

@@ -122,8 +122,10 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 )
         # Another process has neither the connector nor the clock of this one.
         place = connector.address if isinstance(connector, AddressedConnector) else ""
-        is_shared = isinstance(connector, AddressedConnector) and connector.reopen is not None
-        has_renewer = (connector is None or is_shared) and clock is None
+        store = None
+        if isinstance(connector, AddressedConnector) and connector.reopen is not None:
+            store = connector.store
+        has_renewer = (connector is None or store is not None) and clock is None
         if connector is None:
             from quorumlog.client.grpc_transport import GrpcConnector
             from quorumlog.permissions.tokens import bearer, chosen_token
@@ -137,7 +139,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         rng = rng or random.Random()
         recorder = recorder_of(metrics)
         nodes = Nodes(addresses, connector, rng, connect_timeout_s, recorder)
-        renewer = Renewer(nodes, tls, token or "") if has_renewer else None
+        renewer = Renewer(nodes, tls, token or "", store) if has_renewer else None
         super().__init__(nodes, rng, clock or SystemClock(), recorder, renewer, request_timeout_s)
         self._producers: dict[Producer[Any], None] = {}
         self._consumers: dict[Consumer[Any] | MultiTopicConsumer[Any], None] = {}

@@ -14,6 +14,7 @@ from typing import Final
 from weakref import WeakSet
 
 from quorumlog.client.direct_calls import DirectCalls
+from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink, LocalConnector
 from quorumlog.errors import ProtocolError, Unavailable, UnusableDirectory
 from quorumlog.net import local_calls as calls
@@ -35,17 +36,29 @@ _sockets: Final[WeakSet[socket.socket]] = WeakSet()
 
 def directory_connector(address: DirectoryAddress) -> LocalConnector:
     """Nothing is opened before the first call."""
-    path = address.path
-    directory = _Directory(path)
+    return connector_of(KnownStore(address))
+
+
+def connector_of(store: KnownStore) -> LocalConnector:
+    """Return a connector that refuses any other store, once one has been seen."""
+
+    def reopen() -> LocalConnector:
+        store.note_progress()  # of the parent, whose connection this process does not have
+        return connector_of(store)
+
+    path = store.address.path
+    directory = _Directory(store)
     connector = LocalConnector(SCHEME + path, directory.attach, directory.direct_calls())
     connector.messages = f"{path}/{shared.LOG_NAME}"
-    connector.reopen = lambda: directory_connector(address)
+    connector.reopen = reopen
+    connector.store = store
     return connector
 
 
 class _Directory:
-    def __init__(self, path: str) -> None:
-        self._path = path
+    def __init__(self, store: KnownStore) -> None:
+        self._store = store
+        self._path = store.address.path
         self._disk = SystemDisk()
 
     def direct_calls(self) -> DirectCalls:
@@ -58,6 +71,7 @@ class _Directory:
             connection = await self._connect()
             await asyncio.get_running_loop().create_unix_connection(lambda: link, sock=connection)
             await link.ended.wait()
+            self._store.note_progress()
         except (FileExistsError, NotADirectoryError) as error:
             raise UnusableDirectory(f"{self._path} must be a directory") from error
         except ConnectionError as error:
@@ -69,8 +83,10 @@ class _Directory:
 
     async def _connect(self) -> socket.socket:
         """Return a connection on which the node has said that it is ready."""
-        self._disk.make_directory(self._path)
-        writes = shared.may_write(self._path)
+        self._store.check()
+        if self._store.mode == "rwc":
+            self._disk.make_directory(self._path)
+        writes = self._store.mode != "ro" and shared.may_write(self._path)
         if not writes:
             self._check_readable()
         polls = starts = 0
@@ -91,8 +107,13 @@ class _Directory:
                         starts += 1
                         connection = await self._start()
             if connection is not None and await _is_greeted(connection):
+                with ExitStack() as undo:
+                    undo.enter_context(connection)
+                    self._store.connected()
+                    undo.pop_all()
                 return connection
             await asyncio.sleep(_POLL_S)
+            self._store.check()
 
     def _check_readable(self) -> None:
         try:
@@ -125,7 +146,7 @@ class _Directory:
         own, other = map(_own, socket.socketpair())
         with other, ExitStack() as undo:
             undo.enter_context(own)
-            command = [*module_command("quorumlog.local.process"), self._path]
+            command = [*module_command("quorumlog.local.process"), self._path, self._store.mode]
             # Not `subprocess`, which waits for a pipe that the fork of another thread may inherit.
             process = os.posix_spawn(  # noqa: ASYNC221  # it does not wait for the process
                 command[0],

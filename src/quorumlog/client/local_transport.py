@@ -162,6 +162,8 @@ class LocalConnector(AddressedConnector):
     async def close(self) -> None:
         """If this was the last client of its node, the node has stopped on return."""
         self._is_closed = True
+        if self.store is not None:
+            self.store.close()
         link, self._link = self._link, None
         try:
             if link is not None and self._tasks:

@@ -5,7 +5,8 @@ Python has no priorities for it. A renewal waits for the GIL about ten times, so
 threads it takes seconds. The renewer (:mod:`quorumlog.client.renewer_process`) needs no GIL of this
 process. It reads JSON lines from its input, and writes to memory that both processes share:
 
-- ``["open", client, servers, tls, token]`` and ``["close", client]``
+- ``["open", client, servers, tls, token]`` and ``["close", client]``. For a directory, ``servers``
+  is what the client knows of its store
 - ``["runs", client]``: the event loop of the client has had a turn
 - ``["renew", slot, serial, client, table, topic id, lease, ttl_s]`` and ``["end", slot]``
 - a slot has two 64-bit integers: the serial, and when the last confirmed renewal was sent, in ms
@@ -31,6 +32,7 @@ from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import file_in_memory
 
 if TYPE_CHECKING:
+    from quorumlog.client.known_store import KnownStore
     from quorumlog.net.tls.settings import Tls
 
 
@@ -81,8 +83,11 @@ class Renewer:
     """Gives the leases of one client to the process, once they need it. The client continues to
     renew them too."""
 
-    def __init__(self, nodes: Nodes, tls: "Tls | None", token: str) -> None:
+    def __init__(
+        self, nodes: Nodes, tls: "Tls | None", token: str, store: "KnownStore | None" = None
+    ) -> None:
         self.process: _Process | None = None
+        self._store = store
         self._nodes = nodes
         self._credentials = tls and asdict(tls), token
         self._leases: dict[Renewals, None] = {}
@@ -127,8 +132,9 @@ class Renewer:
         if self.process is not None or threads < MANY_THREADS or not self._starts:
             return
         self._starts -= 1
+        servers = self._nodes.candidates() if self._store is None else self._store.to_json()
         try:
-            self.process = _Process.join(self, self._nodes.candidates(), *self._credentials)
+            self.process = _Process.join(self, servers, *self._credentials)
         except OSError as error:
             _log.warning("lease_renewer_failed", error=str(error))
             return
@@ -155,7 +161,7 @@ class _Process:
     """Of all processes: a lease keeps its slot and serial until the next process has it."""
 
     @classmethod
-    def join(cls, client: Renewer, servers: list[str], tls: object, token: str) -> "_Process":
+    def join(cls, client: Renewer, servers: object, tls: object, token: str) -> "_Process":
         """Raises OSError."""
         with cls._lock:
             if cls._shared is None or not cls._shared._is_running():

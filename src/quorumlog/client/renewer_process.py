@@ -12,18 +12,18 @@ import os
 import sys
 import time
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.client.client import AsyncClient
-from quorumlog.client.directory import directory_connector
+from quorumlog.client.directory import connector_of
+from quorumlog.client.known_store import KnownStore
 from quorumlog.client.renewer import MEMORY_BYTES, MEMORY_DESCRIPTOR
 from quorumlog.client.tables import ClusterTable
 from quorumlog.coordination.leases import RENEW_AFTER
 from quorumlog.errors import QuorumlogError
 from quorumlog.net.tls.settings import Tls
 from quorumlog.protocol._pb import table_pb2 as pb
-from quorumlog.protocol.directory_address import SCHEME, DirectoryAddress
 from quorumlog.protocol.topic_id import TopicId
 
 _BUSY: Final = 0.02
@@ -78,11 +78,9 @@ async def main(parent: int) -> None:
         os._exit(0)
 
 
-def _new_client(servers: list[str], tls: Tls | None, token: str) -> AsyncClient:
-    for server in servers:
-        if server.startswith(f"{SCHEME}/"):
-            address = DirectoryAddress(server.removeprefix(SCHEME), "rw")
-            return AsyncClient(connector=directory_connector(address))
+def _new_client(servers: list[str] | dict[str, Any], tls: Tls | None, token: str) -> AsyncClient:
+    if isinstance(servers, dict):
+        return AsyncClient(connector=connector_of(KnownStore.from_json(servers)))
     return AsyncClient(*servers, tls=tls, token=token)
 
 

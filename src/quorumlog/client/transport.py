@@ -8,9 +8,12 @@ connection failed: the node may have received the request.
 """
 
 from collections.abc import Callable
-from typing import Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from google.protobuf.message import Message
+
+if TYPE_CHECKING:
+    from quorumlog.client.known_store import KnownStore
 
 MessageT = TypeVar("MessageT", bound=Message)
 ResponseT_co = TypeVar("ResponseT_co", bound=Message, covariant=True)
@@ -89,3 +92,5 @@ class AddressedConnector:
     reopen: "Callable[[], Connector] | None" = None
     """Returns a connector to the same data for the child of a fork. None: no other process can
     reach the node."""
+    store: "KnownStore | None" = None
+    """What the client has seen in its directory. None: it has no directory."""

@@ -21,6 +21,7 @@ from quorumlog.errors import LogLocked
 from quorumlog.local.file_systems import without_sockets
 from quorumlog.local.node import LocalNode
 from quorumlog.local.sessions import Session
+from quorumlog.local.watch import DirectoryWatch
 from quorumlog.net import local_calls as calls
 from quorumlog.node.config import NodeConfig, load_config
 from quorumlog.node.core import Machine, Workers, new_threads, tune_garbage_collector
@@ -81,6 +82,7 @@ async def _serve_all(config: NodeConfig, first: socket.socket | None) -> None:
     node = LocalNode(config, _machine(disk, SqliteKeyStores(f"{path}/{KEY_INDEXES}")))
     clients = _Clients(node, check_directory)
     await node.start()
+    clients.watch = DirectoryWatch(path, disk)
     loop = asyncio.get_running_loop()
     with ExitStack() as listening:
         # Connecting needs write permission for the socket, so the kernel checks each user.
@@ -98,7 +100,7 @@ async def _serve_all(config: NodeConfig, first: socket.socket | None) -> None:
             listening.enter_context(closing(server))
             clients.sockets.append(name)
         await clients.serve(first, may_write=True)
-    check_directory()
+    clients.check_directory()
     await node.close()
     # The last client waits for the end of its connection, and may then remove the directory.
 
@@ -175,6 +177,7 @@ class _Clients:
         before_sending: Callable[[], None] | None = None,
     ) -> None:
         self.sockets: list[str] = []
+        self.watch: DirectoryWatch | None = None
         self._check = check
         self._before_sending = before_sending
         self._sessions: set[Session] = set()
@@ -201,6 +204,7 @@ class _Clients:
             await each.end_calls()
 
     def new_session(self, *, may_write: bool) -> asyncio.Protocol:
+        self.check_directory()
         if self._stop.is_set():
             return asyncio.Protocol()  # without a greeting, the client waits for the next process
         if self._finishing is not None:
@@ -209,8 +213,15 @@ class _Clients:
             self._sessions.pop().abort()  # its client need not wait any more
         session = _Greeting(self._node.services.methods, self._left, may_write=may_write)
         session.before_sending = self._before_sending
+        session.watch = self.watch
         self._sessions.add(session)
         return session
+
+    def check_directory(self) -> None:
+        """End this process, without a further write, if its path leads to other data now."""
+        self._check()
+        if self.watch is not None and self.watch.refusal() is not None:
+            os._exit(0)
 
     def _left(self, session: Session) -> None:
         if self._sessions == {session}:
@@ -221,6 +232,7 @@ class _Clients:
 
     async def _finish(self) -> None:
         """A client that arrives meanwhile is served, and cancels this."""
+        self.check_directory()
         await self._node.finish_due_work()
         self._stop.set()
 
@@ -230,7 +242,7 @@ class _Clients:
 
     def _check_again(self) -> None:
         self._loop.call_later(_CHECK_S, self._check_again)
-        self._check()
+        self.check_directory()
         if not all(map(os.path.exists, self.sockets)):
             self._stop.set()  # the next node creates them again
 

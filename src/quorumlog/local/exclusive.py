@@ -15,6 +15,7 @@ from functools import partial
 from typing import Final
 
 from quorumlog.broker.metadata.capacity import PartitionCapacity
+from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink, LocalConnector
 from quorumlog.errors import LogLocked, UnusableDirectory
 from quorumlog.local.exclusive_files import ExclusiveDisk, ExclusiveKeyStores
@@ -22,6 +23,7 @@ from quorumlog.local.file_systems import check_file_system, check_has_no_logs, c
 from quorumlog.local.in_process import OpenNode, in_node_thread, serve_shared
 from quorumlog.local.node import LocalNode
 from quorumlog.local.node_thread import node_thread, started_thread
+from quorumlog.local.watch import DirectoryWatch
 from quorumlog.node.config import NodeConfig, load_config
 from quorumlog.node.core import Machine
 from quorumlog.node.storage import LOCK_NAME
@@ -36,26 +38,27 @@ _EXIT_S: Final = 5.0
 def exclusive_connector(address: DirectoryAddress) -> LocalConnector:
     """Nothing is opened before the first call."""
     require_posix("a directory after file:")
+    store = KnownStore(address)
 
     async def attach(link: ClientLink) -> None:
-        await in_node_thread(_serve(address, link, asyncio.get_running_loop()))
+        await in_node_thread(_serve(store, link, asyncio.get_running_loop()))
 
     return LocalConnector(spelling_of(address.path), attach)
 
 
 async def _serve(
-    address: DirectoryAddress, link: ClientLink, client_loop: asyncio.AbstractEventLoop
+    store: KnownStore, link: ClientLink, client_loop: asyncio.AbstractEventLoop
 ) -> None:
-    path = address.path
+    address, path = store.address, store.address.path
     try:
-        _check_has_data(address)
+        store.check()
         writes = address.mode != "ro" and shared.may_write(path)
         if writes or path in node_thread().nodes:
             start = partial(_start_writer, path)
-            await serve_shared(path, start, link, client_loop, may_write=writes)
+            await serve_shared(path, start, link, client_loop, may_write=writes, store=store)
         else:
             start = partial(_start_reader, path)
-            await serve_shared(address, start, link, client_loop, may_write=False)
+            await serve_shared(address, start, link, client_loop, may_write=False, store=store)
     except (FileExistsError, NotADirectoryError) as error:
         raise UnusableDirectory(f"{path} must be a directory") from error
     except OSError as error:
@@ -81,7 +84,14 @@ async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
         raise _in_use(path) from error
     check_lock(path, f"{path}/{LOCK_NAME}")
     disk.watch()
-    return OpenNode(node, may_receive=disk.is_in_place, keeps_data=True)
+    watch = DirectoryWatch(path, disk)
+
+    @stack.callback
+    def write_nothing_into_a_copy() -> None:
+        if watch.refusal() is not None and disk.is_in_place():
+            disk.give_up_files()
+
+    return OpenNode(node, keeps_data=True, watch=watch)
 
 
 async def _start_reader(path: str, stack: AsyncExitStack) -> OpenNode:
@@ -107,11 +117,6 @@ async def _start_reader(path: str, stack: AsyncExitStack) -> OpenNode:
         return not directory.has_changed()
 
     return OpenNode(node, may_receive=is_unchanged, may_respond=is_unchanged)
-
-
-def _check_has_data(address: DirectoryAddress) -> None:
-    if address.mode != "rwc" and not os.path.exists(f"{address.path}/{shared.IDENTITY_NAME}"):
-        raise UnusableDirectory(f"{address.path} has no data")
 
 
 def _config_of(path: str) -> NodeConfig:

@@ -115,6 +115,7 @@ class ExclusiveDisk:
         self._locks: list[_Lock] = []
         self._watched: _Lock | None = None
         self._has_moved = False
+        self.has_lost_files = False
         # These change nothing.
         self.has_spare_handles, self.space, self.exists = (
             real.has_spare_handles,
@@ -134,6 +135,10 @@ class ExclusiveDisk:
         if self._watched is not None and not self._has_moved:
             self._has_moved = not self._watched.is_at_its_path()
         return not self._has_moved
+
+    def give_up_files(self) -> None:
+        """Refuse the open files too, because a copy may have been written into them."""
+        self._has_moved = self.has_lost_files = True
 
     def check(self) -> None:
         if not self.is_in_place():
@@ -292,6 +297,8 @@ class _File:
         open_files.add(self)
 
     def __enter__(self) -> SystemFile:
+        if self._disk.has_lost_files:
+            self._disk.check()
         with self._mutex:
             file = self.system_file or self._open()
             self._users += 1

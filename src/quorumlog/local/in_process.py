@@ -9,11 +9,13 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 from quorumlog._dataclasses import dataclass
+from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink
 from quorumlog.errors import QuorumlogError
 from quorumlog.local.node import LocalNode
 from quorumlog.local.node_thread import node_loop, node_thread
 from quorumlog.local.sessions import Session
+from quorumlog.local.watch import DirectoryWatch
 from quorumlog.net.local_calls import Link
 from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.logger import get_logger
@@ -34,12 +36,14 @@ class OpenNode:
         may_receive: called before requests are passed to the node.
         may_respond: called before responses are passed to a client.
         keeps_data: the data outlasts the node, so due work is done before it stops.
+        watch: that of its directory, if the node writes to one.
     """
 
     node: LocalNode
     may_receive: Callable[[], bool] = _always
     may_respond: Callable[[], bool] = _always
     keeps_data: bool = False
+    watch: DirectoryWatch | None = None
 
 
 class InProcessNode:
@@ -65,20 +69,32 @@ class InProcessNode:
     @property
     def has_lost_its_place(self) -> bool:
         """Whether the node is open, and may not receive requests any more."""
-        return self._open is not None and not self._open.may_receive()
+        if self._open is None:
+            return False
+        if self._open.watch is not None:
+            return self._open.watch.refusal() is not None
+        return not self._open.may_receive()
 
     async def serve(
-        self, link: ClientLink, client_loop: asyncio.AbstractEventLoop, *, may_write: bool = True
+        self,
+        link: ClientLink,
+        client_loop: asyncio.AbstractEventLoop,
+        *,
+        may_write: bool = True,
+        store: KnownStore | None = None,
     ) -> None:
         """Connect ``link``, which belongs to ``client_loop``, and return when that connection has
         ended. If it was the last one, the node has stopped by then.
 
+        Args:
+            store: what the client has seen in the directory of the node.
+
         Raises:
-            QuorumlogError: the node cannot start.
+            QuorumlogError: the node cannot start, or has another store.
         """
         self.clients += 1
         try:
-            await self._serve(link, client_loop, may_write)
+            await self._serve(link, client_loop, may_write, store)
         finally:
             self.clients -= 1
 
@@ -88,7 +104,11 @@ class InProcessNode:
             await self._stop()
 
     async def _serve(
-        self, link: ClientLink, client_loop: asyncio.AbstractEventLoop, may_write: bool
+        self,
+        link: ClientLink,
+        client_loop: asyncio.AbstractEventLoop,
+        may_write: bool,
+        store: KnownStore | None,
     ) -> None:
         if self._finishing is not None:
             self._finishing.cancel()  # the next node continues that work
@@ -97,6 +117,9 @@ class InProcessNode:
             session = _CheckedSession(opened, self._give_up, may_write=may_write)
             self._sessions.add(session)
         try:
+            if store is not None:
+                store.connected()
+                store.own_run = opened.watch
             _connect(session, link, client_loop)
             await session.ended.wait()
         finally:
@@ -132,8 +155,9 @@ class InProcessNode:
     async def _stop(self) -> None:
         while self._sessions:
             await self._sessions.pop().end_calls()
+        may_write = self._is_usable and not self.has_lost_its_place
         opened, self._open = self._open, None
-        if opened is not None and opened.keeps_data and self._is_usable and opened.may_receive():
+        if opened is not None and opened.keeps_data and may_write:
             self._finishing = asyncio.create_task(opened.node.finish_due_work())
             await asyncio.wait([self._finishing])
             self._finishing = None
@@ -151,6 +175,7 @@ async def serve_shared(
     client_loop: asyncio.AbstractEventLoop,
     *,
     may_write: bool = True,
+    store: KnownStore | None = None,
 ) -> None:
     """As :meth:`InProcessNode.serve`, with the one node that this process has for ``key``. Runs in
     the thread of the nodes."""
@@ -159,7 +184,7 @@ async def serve_shared(
         nodes[key] = InProcessNode(start)
     node = nodes[key]
     try:
-        await node.serve(link, client_loop, may_write=may_write)
+        await node.serve(link, client_loop, may_write=may_write, store=store)
     finally:
         if not node.clients:
             del nodes[key]
@@ -192,13 +217,15 @@ class _CheckedSession(Session):
         super().__init__(opened.node.services.methods, may_write=may_write)
         self._opened = opened
         self._give_up = give_up
+        self.watch = opened.watch
 
     def data_received(self, data: bytes) -> None:
         if self.ended.is_set():
             return
-        if self._opened.may_receive():
+        may_receive = self._opened.may_receive()
+        if may_receive:
             super().data_received(data)
-        else:
+        if not may_receive or (self.watch is not None and self.watch.is_lost):
             self._give_up(self._opened)
 
     def send(self, kind: int, call: int = 0, payload: bytes = b"") -> None:

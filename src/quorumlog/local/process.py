@@ -1,7 +1,8 @@
 """The process that serves a directory for as long as it has clients (decision 0043).
 
-``client/directory.py`` starts it with the directory as its argument, and with a connection as its
-input. It takes the lock before it imports the node, so a process that comes second ends quickly.
+``client/directory.py`` starts it with the directory and its mode as arguments, and with a
+connection as its input. It takes the lock before it imports the node, so a process that comes
+second ends quickly.
 """
 
 import gc
@@ -36,12 +37,14 @@ _IMPORTED_LATER: Final = (
 )
 
 
-def main(path: str, first: socket.socket) -> None:
+def main(path: str, mode: str, first: socket.socket) -> None:
     os.setsid()
     gc.disable()  # imports leave no garbage
+    if mode != "rwc" and not os.path.exists(f"{path}/{shared.IDENTITY_NAME}"):
+        return  # it has gone since the client has looked, which reports that
     os.chdir(path)
     raise_descriptor_limit()
-    writes = shared.may_write(path)
+    writes = mode != "ro" and shared.may_write(path)
     check_file_system(path)
     if writes:
         check_has_no_logs(path)
@@ -109,7 +112,8 @@ if __name__ == "__main__":
     connection = socket.socket(fileno=os.dup(0))
     os.dup2(1, 0)
     try:
-        main(sys.argv[1], connection)
+        # A program of release 0.3 that runs on after an upgrade passes no mode.
+        main(sys.argv[1], sys.argv[2] if sys.argv[2:] else "rwc", connection)
     except Exception as failure:
         _report(sys.argv[1], connection, failure)
     finally:

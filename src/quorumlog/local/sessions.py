@@ -15,6 +15,7 @@ from quorumlog.errors import (
     ProtocolError,
     QuorumlogError,
 )
+from quorumlog.local.watch import DirectoryWatch
 from quorumlog.net import local_calls as calls
 from quorumlog.net.local_calls import Link, Messages
 from quorumlog.runtime.logger import error_text, get_logger
@@ -31,6 +32,9 @@ class Session(Link):
     Args:
         on_leave: called when the client says that it leaves, and when its connection ends. It has
             to close the connection.
+
+    Attributes:
+        watch: that of the node's directory. No request is begun after it has noticed a change.
     """
 
     def __init__(
@@ -44,6 +48,7 @@ class Session(Link):
         self._methods = methods
         self._on_leave = on_leave
         self._may_write = may_write
+        self.watch: DirectoryWatch | None = None
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._streams: dict[int, Messages] = {}
 
@@ -60,7 +65,7 @@ class Session(Link):
             self.transport.resume_reading()
 
     def arrived(self, kind: int, call: int, payload: bytes) -> None:
-        if self.ended.is_set():
+        if self.ended.is_set() or self._is_refused(kind, call):
             return
         if kind in (calls.UNARY, calls.OPEN):
             if call in self._tasks:
@@ -82,6 +87,18 @@ class Session(Link):
         self._leave()
         if self._tasks:
             await asyncio.wait(self._tasks.values())
+
+    def _is_refused(self, kind: int, call: int) -> bool:
+        if self.watch is None or kind not in (calls.UNARY, calls.OPEN, calls.MESSAGE):
+            return False
+        refusal = self.watch.refusal(may_write=self._may_write)
+        if refusal is None:
+            return False
+        if kind == calls.MESSAGE:
+            self.abort()  # an error would deny the earlier requests of the stream too
+        else:
+            self.send(calls.ERROR, call, calls.encode_error(refusal))
+        return True
 
     def _leave(self) -> None:
         if not self.ended.is_set():
@@ -122,8 +139,8 @@ class Session(Link):
             )
         if not (self._may_write or rule_of(path).only_reads):
             raise PermissionDenied(
-                f"{path.rpartition('/')[2]} needs write permission for the directory and its "
-                "files, and this user can only read them"
+                f"{path.rpartition('/')[2]} changes data, and this client can only read: connect "
+                "without mode=ro, as a user who can write to the directory and its files"
             )
         if len(self._tasks) > MAX_CALLS:
             raise Overloaded(f"a client may have {MAX_CALLS} open calls")

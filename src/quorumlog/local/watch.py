@@ -1,0 +1,90 @@
+"""Notices that the path of a running node no longer leads to its data (decision 0077)."""
+
+import os
+from contextlib import suppress
+
+from quorumlog.client.known_store import inode_of, store_id_in, what_happened
+from quorumlog.errors import DirectoryChanged
+from quorumlog.node.storage import LOCK_NAME
+from quorumlog.ports import Disk
+from quorumlog.protocol.runs import RUNS_NAME, SLOT_BYTES, Run, next_run, read_runs
+
+
+class DirectoryWatch:
+    """Belongs to a node that has the lock of the directory ``path``, and to its event loop.
+
+    After a move or a deletion, the path leads to another lock or to none. After a copy over the
+    files, the slot of this run has another content than the node has written.
+
+    Attributes:
+        run: None: it cannot be stored, as on a full disk. That must not keep the node from running.
+        is_lost: the path has once not led to the data. The node must write nothing more.
+    """
+
+    def __init__(self, path: str, disk: Disk) -> None:
+        self.is_lost = False
+        self._path = path
+        self._lock_path = f"{path}/{LOCK_NAME}"
+        self._runs_path = f"{path}/{RUNS_NAME}"
+        self._lock = inode_of(os.stat(self._lock_path))
+        self._store_id = store_id_in(path)
+        self.run: Run | None = None
+        with suppress(OSError):
+            disk.open(self._runs_path, create=True).close()
+            self._begin_run()
+
+    def refusal(self, *, may_write: bool = False) -> DirectoryChanged | None:
+        """Return the error for all further requests, or None if the data is in its place.
+
+        Args:
+            may_write: the requests that follow may change the data, so they are counted.
+        """
+        if not self.is_lost:
+            self.is_lost = not (self._has_its_lock() and self._has_its_run(may_write))
+        return what_happened(self._path, self._store_id) if self.is_lost else None
+
+    def _begin_run(self) -> None:
+        run = next_run(read_runs(self._path) or [])
+        descriptor = self._open_runs()
+        try:
+            if os.pwrite(descriptor, run.encode(), run.position) == SLOT_BYTES:
+                self.run = run
+        finally:
+            os.close(descriptor)
+
+    def _has_its_lock(self) -> bool:
+        try:
+            return inode_of(os.stat(self._lock_path)) == self._lock
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        except OSError:
+            return True  # a failure of the surroundings says nothing about the data
+
+    def _has_its_run(self, counts: bool) -> bool:
+        run = self.run
+        if run is None:
+            return True
+        try:
+            descriptor = self._open_runs()
+        except OSError:
+            return True  # as above
+        is_own = True
+        try:
+            is_own = os.pread(descriptor, SLOT_BYTES, run.position) == run.encode()
+            if not is_own:
+                # Clients in other processes do not know how far this run has come, and would accept
+                # a copy that was made during it. With another id, they refuse it.
+                os.pwrite(descriptor, run._replace(id=0).encode(), run.position)
+            elif counts:
+                counted = Run(run.number, run.id, run.requests + 1)
+                os.pwrite(descriptor, counted.encode(), run.position)
+                self.run = counted
+        except OSError:
+            pass  # as above
+        finally:
+            os.close(descriptor)
+        return is_own
+
+    def _open_runs(self) -> int:
+        """By its path each time, because a program such as rsync replaces the file."""
+        return os.open(self._runs_path, os.O_RDWR | os.O_NOFOLLOW)

@@ -1,0 +1,77 @@
+"""The file that tells a data directory from an older copy of it (decision 0077).
+
+A *run* lasts from the start of a node without a network to its end. Each run has a slot, in which
+it counts its requests. A copy lacks the later runs, or has a lower count in the last one.
+
+The file is never synced: it is compared only with what running programs remember, and a power
+failure ends these too. Any content is valid. Slot ``number % 128`` is little-endian:
+
+======  ====  ========  ====================================================
+offset  size  field     meaning
+======  ====  ========  ====================================================
+0       8     number    counts the runs, from 1
+8       8     id        random, because a copy that is used has runs too
+16      8     requests  rises before the node carries out what may change data
+24      8               zero
+======  ====  ========  ====================================================
+"""
+
+import os
+import struct
+from typing import Final, NamedTuple
+
+RUNS_NAME: Final = "quorumlog.runs"
+
+_SLOT: Final = struct.Struct("<QQQ8x")
+_SLOTS: Final = 128
+_LAST_NUMBER: Final = 1 << 62
+"""Higher numbers are damage."""
+
+SLOT_BYTES: Final = _SLOT.size
+
+
+class Run(NamedTuple):
+    number: int
+    id: int
+    requests: int
+
+    @property
+    def position(self) -> int:
+        """That of its slot in the file."""
+        return self.number % _SLOTS * SLOT_BYTES
+
+    def encode(self) -> bytes:
+        return _SLOT.pack(*self)
+
+
+def decode_runs(raw: bytes) -> list[Run]:
+    """Return the runs in the content of the file, oldest first."""
+    runs = []
+    for position in range(0, min(len(raw) // SLOT_BYTES, _SLOTS) * SLOT_BYTES, SLOT_BYTES):
+        run = Run(*_SLOT.unpack_from(raw, position))
+        if 0 < run.number < _LAST_NUMBER and run.position == position:
+            runs.append(run)
+    return sorted(runs)
+
+
+def read_runs(directory: str) -> list[Run] | None:
+    """Return the runs of ``directory``, oldest first. None: the file cannot be read."""
+    try:
+        with open(f"{directory}/{RUNS_NAME}", "rb", buffering=0) as file:
+            return decode_runs(file.read(_SLOTS * SLOT_BYTES))
+    except OSError:
+        return None
+
+
+def next_run(runs: list[Run]) -> Run:
+    number = runs[-1].number + 1 if runs else 1
+    return Run(number, id=int.from_bytes(os.urandom(8)), requests=0)
+
+
+def includes(runs: list[Run], known: Run) -> bool:
+    """Whether a directory with ``runs`` has all that was written up to the moment of ``known``."""
+    for run in runs:
+        if run.number == known.number:
+            return run.id == known.id and run.requests >= known.requests
+    # So many runs have followed that the slot was used again.
+    return bool(runs) and runs[-1].number >= known.number + _SLOTS
