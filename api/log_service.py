@@ -56,7 +56,6 @@ from quorumlog.protocol.doubt import had_no_effect
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.runtime.metrics import RequestMetrics
-from quorumlog.runtime.tasks import shielded
 from quorumlog.runtime.turn_cache import TurnCache
 from quorumlog.types import MAX_GROUPED_APPENDS, MAX_VERSION
 
@@ -109,8 +108,7 @@ class LogService:
             request.batch.fencing_token,
             TopicId(request.topic_id),
         )
-        # If the caller cancels the call, its retry may wait for the same future.
-        return produce_response(await shielded(outcome), request.request_id)
+        return produce_response(await outcome, request.request_id)
 
     async def ProduceAt(
         self, request: quorumlog_pb2.ProduceAtRequest, caller: Caller

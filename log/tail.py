@@ -1,9 +1,13 @@
 """The newest batches of a log in memory: all that are not written yet, and some written ones."""
 
 from bisect import bisect_left, bisect_right
+from operator import attrgetter
+from typing import Final
 
 from quorumlog.log.batch import HEADER_SIZE, Batch
 from quorumlog.types import Index
+
+_BASE_OFFSET: Final = attrgetter("header.base_offset")
 
 
 class Tail:
@@ -64,7 +68,7 @@ class Tail:
     def find_offset(self, offset: int) -> int | None:
         """Index of the last batch with a base offset at or before ``offset``, or None if it is not
         here."""
-        at = bisect_right(self._batches, offset, key=_base_offset) - 1
+        at = bisect_right(self._batches, offset, key=_BASE_OFFSET) - 1
         return None if at < 0 else self._batches[at].header.index
 
     def cut(self, index: int) -> None:
@@ -122,7 +126,3 @@ class Tail:
 
 def _next_index(batch: Batch) -> int:
     return batch.header.next_index
-
-
-def _base_offset(batch: Batch) -> int:
-    return batch.header.base_offset

@@ -1,7 +1,9 @@
 """The proposals of a leader that are not committed yet."""
 
 import asyncio
+from bisect import bisect_right
 from collections import deque
+from operator import itemgetter
 from typing import Any
 
 from quorumlog.errors import NotLeader
@@ -27,6 +29,22 @@ class Proposals:
         size_bytes = HEADER_SIZE + header.body_length
         self._waiting.append((header.index, header.term, size_bytes, outcome))
         self.pending_bytes += size_bytes
+        return outcome
+
+    def follow(self, index: int) -> "asyncio.Future[Any] | None":
+        """Return another future with the outcome of the last proposal through ``index``, or None if
+        there is none. Each caller has its own future, so it may cancel it."""
+        waiting = self._waiting
+        after = bisect_right(waiting, index, key=itemgetter(0))
+        if after == 0:
+            return None
+        outcome: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        last_index, term, size_bytes, earlier = waiting[after - 1]
+        if earlier.cancelled():
+            # A caller that gives up and tries again must not make the queue grow.
+            waiting[after - 1] = (last_index, term, size_bytes, outcome)
+        else:
+            waiting.insert(after, (last_index, term, 0, outcome))
         return outcome
 
     def committed(self, header: BatchHeader, result: object) -> None:

@@ -291,6 +291,11 @@ class Replica:
         self._append(first)
         return self._append(second)
 
+    def follow_proposal(self, index: int) -> "asyncio.Future[Any] | None":
+        """Another future as that of :meth:`propose`, for the last proposal through ``index``. None:
+        all these proposals have their outcome."""
+        return self._proposals.follow(index)
+
     def change_members(self, members: Members) -> "asyncio.Future[Any]":
         """Change the configuration of the group. Raises as :meth:`propose`, and InvalidArgument."""
         self._check_accepts(uses_reserve=True)

@@ -1,11 +1,14 @@
 """Assigns versions to new records, and checks the conditions of appends.
 
 Both refer to the end of the log, including batches that are not committed or not in the index yet.
-Only the writer of the log, or the leader of the partition, uses this.
+Only the writer of the log, or the leader of the partition, uses this. The leader also finds the
+newest records of a key here, so that a read need not wait for the index.
 """
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from itertools import takewhile
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from quorumlog.errors import ConditionFailed, FailedCondition
@@ -23,6 +26,9 @@ from quorumlog.types import ABSENT, ExpectedVersions, Index, KeySpan, KeyState, 
 DEFAULT_MAX_GAP: Final = 10_000
 
 _READ_BYTES: Final = 1 << 20
+
+_VERSION: Final = attrgetter("version")
+_OFFSET: Final = attrgetter("offset")
 
 
 class IndexBehind(Exception):
@@ -79,8 +85,9 @@ class KeyedAppends:
         """By index, in the order of the log: what :func:`versions_of` returns for each batch."""
         self._first_offset = 0
         """The offset at which ``_batches`` begins."""
-        self._newest: dict[bytes, Entry] = {}
-        """The newest record of each key in ``_batches``."""
+        self._entries: dict[bytes, list[Entry]] = {}
+        """The records of each key in ``_batches``, from its newest tombstone on. Both versions and
+        offsets increase."""
         self._record_ids: dict[bytes, Offset] = {}
         """The records with an id in ``_batches``."""
         self._truncated_index = Index(0)
@@ -142,24 +149,59 @@ class KeyedAppends:
             return versions_of(batch)
         return known[1:]
 
-    def is_indexed(self, key: bytes) -> bool:
-        """Whether the batches that the index lacks have no effect on ``key``. Raises IndexBehind
-        and DamagedIndex."""
+    def entries(
+        self, key: bytes, version: int, limit: int, offsets: range, *, reverse: bool
+    ) -> Sequence[Entry] | None:
+        """As :meth:`KeyIndex.entries`, including the batches that the index lacks.
+
+        Args:
+            offsets: those of the records to find. It ends where the committed records end.
+
+        Returns:
+            None if these batches may delete records of ``key``. Only the index applies deletions.
+
+        Raises:
+            IndexBehind, DamagedIndex
+        """
         self._found.clear()
         self._follow_log()
-        return key not in self._newest and self._truncated_index <= self._released_index
+        index, recent = self._index, self._entries.get(key)
+        if self._truncated_index > self._released_index or (recent and recent[0].is_tombstone):
+            return None
+        if not recent:
+            return index.entries(key, version, limit, reverse=reverse, min_offset=offsets.start)
+
+        # Another thread may be adding the recent entries to the index. So the index is asked only
+        # for lower versions, and not at all if the result cannot have any.
+        first_version = recent[0].version
+        begin = bisect_left(recent, max(offsets.start, index.start_offset), key=_OFFSET)
+        end = bisect_left(recent, offsets.stop, key=_OFFSET)
+        if reverse:
+            end = min(end, bisect_right(recent, version, key=_VERSION))
+            found = recent[max(begin, end - limit) : end][::-1]
+            if first_version > 0 and len(found) < limit:
+                version, limit = min(version, first_version - 1), limit - len(found)
+                found += index.entries(key, version, limit, reverse=True, min_offset=offsets.start)
+            return found
+        found = []
+        if version < first_version:
+            indexed = index.entries(key, version, limit, min_offset=offsets.start)
+            found += indexed[: bisect_left(indexed, first_version, key=_VERSION)]
+        else:
+            begin = max(begin, bisect_left(recent, version, key=_VERSION))
+        return found + recent[begin : min(end, begin + limit - len(found))]
 
     def reset(self) -> None:
         """Forget the batches that are not in the index: the log may have others now."""
         none = Index(0)
         # Without a call in between, so that a signal handler cannot leave this half done.
-        self._batches, self._newest, self._record_ids = {}, {}, {}
+        self._batches, self._entries, self._record_ids = {}, {}, {}
         self._known_index = self._released_index = self._truncated_index = none
 
     # -- the end of the log ---------------------------------------------------------------------
 
     def _follow_log(self) -> None:
-        """Bring ``_newest`` and ``_record_ids`` to the end of the log."""
+        """Bring ``_entries`` and ``_record_ids`` to the end of the log."""
         last_index, covered_index = self._log.last_index, self._index.covered_index
         if self._known_index > last_index or covered_index < self._released_index:
             # The log was truncated, or the index was lost.
@@ -202,29 +244,40 @@ class KeyedAppends:
     ) -> None:
         for (delta, key, is_tombstone, record_id), version in zip(records, versions, strict=True):
             offset = Offset(base_offset + delta)
-            self._newest[key] = Entry(version, offset, is_tombstone)
+            entry, entries = Entry(version, offset, is_tombstone), self._entries.get(key)
+            if entries is None or is_tombstone:
+                self._entries[key] = [entry]
+            else:
+                while entries and entries[-1].version >= version:
+                    # All records of the key were deleted, and its versions begin again.
+                    entries.pop()
+                entries.append(entry)
             if record_id:
                 self._record_ids[record_id] = offset
 
     def _release(self, covered_index: Index) -> None:
         """Forget the batches that are in the index now."""
-        self._released_index = covered_index
         for index in list(takewhile(covered_index.__ge__, self._batches)):
-            header, records, _ = self._batches.pop(index)
-            self._first_offset = end_offset = header.next_offset
-            for _, key, _, record_id in records:
-                # Later batches may have the same key or id.
-                newest = self._newest.get(key)
-                if newest is not None and newest.offset < end_offset:
-                    del self._newest[key]
-                if self._record_ids.get(record_id, end_offset) < end_offset:
-                    del self._record_ids[record_id]
+            header, _, _ = self._batches[index]
+            self._first_offset = header.next_offset
+            del self._batches[index]
+        first = self._first_offset
+        # Few records remain, so copying them takes less time than deleting the others.
+        self._entries = {
+            key: entries[bisect_left(entries, first, key=_OFFSET) :]
+            for key, entries in self._entries.items()
+            if entries and entries[-1].offset >= first
+        }
+        self._record_ids = {
+            record_id: offset for record_id, offset in self._record_ids.items() if offset >= first
+        }
+        self._released_index = covered_index
 
     def _find(self, key: bytes) -> Entry | None:
         """The newest record of ``key`` that is not deleted."""
-        newest = self._newest.get(key)
-        if newest is not None and newest.offset >= self._index.start_offset:
-            return newest
+        recent = self._entries.get(key)
+        if recent and recent[-1].offset >= self._index.start_offset:
+            return recent[-1]
         if key not in self._found:
             self._found[key] = self._index.newest(key)
         return self._found[key]

@@ -669,3 +669,17 @@ async def test_records_are_appended_and_read_by_key(
     assert (listed.keys, listed.next_after) == ([b"a"], b"a")
     listed = await service.ListKeys(pb.ListKeysRequest(topic="t", after=b"a"), caller)
     assert (listed.keys, listed.HasField("next_after")) == ([b"b"], False)
+
+
+async def test_a_read_after_an_append_does_not_write_the_key_index(
+    cluster: Brokers, service: LogService, caller: Caller
+) -> None:
+    await cluster.propose(alter_topic={"name": "t", "config": {"key_index": True}})
+    await asyncio.sleep(1)  # until the key index is open
+    index = cluster.nodes["a"].controller.key_indexes[cluster.group("t")]
+    covered = index.covered_index
+    for count in range(1, 4):
+        await cluster.broker.produce("t", 0, Draft.of(encode_body([RecordData(b"1", b"a")]), 1))
+        read = await service.ReadKey(pb.ReadKeyRequest(topic="t", key=b"a"), caller)
+        assert [each.version for each in read.records] == [*range(count)]
+    assert index.covered_index == covered

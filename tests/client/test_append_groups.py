@@ -167,6 +167,7 @@ def test_a_read_rebuilds_a_damaged_index(monkeypatch: pytest.MonkeyPatch) -> Non
 
     async def test(cluster: MovingCluster, client: AsyncClient) -> None:
         assert await client.newest(TOPIC, b"first") is not None
+        await asyncio.sleep(2)  # until the index has the record
         monkeypatch.setattr(MemoryKeyStore, "entries", damaged)
         await client.append_keyed(TOPIC, [(b"other", b"other")])
         assert [each.value async for each in client.read_key(TOPIC, b"first")] == [b"first"]

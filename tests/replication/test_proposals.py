@@ -49,3 +49,24 @@ async def test_commits_of_another_leader_acknowledge_no_proposal() -> None:
     for outcome in outcomes:
         with pytest.raises(OutcomeUnknown):
             outcome.result()
+
+
+async def test_a_follower_of_a_proposal_gets_its_result_although_the_proposer_has_left() -> None:
+    proposals, batches = Proposals(), batches_of([1, 1])
+    first, second = map(proposals.add, batches)
+    followers = [proposals.follow(1), proposals.follow(1)]
+    first.cancel()
+    proposals.committed(batches[0].header, "first")
+    assert [each.result() for each in followers] == ["first", "first"]
+    assert proposals.follow(1) is None
+    assert not second.done()
+    assert proposals.pending_bytes == batches[1].header.size_bytes
+
+
+async def test_callers_that_give_up_a_proposal_do_not_accumulate() -> None:
+    proposals, (batch,) = Proposals(), batches_of([1])
+    proposals.add(batch).cancel()
+    for _ in range(10):
+        proposals.follow(1).cancel()
+    assert len(proposals._waiting) == 1
+    assert proposals.pending_bytes == batch.header.size_bytes

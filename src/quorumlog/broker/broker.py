@@ -53,6 +53,7 @@ from quorumlog.errors import (
     Closed,
     Corrupt,
     InvalidArgument,
+    InvariantViolation,
     NotLeader,
     OffsetOutOfRange,
     OutcomeUnknown,
@@ -67,7 +68,6 @@ from quorumlog.protocol.leader_epochs import Admission, LeaderEpochs
 from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId
 from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
-from quorumlog.runtime.tasks import shielded
 from quorumlog.runtime.turn_cache import TurnCache
 from quorumlog.types import METADATA_GROUP, CheckpointMove, ExpectedVersions, GroupId, NodeId
 
@@ -91,7 +91,6 @@ class Broker:
         self.incarnation = host.incarnation
         self._controller = controller
         self._membership = membership
-        self._in_flight: dict[tuple[GroupId, int], asyncio.Future[ProduceAck]] = {}
         self._fetches: TurnCache[tuple[Replica, int, int, int, int], Fetch] = TurnCache()
         self._scans = Scans(host.worker)
         self.storage = Storage(self._metadata)
@@ -103,7 +102,6 @@ class Broker:
             append_records=self._append_records,
             client_state=self._client_state,
             has_index=lambda topic: self._metadata.topic(topic).config.key_index,
-            in_flight=self._in_flight,
         )
         self.tables = NodeTables(
             node_id=node_id,
@@ -162,7 +160,7 @@ class Broker:
         Batches enter the log in the order of the calls. If the producer has sent the batch before,
         it is not appended again, and the result is its first acknowledgement. With a
         ``fencing_token``, the batch is appended only if the partition has no newer token, and later
-        appends need at least this token. Duplicates may share the future, so do not cancel it.
+        appends need at least this token. Cancelling the future does not withdraw the batch.
 
         Raises (nothing was appended):
             UnknownTopic, TopicRecreated, PartitionOutOfRange, NotLeader, Overloaded, DiskFull,
@@ -234,7 +232,7 @@ class Broker:
                 draft = self._with_versions(led, draft)
                 outcome = self._append_records(led, draft, fencing_token)
             if outcome is not None:
-                return await shielded(outcome)
+                return await outcome
             # A deposed leader that does not know of its successor may know an old end of the log.
             await led.read_barrier()
             _, end = led.readable
@@ -261,8 +259,14 @@ class Broker:
         if isinstance(found, Duplicate):
             return self._acknowledged(found)
         if isinstance(found, InFlight):
-            return self._in_flight[led.group, found.index]
+            return self._outcome_of(led, found)
         return None
+
+    def _outcome_of(self, led: LedPartition, batch: InFlight) -> "asyncio.Future[ProduceAck]":
+        outcome = led.replica.follow_proposal(batch.index)
+        if outcome is None:
+            raise InvariantViolation(f"group {led.group}: batch {batch.index} is not in flight")
+        return outcome
 
     async def _refuse_if_leading(self, led: LedPartition, error: OutOfOrderSequence) -> ProduceAck:
         # A deposed leader lacks the batches that its successor has acknowledged. The producer would
@@ -298,18 +302,7 @@ class Broker:
             self.storage.admit(self._metadata.topic_of(led.group), len(draft.body))
         if fencing_token:
             self._client_state.admit(led, fencing_token)
-        outcome: asyncio.Future[ProduceAck] = (
-            led.append(draft) if checkpoint is None else led.append_moving(draft, checkpoint)
-        )
-        key = (led.group, int(led.replica.log.last_index))
-        self._in_flight[key] = outcome
-
-        def forget(done: "asyncio.Future[ProduceAck]") -> None:
-            if self._in_flight.get(key) is done:
-                del self._in_flight[key]
-
-        outcome.add_done_callback(forget)
-        return outcome
+        return led.append(draft) if checkpoint is None else led.append_moving(draft, checkpoint)
 
     def _check_not_a_table(self, led: LedPartition, action: str) -> None:
         topic = self._metadata.topic_of(led.group)

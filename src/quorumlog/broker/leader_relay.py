@@ -29,7 +29,6 @@ from quorumlog.log.filtering.read_filter import ReadFilter
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
 from quorumlog.protocol.doubt import Doubt
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.tasks import shielded
 
 RETRY_BUDGET_S: Final = 10.0
 """Time limit for finding a leader that responds. It is enough for several elections."""
@@ -156,9 +155,7 @@ class LeaderRelay:
         self, topic: str, partition: int, topic_id: TopicId, fencing_token: int, draft: Draft
     ) -> ProduceAck:
         async def locally() -> ProduceAck:
-            outcome = self._broker.produce(topic, partition, draft, fencing_token, topic_id)
-            # A later attempt may wait for the same future.
-            return await shielded(outcome)
+            return await self._broker.produce(topic, partition, draft, fencing_token, topic_id)
 
         async def remotely(address: str, limit_s: float) -> ProduceAck:
             request = pb.ProduceRequest(

@@ -84,23 +84,6 @@ class PartitionKeyIndex:
                 raise IndexBehind from error
             return PreparedBatch(draft, (), ())
 
-    def has_all_of(self, key: bytes) -> bool:
-        """Whether it is known that :meth:`catch_up` would change nothing for ``key``. That call
-        costs a change of threads and a transaction, which is more than a read."""
-        if self._damage is not None:
-            return False
-        if self._index.covered_index >= self.replica.applied_index:
-            return True
-        if not self.replica.serving:
-            return False
-        self._follow_term()
-        try:
-            return self._appends.is_indexed(key)
-        except IndexBehind:
-            return False
-        except DamagedIndex as error:
-            raise self._damaged(error) from error
-
     def _follow_term(self) -> None:
         term = self.replica.core.term
         if term != self._term:
@@ -179,12 +162,16 @@ class PartitionKeyIndex:
         self, key: bytes, version: int, limit: int, *, reverse: bool, min_offset: int
     ) -> tuple[list[EncodedRecord], bool]:
         """A page of up to ``limit`` records of ``key`` from ``version`` on, or back from it; and
-        whether there may be more."""
+        whether there may be more. It is as new as what is applied now. Raises as :meth:`catch_up`.
+        """
         try:
             while True:
-                entries = self._index.entries(
-                    key, version, limit, reverse=reverse, min_offset=min_offset
-                )
+                entries = self._entries_at_once(key, version, limit, reverse, min_offset)
+                if entries is None:
+                    await self.catch_up()
+                    entries = self._index.entries(
+                        key, version, limit, reverse=reverse, min_offset=min_offset
+                    )
                 records, count = await self._read_page(entries)
                 has_more = count < len(entries) or count == limit
                 if records or not has_more:
@@ -194,13 +181,29 @@ class PartitionKeyIndex:
         except DamagedIndex as error:
             raise self._damaged(error) from error
 
+    def _entries_at_once(
+        self, key: bytes, version: int, limit: int, reverse: bool, min_offset: int
+    ) -> Sequence[Entry] | None:
+        """The entries for :meth:`read`, or None if they are only known after :meth:`catch_up`. That
+        call costs a change of threads and a transaction, which is several times a read."""
+        replica = self.replica
+        if self._damage is not None or not replica.serving:
+            return None
+        self._follow_term()
+        committed = range(min_offset, replica.high_watermark.value)
+        try:
+            return self._appends.entries(key, version, limit, committed, reverse=reverse)
+        except IndexBehind:
+            return None
+
     async def _read_page(self, entries: Sequence[Entry]) -> tuple[list[EncodedRecord], int]:
         """A page has records of either the log or the bucket."""
         log = self.replica.log
         if not entries or entries[0].offset >= log.start_offset:
             start_offset = log.start_offset
-            local = list(takewhile(lambda each: each.offset >= start_offset, entries))
-            return read_page(log.batch_at, local)
+            if entries and entries[-1].offset < start_offset:
+                entries = list(takewhile(lambda each: each.offset >= start_offset, entries))
+            return read_page(log.batch_at, entries)
         offsets = [each.offset for each in entries if each.offset < log.start_offset]
         found = await self._uploaded.batches_at(offsets)
         return read_page(found.__getitem__, list(takewhile(lambda it: it.offset in found, entries)))

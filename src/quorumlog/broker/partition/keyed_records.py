@@ -28,7 +28,6 @@ from quorumlog.log.key_index.reading import earlier_versions
 from quorumlog.log.key_index.versions import versions_of
 from quorumlog.protocol.leader_epochs import Admission, MayBeForgotten
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.runtime.tasks import shielded
 from quorumlog.types import CheckpointMove, ExpectedVersions, GroupId
 
 _MAX_RECORDS: Final = 1000
@@ -50,7 +49,6 @@ class KeyedRecordHandler:
             raises.
         client_state: checks and raises fencing tokens.
         has_index: whether a topic has a key index, according to its settings.
-        in_flight: the outcomes of the batches that are not committed yet, by group and index.
     """
 
     lead: Lead
@@ -58,7 +56,6 @@ class KeyedRecordHandler:
     append_records: AppendRecords
     client_state: ClientStateHandler
     has_index: Callable[[str], bool]
-    in_flight: "Mapping[tuple[GroupId, int], asyncio.Future[ProduceAck]]"
 
     async def append(
         self,
@@ -101,8 +98,7 @@ class KeyedRecordHandler:
                 await led.read_barrier()
                 raise
             _check_remembered(led, admission)
-            outcome = self.append_records(led, prepared.draft, fencing_token, checkpoint)
-            ack = await shielded(outcome)
+            ack = await self.append_records(led, prepared.draft, fencing_token, checkpoint)
             return KeyedAck(ack.base_offset, ack.timestamp_ms, prepared.versions)
 
     async def append_together(
@@ -127,7 +123,7 @@ class KeyedRecordHandler:
             raise
         except (QuorumlogError, KnownRecordId, IndexBehind, NotIndependent, MayBeForgotten):
             return None
-        ack = await shielded(outcome)
+        ack = await outcome
         return [
             KeyedAck(ack.base_offset + delta, ack.timestamp_ms, versions)
             for delta, versions in shares
@@ -147,7 +143,9 @@ class KeyedRecordHandler:
         """Implement :meth:`Broker.read_key`."""
         limit = min(max_records or _MAX_RECORDS, _MAX_RECORDS)
         while True:
-            index = await self._current_index(topic, partition, topic_id, key)
+            led = self.lead(topic, partition, topic_id)
+            index = self._index_of(led, topic)
+            await led.read_barrier()
             try:
                 return RecordPage(
                     *await index.read(key, version, limit, reverse=reverse, min_offset=min_offset)
@@ -199,15 +197,13 @@ class KeyedRecordHandler:
             ) from None
 
     async def _current_index(
-        self, topic: str, partition: int, topic_id: TopicId, key: bytes | None = None
+        self, topic: str, partition: int, topic_id: TopicId
     ) -> PartitionKeyIndex:
-        """The index, with everything that was committed before the call. With ``key``, it may lack
-        the records of other keys."""
+        """The index, with everything that was committed before the call."""
         led = self.lead(topic, partition, topic_id)
         index = self._index_of(led, topic)
         await led.read_barrier()
-        if key is None or not index.has_all_of(key):
-            await index.catch_up()
+        await index.catch_up()
         return index
 
     def _index_of(self, led: LedPartition, topic: str) -> PartitionKeyIndex:
@@ -235,14 +231,12 @@ class KeyedRecordHandler:
     async def _commit_through(self, led: LedPartition, last_index: int) -> None:
         """Wait until the batches through ``last_index`` are committed. Raises NotLeader if the
         leadership was lost first: then they may never be."""
-        for index in range(last_index, int(led.replica.applied_index), -1):
-            outcome = self.in_flight.get((led.group, index))
-            if outcome is not None:
-                try:
-                    await shielded(outcome)
-                except OutcomeUnknown as error:
-                    raise NotLeader("the leader changed before the append") from error
-                return
+        outcome = led.replica.follow_proposal(last_index)
+        if outcome is not None:
+            try:
+                await outcome
+            except OutcomeUnknown as error:
+                raise NotLeader("the leader changed before the append") from error
 
 
 async def _is_erased(led: LedPartition, index: PartitionKeyIndex, offset: int) -> bool:
