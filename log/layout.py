@@ -64,16 +64,15 @@ class Layout:
         return bool(self._work or self.taken)
 
     @property
-    def is_work_small(self) -> bool:
-        """Whether the only pending work is to write one batch of at most ``_SMALL_BYTES``."""
+    def small_write_batches(self) -> int:
+        """The number of pending batches, if the only pending work is one write of at most
+        ``_SMALL_BYTES``. Otherwise 0."""
         if self.taken or len(self._work) != 1:
-            return False
+            return 0
         work = self._work[0]
-        return (
-            isinstance(work, AppendWork)
-            and len(work.batches) == 1
-            and HEADER_SIZE + len(work.batches[0].body) <= _SMALL_BYTES
-        )
+        if isinstance(work, AppendWork) and work.segment.end - work.position <= _SMALL_BYTES:
+            return len(work.batches)
+        return 0
 
     @property
     def unwritten_bytes(self) -> int:

@@ -150,10 +150,11 @@ class Log(ReadableLog):
         return self._flusher.synced_index > self._layout.written_index
 
     @property
-    def is_flush_small(self) -> bool:
-        """Whether ``flush`` has to write only one batch of at most 32 KiB, and to sync nothing
-        else."""
-        return self._layout.is_work_small and not self._flusher.has_more_to_sync()
+    def small_flush_batches(self) -> int:
+        """The number of batches that ``flush`` has to write, if they have at most 32 KiB together
+        and it has nothing else to do or to sync. Otherwise 0."""
+        count = self._layout.small_write_batches
+        return 0 if count == 0 or self._flusher.has_more_to_sync() else count
 
     @property
     def sync_due_s(self) -> float | None:

@@ -158,9 +158,11 @@ class CoreDriver:
         try:
             if core.has_ready:
                 self._take_ready()
+            leadership = core.leadership
+            self.persister.is_only_member = leadership is not None and not leadership.has_peers
             # The leader waits for the response of a follower, and not until it has applied
-            # anything.
-            if replica.takes_part and self.persister.flush_for_response() and core.has_ready:
+            # anything. The only member of a group commits by this flush.
+            if replica.takes_part and self.persister.flush_at_once() and core.has_ready:
                 self._take_ready()
             if replica.takes_part:
                 replica.outputs_handled()

@@ -32,24 +32,33 @@ class FlushPlace:
         self._limit_s = limit_s
         self._mean_s: float | None = None
         self._on_worker = 0
+        self._paused_until_s = 0.0
         self._free_at_s = 0.0
+        self._last_log_id = 0
+        """Identifies the log of the last flush in the event loop, without keeping it in memory."""
 
-    def allows_loop(self, now_s: float) -> bool:
+    def allows_loop(self, now_s: float, unreplicated_log: object = None) -> bool:
         """Whether a small flush may run in the event loop at ``now_s``.
 
         Not during the flush of another group, because it would wait for that one. Nor for as long
         after a flush as that one took, so that at least half of the time is left for other work.
-        """
-        return (
-            self._mean_s is not None
-            and self._mean_s < self._limit_s
-            and self._on_worker == 0
-            and now_s >= self._free_at_s
-        )
 
-    def done_in_loop(self, began_s: float, ended_s: float) -> None:
-        """A flush ran in the event loop between these times of the monotonic clock."""
+        Args:
+            unreplicated_log: the log to flush, if its group has no other member. It may follow its
+                own flush at once. All requests that arrived meanwhile share the next one, so no
+                work waits for more than one flush.
+        """
+        if self._mean_s is None or self._mean_s >= self._limit_s:
+            return False
+        if self._on_worker or now_s < self._paused_until_s:
+            return False
+        follows_itself = unreplicated_log is not None and id(unreplicated_log) == self._last_log_id
+        return follows_itself or now_s >= self._free_at_s
+
+    def done_in_loop(self, began_s: float, ended_s: float, log: object = None) -> None:
+        """A flush of ``log`` ran in the event loop between these times of the monotonic clock."""
         self._free_at_s = 2 * ended_s - began_s
+        self._last_log_id = id(log)
         self._note(ended_s - began_s, ended_s)
 
     def given_to_worker(self) -> None:
@@ -65,7 +74,7 @@ class FlushPlace:
 
     def _note(self, took_s: float, ended_s: float) -> None:
         if took_s > _HUNG_S:
-            self._free_at_s = ended_s + min(_PAUSE_FACTOR * took_s, _MAX_PAUSE_S)
+            self._paused_until_s = ended_s + min(_PAUSE_FACTOR * took_s, _MAX_PAUSE_S)
         counted_s = min(took_s, _OUTLIER_FACTOR * self._limit_s)
         mean_s = counted_s if self._mean_s is None else self._mean_s
         self._mean_s = mean_s + _WEIGHT * (counted_s - mean_s)

@@ -35,6 +35,7 @@ class Persister:
         full: the error of a full disk until the next attempt to write; otherwise None.
         has_waiting_leader: the leader has a command for this replica that follows batches which are
             not written yet.
+        is_only_member: this node leads the group, and has no other member to send batches to.
     """
 
     def __init__(
@@ -54,6 +55,7 @@ class Persister:
         """``hard_state_worker`` saves term and vote; None: ``worker`` does."""
         self.full: DiskFull | None = None
         self.has_waiting_leader = False
+        self.is_only_member = False
         self._log = log
         self._hard_state_file = hard_state_file
         self._worker = worker
@@ -149,11 +151,14 @@ class Persister:
         else:
             self._flush_on_worker()
 
-    def flush_for_response(self) -> bool:
-        """On a follower: flush now if a response waits for it and the event loop may do it. Returns
-        whether it has. The driver is not told that the disk is idle."""
+    def flush_at_once(self) -> bool:
+        """Flush now if the event loop may do it, and no message should be sent first: on a follower
+        whose response waits for the flush, and on the only member of a group.
+
+        Returns whether it has flushed. The driver is not told that the disk is idle.
+        """
         return (
-            bool(self._messages)
+            (self.is_only_member or bool(self._messages))
             and not self._hard_state_messages
             and self._may_flush()
             and self._can_flush_in_loop()
@@ -209,8 +214,17 @@ class Persister:
             self._reserve.note_low()
         return flushed
 
+    def _is_flush_small(self) -> bool:
+        """With other members, several batches go to the worker, because the event loop has their
+        messages to handle meanwhile."""
+        batches = self._log.small_flush_batches
+        return batches == 1 or (batches > 1 and self.is_only_member)
+
     def _can_flush_in_loop(self) -> bool:
-        return self._log.is_flush_small and self._place.allows_loop(self._clock.monotonic_s())
+        unreplicated_log = self._log if self.is_only_member else None
+        return self._is_flush_small() and self._place.allows_loop(
+            self._clock.monotonic_s(), unreplicated_log
+        )
 
     def _run_scheduled_flush(self) -> None:
         self._scheduled_flush = None
@@ -236,13 +250,13 @@ class Persister:
         ended_s = self._clock.monotonic_s()
         # First, because the leader waits for the messages.
         self._flush_ended(flushed, error, messages)
-        self._place.done_in_loop(began_s, ended_s)
+        self._place.done_in_loop(began_s, ended_s, self._log)
         self._latency.record(ended_s - began_s, ended_s)
         return error is None
 
     def _flush_on_worker(self) -> None:
         messages, self._messages = self._messages, []
-        is_small = self._log.is_flush_small
+        is_small = self._is_flush_small()
         took_s: float | None = None
 
         def flush() -> Flushed:

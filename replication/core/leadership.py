@@ -80,6 +80,11 @@ class Leadership:
         return self._peers.get(peer)
 
     @property
+    def has_peers(self) -> bool:
+        """Whether this leader sends messages to any other node."""
+        return bool(self._peers or self._removed)
+
+    @property
     def is_transferring(self) -> bool:
         """Whether another member is to lead soon. Proposals are refused until then."""
         return self.transfer is not None or self.step_down_by is not None

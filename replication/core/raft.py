@@ -239,7 +239,8 @@ class RaftCore:
             raise NotLeader("leadership is being transferred")
         if self.quiesced:
             self.unquiesce(now)
-        leadership.due = True
+        if leadership.has_peers:
+            leadership.due = True
         return self._append_own(drafts, timestamp_ms)
 
     def begin_members_change(self, members: Members, timestamp_ms: int, now: float) -> Batch:

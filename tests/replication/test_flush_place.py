@@ -73,3 +73,21 @@ def test_a_large_flush_does_not_change_the_average_of_small_ones() -> None:
     place.given_to_worker()
     place.done_on_worker(None, 0.0)
     assert place.allows_loop(0.0)
+
+
+def test_a_log_without_other_members_may_follow_its_own_flush_at_once() -> None:
+    place, log, other_log = place_of_a_quick_disk(), object(), object()
+    place.done_in_loop(1.0, 1.0004, log)
+    assert place.allows_loop(1.0005, unreplicated_log=log)
+    assert not place.allows_loop(1.0005, unreplicated_log=other_log)
+    assert not place.allows_loop(1.0005)
+
+
+def test_a_log_without_other_members_leaves_the_loop_after_a_flush_that_hung() -> None:
+    place, log = place_of_a_quick_disk(), object()
+    place.done_in_loop(1.0, 1.1, log)
+    for _ in range(50):
+        place.given_to_worker()
+        place.done_on_worker(QUICK_S, 1.2)
+    assert not place.allows_loop(2.0, unreplicated_log=log)
+    assert place.allows_loop(12.0, unreplicated_log=log)

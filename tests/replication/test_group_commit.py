@@ -119,3 +119,56 @@ async def test_a_failure_in_the_turn_of_a_response_fences_the_replica_and_not_th
     assert not leader.takes_part
     assert 1 in unapplied
     await cluster.close()
+
+
+async def only_member(cluster: Cluster) -> Replica:
+    """The leader of a group with one member, whose disk is known to be fast."""
+    cluster.loop_flush_s = 0.001
+    await cluster.open()
+    leader = await cluster.leader()
+    await leader.propose(draft(b"first"))
+    await asyncio.sleep(0.5)
+    return leader
+
+
+@simulated
+async def test_the_only_member_commits_the_proposals_of_a_turn_in_the_next_one() -> None:
+    cluster = Cluster(1)
+    leader = await only_member(cluster)
+    flushes = tap_flushes(leader.log)
+
+    proposed = [leader.propose(draft(b"%d" % number)) for number in range(COUNT)]
+    await asyncio.sleep(0)
+
+    assert all(each.done() for each in proposed)
+    assert flushes == [leader.log.last_index]
+    cluster.power_cut(cluster.nodes[0])
+    await cluster.open()
+    assert (await cluster.leader()).log.end_offset == 1 + COUNT
+    await cluster.close()
+
+
+@simulated
+async def test_the_only_member_flushes_many_bytes_on_the_worker() -> None:
+    cluster = Cluster(1)
+    leader = await only_member(cluster)
+    cluster.slow_down(cluster.nodes[0], 1.0)
+
+    proposed = [leader.propose(draft(bytes(1024))) for _ in range(COUNT)]
+    await asyncio.sleep(0.5)
+
+    assert not any(each.done() for each in proposed)
+    await asyncio.gather(*proposed)
+    await cluster.close()
+
+
+@simulated
+async def test_the_only_member_acknowledges_nothing_after_a_failed_flush() -> None:
+    cluster = Cluster(1)
+    leader = await only_member(cluster)
+    cluster.disks[cluster.nodes[0]].fail_at(2)
+
+    with pytest.raises(OutcomeUnknown):
+        await leader.propose(draft(b"lost"))
+    assert not leader.takes_part
+    await cluster.close()

@@ -100,6 +100,8 @@ class Cluster:
         self, size: int, fsync: str = "always", machine: Callable[[], StateMachine] = Machine
     ) -> None:
         self.new_machine = machine
+        self.loop_flush_s = 0.0
+        """Disk operations take time only in the worker, and none in the event loop."""
         self.log_config = LogConfig(segment_bytes=8 << 20, fsync=fsync)
         self.nodes = [NodeId(f"n{number}") for number in range(size)]
         self.wire = Wire()
@@ -139,8 +141,7 @@ class Cluster:
             transport=self.wire.port(node),
             # Each process of a node has other random numbers.
             rng=random.Random(f"{node} {len(self._dead)}" if self._dead else node),
-            # Disk operations take time only in the worker, and none in the event loop.
-            config=replace(config, loop_flush_s=0.0),
+            config=replace(config, loop_flush_s=self.loop_flush_s),
         )
         self.hosts[node] = host
         # Tasks that are started here belong to the process, and end with it.
