@@ -206,6 +206,32 @@ async def test_partitions_are_opened_by_their_first_use(directory):
 
 
 @in_virtual_time
+async def test_the_node_reaches_closed_partitions_for_transactions_groups_and_queues(directory):
+    await directory.fill("t", [b"1"])
+
+    async def transact(client):
+        transaction = (
+            client.table("a").transaction().put("k", b"v").put_in(client.table("b"), "k", b"v")
+        )
+        await transaction.append("t", b"2").commit()
+
+    async def read_in_group(client):
+        async with client.group_consumer("t", "g") as consumer:
+            await anext(consumer)
+
+    async def take_job(client):
+        async with client.queue("t", "q") as queue:
+            await (await anext(queue)).acknowledge()
+
+    loop = asyncio.get_running_loop()
+    for use in (transact, transact, read_in_group, read_in_group, take_job, take_job):
+        async with directory.program() as client:
+            started_s = loop.time()
+            await use(client)
+            assert loop.time() - started_s < OPEN_ALL_AFTER_S / 5, use.__name__
+
+
+@in_virtual_time
 async def test_all_partitions_are_opened_unless_the_hint_is_that_of_the_last_run(directory):
     await directory.fill("t", [b"1"])
     path = f"{SETTINGS['data_dir']}/{last_run.NAME}"

@@ -186,6 +186,25 @@ class AsyncClient(ClientParts, AsyncCoordinator):
                 await producer.flush()
         await self.close()
 
+    async def backup(self, path: PathArgument, *, keys: PathArgument | None = None) -> None:
+        """Copy all data into the new directory ``path``, which ``file:`` opens.
+
+        The copy has everything that was acknowledged before the call, and each transaction
+        completely or not at all. Other clients can write meanwhile. The directory appears when it
+        is complete and durable. This process writes it, and needs twice its space for a moment.
+
+        Args:
+            keys: the path of a key file, with which the copy is encrypted. Required if the data is.
+
+        Raises:
+            UnusableDirectory: ``path`` is not empty, or this process cannot create it.
+            ConfigError: ``keys`` is missing, or a topic has records in object storage.
+        """
+        # Here, because only a backup needs the storage engine.
+        from quorumlog.node.backup.cluster.to_directory import back_up_to_directory
+
+        await back_up_to_directory(self, path, keys, self._request_timeout_s)
+
     @part
     def permissions(self) -> "Permissions":
         """The tokens and rules of the cluster."""

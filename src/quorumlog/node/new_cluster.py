@@ -14,7 +14,13 @@ from quorumlog.broker.metadata import snapshot as metadata_snapshot
 from quorumlog.broker.metadata.capacity import PartitionCapacity, descriptors_of
 from quorumlog.broker.metadata.growth import count_machines, with_target
 from quorumlog.broker.metadata.levels import NEWEST
-from quorumlog.broker.metadata.model import PartitionInfo, Topic
+from quorumlog.broker.metadata.model import (
+    FIRST_KEEP_DELETED_S,
+    LOCAL_ADDRESS,
+    NodeInfo,
+    PartitionInfo,
+    Topic,
+)
 from quorumlog.log.config import LogConfig
 from quorumlog.log.hard_state import HardState, HardStateFile
 from quorumlog.log.install import create_first_segment
@@ -111,6 +117,8 @@ class NewCluster:
             deleted=tuple(replace(each, topic=owned(each.topic)) for each in metadata.deleted),
             topics=tuple(map(owned, metadata.topics)),
         )
+        if [each.address for each in metadata.nodes] == [LOCAL_ADDRESS]:
+            contents = self._copy_of_directory(contents, metadata.nodes[0])
         configuration = Members(self._nodes).encode()
         state = metadata_snapshot.encode(contents)
         if self._is_planned:
@@ -130,6 +138,17 @@ class NewCluster:
         identity = Identity(self.node_id, self.cluster_id, seats, level=NEWEST)
         IdentityFile(disk, self._data_dir).save(identity)
         _warn_of_open_files(contents.topics)
+
+    def _copy_of_directory(
+        self, contents: metadata_snapshot.Contents, original: NodeInfo
+    ) -> metadata_snapshot.Contents:
+        """A directory of ``file:`` begins to keep deleted topics when it becomes a cluster, and so
+        must its copy. One node may still be opened with ``file:``, so it keeps that address."""
+        if len(self._nodes) == 1:
+            own = replace(original, id=self.node_id, name=f"node-{self.node_id[:8]}")
+            return replace(contents, nodes=(own,))
+        keep_s = contents.settings.keep_deleted_s or FIRST_KEEP_DELETED_S
+        return replace(contents, settings=replace(contents.settings, keep_deleted_s=keep_s))
 
     def _owned(self, topic: Topic) -> Topic:
         partitions = tuple(

@@ -27,7 +27,7 @@ from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.metadata.events import Applied, Change
 from quorumlog.broker.metadata.levels import LEVEL_0_2, NEWEST, parse_level
-from quorumlog.broker.metadata.model import LOCAL_ADDRESS
+from quorumlog.broker.metadata.model import FIRST_KEEP_DELETED_S, LOCAL_ADDRESS
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
 from quorumlog.broker.status.gossip_view import HTTP_TAG, KAFKA_TAG, RUNNING, claims_of
 from quorumlog.broker.tiering.registry import TOKEN_TAG
@@ -102,7 +102,7 @@ _LEADERLESS_S = 10.0
 _MAX_UNREGISTERED = 256
 """Maximum number of peers that this node connects to although only gossip knows them. Gossip may be
 wrong."""
-_FIRST_SETTINGS = metadata_pb2.SetCluster(balance=True, keep_deleted_s=86_400)
+_FIRST_SETTINGS = metadata_pb2.SetCluster(balance=True, keep_deleted_s=FIRST_KEEP_DELETED_S)
 
 
 class Node(KeepsFormerNames):

@@ -296,8 +296,8 @@ _BY_SERVICE: Final[Mapping[str, Mapping[str, CallRule]]] = {
         "AwaitChange": _NODES,
     },
     "quorumlog.backup.v1.Backups": {
-        "DescribeCluster": _BACKUP,
-        "ReadLog": CallRule(always=_COPY_CLUSTER),
+        "DescribeCluster": CallRule(always=_COPY_CLUSTER, is_audited=True, only_reads=True),
+        "ReadLog": CallRule(always=_COPY_CLUSTER, only_reads=True),
         "NoteBackup": _BACKUP,
         "StageTopic": _BACKUP,
         "WriteLog": CallRule(always=_COPY_CLUSTER),

@@ -19,6 +19,9 @@ MAX_REPLICAS: Final = 0xFFFF
 """Limit of a partition, from the format of Raft configurations."""
 
 
+FIRST_KEEP_DELETED_S: Final = 86_400
+"""The time for which a new cluster keeps deleted topics."""
+
 LOCAL_ADDRESS: Final = "local:0"
 """The address of the node behind ``memory:`` or ``file:``. Nothing can be reached at port 0."""
 

@@ -565,6 +565,22 @@ class Client(Coordinator):
         """
         return self._background.run(self._client.list_clients(principal=principal, limit=limit))
 
+    def backup(self, path: PathArgument, *, keys: PathArgument | None = None) -> None:
+        """Copy all data into the new directory ``path``, which ``file:`` opens.
+
+        The copy has everything that was acknowledged before the call, and each transaction
+        completely or not at all. Other clients can write meanwhile. The directory appears when it
+        is complete and durable. This process writes it, and needs twice its space for a moment.
+
+        Args:
+            keys: the path of a key file, with which the copy is encrypted. Required if the data is.
+
+        Raises:
+            UnusableDirectory: ``path`` is not empty, or this process cannot create it.
+            ConfigError: ``keys`` is missing, or a topic has records in object storage.
+        """
+        self._background.run(self._client.backup(path, keys=keys))
+
     def whoami(self) -> "Identity":
         """Return the principal of this client. Raises Unauthenticated for an invalid token."""
         return self._background.run(self._client.whoami())

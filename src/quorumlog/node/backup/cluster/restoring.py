@@ -50,12 +50,14 @@ async def restore_cluster(
     destination: Destination,
     keys: KeyFiles | None,
     on_start: Callable[[Sequence[str], bool], None] = lambda shortfalls, has_objects: None,
+    on_end: Callable[[RestoredNode], None] = lambda restored: None,
 ) -> RestoredNode:
     """Write the data directory of a node to ``destination``, and finish that. Disk work blocks.
 
     Args:
         on_start: is called when nothing can refuse the restore any more, before the first write.
             It gets a line for everything that will be left out, and whether objects will be copied.
+        on_end: is called with the result before the directory gets its name, and may refuse it.
 
     Raises:
         NotFound: the backups do not reach back to the point, or lack records.
@@ -107,11 +109,9 @@ async def restore_cluster(
             if partition.pieces and point.storage is not None:
                 catalog = await write_objects(point.storage, cluster.cluster_id, group, partition)
             _add_catalog(disk, cluster.path_of(group), settings[group], keys, clock, catalog)
-    disk.sync_directory(destination.path)
-    destination.finish()
     notes += [note for each in partitions.values() for note in each.notes]
     is_whole = not any(each.lacking for each in partitions.values())
-    return replace(
+    restored = replace(
         restored,
         notes=(*sorted(notes), *restored.notes),
         is_consistent=restored.is_consistent and is_whole,
@@ -123,6 +123,10 @@ async def restore_cluster(
             for hole in each.holes
         ),
     )
+    on_end(restored)
+    disk.sync_directory(destination.path)
+    destination.finish()
+    return restored
 
 
 def _deleted_topics(point: Point, metadata: MetadataState) -> tuple[list[DeletedTopic], list[str]]:

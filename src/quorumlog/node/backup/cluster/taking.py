@@ -146,6 +146,14 @@ async def back_up_cluster(
     return Taken(manifest, dropped, notes, lacking)
 
 
+async def copy_cluster(
+    calls: ClusterCalls, archive: Archive, options: Options, rng: Random
+) -> None:
+    """Take a backup into an empty ``archive`` that is not kept. So the cluster does not count it
+    for the age of its backups. Call ``calls.describe`` first. Raises as :func:`back_up_cluster`."""
+    await archive.publish(await _Backup(calls, archive, options, "", None, rng).copy(), [])
+
+
 async def _newest(
     archive: Archive, cluster_id: str, backups: Sequence[str], folder: str
 ) -> Manifest | None:
