@@ -221,7 +221,7 @@ async def test_the_node_reaches_closed_partitions_for_transactions_groups_and_qu
 
     async def take_job(client):
         async with client.queue("t", "q") as queue:
-            await (await anext(queue)).acknowledge()
+            await (await anext(queue)).accept()
 
     loop = asyncio.get_running_loop()
     for use in (transact, transact, read_in_group, read_in_group, take_job, take_job):
