@@ -189,7 +189,7 @@ def test_a_partition_that_does_not_open_names_where_its_cause_is(tmp_path):
             pytest.raises(quorumlog.Unavailable, match=r"messages\.txt"),
         ):
             hasty.fetch("t", 0, 0)
-    assert "partition_damaged" in (tmp_path / "messages.txt").read_text()
+    assert "partition_damaged" in (tmp_path / "quorumlog-messages.txt").read_text()
 
 
 @pytest.mark.slow

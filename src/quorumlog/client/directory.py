@@ -5,23 +5,22 @@ suspended at any moment (decision 0043).
 """
 
 import asyncio
-import os
-import signal
 import socket
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
-from typing import Final
-from weakref import WeakSet
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from typing import Final, NamedTuple
 
+from quorumlog.client import node_process
 from quorumlog.client.direct_calls import DirectCalls
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink, LocalConnector
-from quorumlog.errors import ProtocolError, Unavailable, UnusableDirectory
+from quorumlog.client.node_process import NewProcess, ProgramEnd
+from quorumlog.errors import ProtocolError, QuorumlogError, Unavailable, UnusableDirectory
 from quorumlog.net import local_calls as calls
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.directory_address import SCHEME, DirectoryAddress
-from quorumlog.runtime.affinity import at_fork
-from quorumlog.runtime.interpreter import module_command, module_environment
+from quorumlog.protocol.surroundings import Surroundings, Terms
+from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import SystemDisk, lock_file
 
 _POLL_S: Final = 0.01
@@ -29,9 +28,14 @@ _PATIENT_POLLS: Final = 30
 """After these, a client starts a process although another client has begun to start one."""
 _WAKE_S: Final = 0.5
 _STARTS: Final = 3
-_MAX_SOCKET_PATH: Final = 100
 
-_sockets: Final[WeakSet[socket.socket]] = WeakSet()
+_log = get_logger(__name__)
+
+
+class _Greeting(NamedTuple):
+    """What a node says when it is ready. Those of release 0.3 and of readers name no terms."""
+
+    terms: Terms | None
 
 
 def directory_connector(address: DirectoryAddress) -> LocalConnector:
@@ -60,9 +64,10 @@ class _Directory:
         self._store = store
         self._path = store.address.path
         self._disk = SystemDisk()
+        self._may_take_over = True
 
     def direct_calls(self) -> DirectCalls:
-        return DirectCalls(self._connect, self._wake, self._describe)
+        return DirectCalls(self._connect, partial(node_process.wake, self._path), self._describe)
 
     async def attach(self, link: ClientLink) -> None:
         link.describe_node = self._describe
@@ -92,9 +97,10 @@ class _Directory:
         polls = starts = 0
         while True:
             connection = None
-            if shared.is_served(self._path):
-                name = shared.WRITERS_SOCKET if writes else shared.READERS_SOCKET
-                connection = self._dial(name)
+            if ProgramEnd.has_come:
+                pass  # a daemon thread waits here for the end of its process
+            elif shared.is_served(self._path):
+                connection = await self._join(writes=writes)
             elif starts == _STARTS:
                 raise Unavailable(
                     f"the process that serves {self._path} ends as it starts: see "
@@ -103,10 +109,11 @@ class _Directory:
             else:
                 polls += 1
                 with ExitStack() as turn:
-                    if not writes or self._take_turn(turn) or polls > _PATIENT_POLLS:
+                    is_next = not writes or self._take_turn(turn) or polls > _PATIENT_POLLS
+                    if is_next and not (writes and shared.is_served(self._path)):
                         starts += 1
-                        connection = await self._start()
-            if connection is not None and await _is_greeted(connection):
+                        connection = await self._start(turn)
+            if connection is not None:
                 with ExitStack() as undo:
                     undo.enter_context(connection)
                     self._store.connected()
@@ -114,6 +121,40 @@ class _Directory:
                 return connection
             await asyncio.sleep(_POLL_S)
             self._store.check()
+
+    async def _join(self, *, writes: bool) -> socket.socket | None:
+        """Connect to the node that runs, or replace it if this program can start a better one."""
+        connection = node_process.dial(self._path, shared.socket_name(writes=writes))
+        if connection is None or (greeting := await _greeting_on(connection)) is None:
+            return None
+        if (serving := shared.signature(self._path)) is not None:
+            node_process.reap(serving.process_group)
+        terms = greeting.terms
+        if terms is None or not self._may_take_over:
+            return connection
+        own = Surroundings.here()
+        if terms.surroundings.can_stand_in_for(own):
+            return connection
+        if not (node_process.can_start() and terms.are_met()):
+            return connection
+        if own.outranks(terms.surroundings):
+            with ExitStack() as turn:
+                # Otherwise another client is replacing the node, and this one will connect again.
+                if self._take_turn(turn):
+                    with connection:
+                        return await self._take_over(turn, connection)
+        with suppress(ConnectionError):  # the link notices that too
+            connection.send(calls.frame(calls.PREFER))
+        return connection
+
+    async def _take_over(self, turn: ExitStack, predecessor: socket.socket) -> socket.socket | None:
+        try:
+            return await self._start(turn, predecessor)
+        except QuorumlogError as error:
+            # A worse node is better than none, and more attempts would disturb the other clients.
+            self._may_take_over = False
+            _log.warning("node_not_replaced", directory=self._path, error=str(error))
+            return None
 
     def _check_readable(self) -> None:
         try:
@@ -129,51 +170,29 @@ class _Directory:
             turn.callback(lock_file(self._path).release)
         except OSError as error:
             return not isinstance(error, BlockingIOError)
-        return not shared.is_served(self._path)
+        return True
 
-    def _dial(self, name: str) -> socket.socket | None:
-        with ExitStack() as undo, _short_path(self._path, name) as path:
-            connection = undo.enter_context(_own(socket.socket(socket.AF_UNIX)))
-            try:
-                connection.connect(path)
-            except (FileNotFoundError, ConnectionError, BlockingIOError):
-                return None
+    async def _start(
+        self, turn: ExitStack, predecessor: socket.socket | None = None
+    ) -> socket.socket | None:
+        """Return a connection to a new node. None: another process has locked the directory first.
+        ``turn`` is closed as soon as that is decided."""
+        process = NewProcess(self._path, self._store.mode, predecessor=predecessor)
+        with ExitStack() as undo:
+            undo.enter_context(process.connection)
+            with closing(process):
+                while not process.has_ended():  # noqa: ASYNC110  # no descriptor shows that
+                    await asyncio.sleep(_POLL_S)
+                process.check()
+            turn.close()
             undo.pop_all()
-        return connection
-
-    async def _start(self) -> socket.socket:
-        """Return a connection to a new process, once that has tried to lock the directory."""
-        own, other = map(_own, socket.socketpair())
-        with other, ExitStack() as undo:
-            undo.enter_context(own)
-            command = [*module_command("quorumlog.local.process"), self._path, self._store.mode]
-            # Not `subprocess`, which waits for a pipe that the fork of another thread may inherit.
-            process = os.posix_spawn(  # noqa: ASYNC221  # it does not wait for the process
-                command[0],
-                command,
-                module_environment(),
-                file_actions=[
-                    (os.POSIX_SPAWN_DUP2, other.fileno(), 0),
-                    (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_RDWR, 0),
-                    (os.POSIX_SPAWN_DUP2, 1, 2),
-                ],
-                setsigmask=(),
-            )
-            await _wait_for_end(process)
-            undo.pop_all()
-        return own
+        return process.connection if await _greeting_on(process.connection) else None
 
     async def _keep_awake(self, link: ClientLink) -> None:
         while True:
             await asyncio.sleep(_WAKE_S)
             if link.responses or link.streams or link.is_leaving:
-                self._wake()
-
-    def _wake(self) -> None:
-        """The serving process has no terminal that would resume it after SIGSTOP."""
-        with suppress(OSError):
-            if shared.is_served(self._path) and (serving := shared.signature(self._path)):
-                os.killpg(serving.process_group, signal.SIGCONT)
+                node_process.wake(self._path)
 
     def _describe(self) -> str:
         found = shared.signature(self._path)
@@ -182,71 +201,24 @@ class _Directory:
         )
 
 
-async def _wait_for_end(process: int) -> None:
-    gone = ChildProcessError, ProcessLookupError  # the program has waited for it
-    try:
-        with suppress(*gone):
-            while not os.waitpid(process, os.WNOHANG)[0]:  # noqa: ASYNC222  # it does not block
-                os.kill(process, signal.SIGCONT)
-                await asyncio.sleep(_POLL_S)
-    except asyncio.CancelledError:
-        with suppress(*gone):
-            os.kill(process, signal.SIGKILL)
-            os.waitpid(process, 0)  # noqa: ASYNC222  # it has been killed
-        raise
-
-
-async def _is_greeted(connection: socket.socket) -> bool:
-    """Otherwise the connection is closed. Raises the error with which the node has failed."""
+async def _greeting_on(connection: socket.socket) -> _Greeting | None:
+    """None: the connection has ended, and is closed. Raises the error with which the node has
+    failed."""
     decoder, loop = calls.FrameDecoder(), asyncio.get_running_loop()
     with ExitStack() as undo, suppress(ConnectionError):
         undo.enter_context(connection)
         while data := await loop.sock_recv(connection, 65_536):
-            for kind, _, payload in decoder.feed(data):
-                if kind == calls.ERROR:
-                    raise calls.decode_error(payload)
-                if (kind, payload) != (calls.HELLO, calls.PROTOCOL):
-                    raise ProtocolError(
-                        "a later release serves this directory: use the same release of quorumlog "
-                        "in all of its programs"
-                    )
-                undo.pop_all()
-                return True
-    return False
-
-
-@contextmanager
-def _short_path(directory: str, name: str) -> Iterator[str]:
-    """The address of a socket has little more than 100 bytes."""
-    with ExitStack() as stack:
-        if len(os.fsencode(f"{directory}/{name}")) <= _MAX_SOCKET_PATH:
-            short = directory
-        elif os.path.isdir("/proc/self/fd"):
-            descriptor = os.open(directory, os.O_RDONLY)
-            stack.callback(os.close, descriptor)
-            short = f"/proc/self/fd/{descriptor}"
-        else:
-            from tempfile import TemporaryDirectory
-
-            short = stack.enter_context(TemporaryDirectory(dir="/tmp")) + "/d"
-            os.symlink(directory, short)
-        yield f"{short}/{name}"
-
-
-def _own(connection: socket.socket) -> socket.socket:
-    connection.setblocking(False)
-    _sockets.add(connection)
-    return connection
-
-
-def _disown_after_fork() -> None:
-    """Otherwise the calls of a parent that is killed would last as long as its child. The numbers
-    stay in use, because the objects of the parent may still close them."""
-    with suppress(OSError), open(os.devnull, "rb") as nothing:
-        for connection in _sockets:
-            if connection.fileno() >= 0:
-                os.dup2(nothing.fileno(), connection.fileno(), inheritable=False)
-    _sockets.clear()
-
-
-at_fork(after_in_child=_disown_after_fork)
+            payloads = {kind: payload for kind, _, payload in decoder.feed(data)}
+            if calls.ERROR in payloads:
+                raise calls.decode_error(payloads[calls.ERROR])
+            if not payloads:
+                continue
+            if payloads.get(calls.HELLO) != calls.PROTOCOL:
+                raise ProtocolError(
+                    "a later release serves this directory: use the same release of quorumlog "
+                    "in all of its programs"
+                )
+            terms = Terms.decode(payloads[calls.TERMS]) if calls.TERMS in payloads else None
+            undo.pop_all()
+            return _Greeting(terms)
+    return None

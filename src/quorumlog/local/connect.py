@@ -12,7 +12,7 @@ from quorumlog.client.transport import Connector
 from quorumlog.errors import InvalidArgument
 from quorumlog.local.addresses import Address, MemoryAddress, parse_address
 from quorumlog.protocol.directory_address import DirectoryAddress, Mode
-from quorumlog.runtime.system import PathArgument
+from quorumlog.runtime.system import PathArgument, require_posix
 
 if TYPE_CHECKING:
     from quorumlog.client.metrics import ClientMetrics
@@ -116,6 +116,7 @@ def place_at(address: Address) -> list[str] | Connector:
 
         return exclusive_connector(address)
     if isinstance(address, DirectoryAddress):
+        require_posix("a directory after file:")
         from quorumlog.client.directory import directory_connector
 
         return directory_connector(address)

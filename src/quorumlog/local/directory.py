@@ -5,21 +5,24 @@ import gc
 import logging
 import os
 import random
+import select
 import signal
 import socket
 import stat
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from quorumlog.api.methods import Method
 from quorumlog.broker.metadata.capacity import PartitionCapacity
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, KeyStores, SqliteKeyStores
-from quorumlog.errors import LogLocked
+from quorumlog.errors import LogLocked, Unavailable
 from quorumlog.local.file_systems import without_sockets
 from quorumlog.local.node import LocalNode
+from quorumlog.local.own_files import InheritingDisk
 from quorumlog.local.sessions import Session
 from quorumlog.local.watch import DirectoryWatch
 from quorumlog.net import local_calls as calls
@@ -28,6 +31,14 @@ from quorumlog.node.core import Machine, Workers, new_threads, tune_garbage_coll
 from quorumlog.node.storage import LOCK_NAME
 from quorumlog.ports import Disk
 from quorumlog.protocol import shared_directory as shared
+from quorumlog.protocol.surroundings import (
+    WORST,
+    Stamp,
+    Surroundings,
+    Terms,
+    has_own_files,
+    stamp_of_files,
+)
 from quorumlog.runtime.logger import set_level
 from quorumlog.runtime.loop_thread import new_event_loop
 from quorumlog.runtime.system import SystemClock, SystemDisk, SystemFile, descriptor_limit
@@ -36,19 +47,27 @@ _CHECK_S: Final = 0.1
 _RETURN_S: Final = 2.0
 _MAX_LOG_BYTES: Final = 8 * 1024 * 1024
 _BACKLOG: Final = 1024
+_FINISH_CALLS_S: Final = 0.5
+"""How long the calls that are running may take before a hand-over. Clients repeat the others."""
+_FINISH_POLL_S: Final = 0.002
 
 
-def serve(path: str, first: socket.socket | None, *, writes: bool) -> None:
+def config_of(path: str) -> NodeConfig:
+    settings = f"{path}/{shared.SETTINGS_NAME}"
+    return load_config({"data_dir": path}, {}, settings if os.path.exists(settings) else None)
+
+
+def serve(path: str, first: socket.socket | None, files: Stamp, *, writes: bool) -> None:
     """``path`` is the working directory of this process, which ends after this call.
 
     Args:
         first: the connection of the client that has started this process. None: it replaces a
             killed one, whose clients connect again.
+        files: those from which this process has imported the node.
         writes: this process has the lock. Otherwise it serves only ``first``, and only until a
             writer arrives.
     """
-    settings = f"{path}/{shared.SETTINGS_NAME}"
-    config = load_config({"data_dir": path}, {}, settings if os.path.exists(settings) else None)
+    config = config_of(path)
     logging.basicConfig(format="%(asctime)s %(process)d %(levelname)s %(message)s")
     set_level(config.log_level or "warning")
     tune_garbage_collector()
@@ -61,11 +80,11 @@ def serve(path: str, first: socket.socket | None, *, writes: bool) -> None:
             f"a node or a command has {path} for itself: connect to the node with "
             "quorumlog://HOST:PORT, or wait until it has ended"
         )
-    run = _serve_all if writes else _serve_reader
-    new_event_loop().run_until_complete(run(config, first))
+    serving = _serve_all(config, first, files) if writes else _serve_reader(config, first)
+    new_event_loop().run_until_complete(serving)
 
 
-async def _serve_all(config: NodeConfig, first: socket.socket | None) -> None:
+async def _serve_all(config: NodeConfig, first: socket.socket | None, files: Stamp) -> None:
     path, lock = config.data_dir, os.stat(shared.LOCK_NAME)
 
     def check_directory() -> None:
@@ -78,10 +97,12 @@ async def _serve_all(config: NodeConfig, first: socket.socket | None) -> None:
         # It was deleted or moved. Closing the logs would write into whatever has its path now.
         os._exit(0)
 
-    disk = _CheckedDisk(check_directory)
-    node = LocalNode(config, _machine(disk, SqliteKeyStores(f"{path}/{KEY_INDEXES}")))
-    clients = _Clients(node, check_directory)
-    await node.start()
+    disk = _CheckedDisk(path, check_directory)
+    key_stores = SqliteKeyStores(f"{path}/{KEY_INDEXES}", disk.prepare_database)
+    node = LocalNode(config, _machine(disk, key_stores))
+    clients = _Clients(node, check_directory, terms=partial(_terms_of, config, files))
+    sys.meta_path.insert(0, _ImportGuard(clients, files))
+    await _start(node, first)
     clients.watch = DirectoryWatch(path, disk)
     loop = asyncio.get_running_loop()
     with ExitStack() as listening:
@@ -119,17 +140,67 @@ async def _serve_reader(config: NodeConfig, first: socket.socket | None) -> None
         try:
             node = LocalNode(config, _machine(directory.disk(), directory), is_read_only=True)
             clients = _Clients(node, check_directory, before_sending=check_directory)
-            await node.start()
+            await _start(node, first)
         finally:
             check_directory()  # a writer may have caused the error
         await clients.serve(first, may_write=False)
 
 
-class _CheckedDisk(SystemDisk):
+async def _start(node: LocalNode, first: socket.socket | None) -> None:
+    """Start ``node``, and end this process if the client that waits for it goes away. So a start
+    that hangs does not keep the directory. Other clients that wait start another process."""
+    if first is None:
+        return await node.start()
+    loop = asyncio.get_running_loop()
+    # A client sends nothing before the greeting, so only its end makes the socket readable.
+    if select.select([first], [], [], 0)[0]:
+        os._exit(0)
+    loop.add_reader(first.fileno(), os._exit, 0)
+    try:
+        return await node.start()
+    finally:
+        loop.remove_reader(first.fileno())
+
+
+def _terms_of(config: NodeConfig, files: Stamp) -> Terms:
+    modules = ["cryptography"] if config.keys else []
+    if config.object_storage:
+        from quorumlog.net.buckets.locations import is_cloud
+
+        modules += ["obstore"] if is_cloud(config.object_storage) else []
+    surroundings = WORST
+    # A program of release 0.3 that runs on after an upgrade sets no such variable.
+    if stamp_of_files() == files and shared.SURROUNDINGS_VARIABLE in os.environ:
+        surroundings = Surroundings.decode(os.environ[shared.SURROUNDINGS_VARIABLE])
+    return Terms(surroundings, tuple(modules), (config.keys,) if config.keys else ())
+
+
+class _ImportGuard:
+    """Keeps the node from importing a module after its installation was changed or removed.
+
+    The module would be missing, or belong to another release. So the process ends as if it were
+    killed, and its clients repeat their calls with a node that they start.
+    """
+
+    def __init__(self, clients: "_Clients", files: Stamp) -> None:
+        self._clients = clients
+        self._files = files
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> None:
+        if stamp_of_files() == self._files:
+            return
+        # Without the files, only a client of another installation can start a node.
+        if has_own_files() or self._clients.has_other_surroundings():
+            for each in self._clients.sockets:
+                _remove(each)
+            os._exit(0)
+
+
+class _CheckedDisk(InheritingDisk):
     """Calls ``check`` before it creates or opens anything for writing."""
 
-    def __init__(self, check: Callable[[], None]) -> None:
-        super().__init__()
+    def __init__(self, path: str, check: Callable[[], None]) -> None:
+        super().__init__(path)
         self._check = check
 
     def open(self, path: str, *, create: bool = False) -> SystemFile:
@@ -143,6 +214,9 @@ class _CheckedDisk(SystemDisk):
 
 def _machine(disk: Disk, key_stores: KeyStores) -> Machine:
     workers, capacity = Workers(*new_threads()), PartitionCapacity(descriptor_limit())
+    for worker in workers:
+        # If the limits allow no thread, the start fails here, and not in the midst of a write.
+        worker.run(lambda: None)
     return Machine(disk, SystemClock(), workers, key_stores, random.Random(), capacity)
 
 
@@ -170,18 +244,28 @@ def _remove(name: str) -> None:
 
 
 class _Clients:
+    """The connections of a node, which decide when it ends.
+
+    Args:
+        check: ends the process if the node must not serve the directory any more.
+        terms: None for the node of a reader, which no other client can replace.
+    """
+
     def __init__(
         self,
         node: LocalNode,
         check: Callable[[], None],
         before_sending: Callable[[], None] | None = None,
+        terms: Callable[[], Terms] | None = None,
     ) -> None:
         self.sockets: list[str] = []
         self.watch: DirectoryWatch | None = None
+        self.is_handing_over = False
+        self.terms = terms
+        self._node = node
         self._check = check
         self._before_sending = before_sending
-        self._sessions: set[Session] = set()
-        self._node = node
+        self._sessions: set[_Client] = set()
         self._finishing: asyncio.Task[None] | None = None
         self._stop = asyncio.Event()
         self._loop = asyncio.get_running_loop()
@@ -200,6 +284,8 @@ class _Clients:
         await self._stop.wait()
         if self._finishing is not None:
             self._finishing.cancel()
+        if self.is_handing_over:
+            await self._finish_calls()
         for each in list(self._sessions):
             await each.end_calls()
 
@@ -211,7 +297,7 @@ class _Clients:
             self._finishing.cancel()
             self._finishing = None
             self._sessions.pop().abort()  # its client need not wait any more
-        session = _Greeting(self._node.services.methods, self._left, may_write=may_write)
+        session = _Client(self._node.services.methods, self, may_write=may_write)
         session.before_sending = self._before_sending
         session.watch = self.watch
         self._sessions.add(session)
@@ -223,12 +309,38 @@ class _Clients:
         if self.watch is not None and self.watch.refusal() is not None:
             os._exit(0)
 
-    def _left(self, session: Session) -> None:
+    def has_other_surroundings(self) -> bool:
+        """Whether a client would start another node than this one. Any thread may ask."""
+        return any(each.prefers_own_node for each in list(self._sessions))
+
+    def hand_over(self) -> None:
+        """End the node although it has clients. They connect to the next one."""
+        self.is_handing_over = True
+        self._stop.set()
+
+    def hand_over_if_unwanted(self) -> None:
+        """The node must not keep the files, limits or user of a program that has gone."""
+        writers = [each for each in self._sessions if each.may_write]
+        if writers and all(each.prefers_own_node for each in writers):
+            self.hand_over()
+
+    async def _finish_calls(self) -> None:
+        deadline_s = self._loop.time() + _FINISH_CALLS_S
+        while self._loop.time() < deadline_s:
+            if not any(each.has_unary_calls for each in self._sessions):
+                return
+            await asyncio.sleep(_FINISH_POLL_S)
+
+    def left(self, session: Session) -> None:
+        if self.is_handing_over:
+            return  # the end of the connection tells that the directory is free
         if self._sessions == {session}:
             self._finishing = asyncio.create_task(self._finish())
         else:
-            self._sessions.remove(session)
+            self._sessions -= {session}
             session.abort()
+            if not self._stop.is_set():
+                self.hand_over_if_unwanted()
 
     async def _finish(self) -> None:
         """A client that arrives meanwhile is served, and cancels this."""
@@ -247,12 +359,39 @@ class _Clients:
             self._stop.set()  # the next node creates them again
 
 
-class _Greeting(Session):
+class _Client(Session):
+    """A session that begins with a greeting, and takes part in hand-overs."""
+
     before_sending: Callable[[], None] | None = None
+
+    def __init__(self, methods: Mapping[str, Method], all_: _Clients, *, may_write: bool) -> None:
+        super().__init__(methods, all_.left, may_write=may_write)
+        self.may_write = may_write
+        self.prefers_own_node = False
+        self._all = all_
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self.send(calls.HELLO, 0, calls.PROTOCOL)
+        greeting = calls.frame(calls.HELLO, 0, calls.PROTOCOL)
+        if self.may_write and self._all.terms is not None:
+            greeting += calls.frame(calls.TERMS, 0, self._all.terms().encode())
+        if self.before_sending is not None:
+            self.before_sending()
+        if self.transport is not None:
+            self.transport.write(greeting)
+
+    def arrived(self, kind: int, call: int, payload: bytes) -> None:
+        if self._all.is_handing_over and kind in (calls.UNARY, calls.OPEN):
+            # Unlike the end of the connection, this tells the client that nothing was done.
+            refusal = Unavailable("the directory is being handed over to another process")
+            self.send(calls.ERROR, call, calls.encode_error(refusal))
+        elif kind == calls.PREFER:
+            self.prefers_own_node = True
+            self._all.hand_over_if_unwanted()
+        elif kind == calls.HAND_OVER and self.may_write:
+            self._all.hand_over()
+        else:
+            super().arrived(kind, call, payload)
 
     def send(self, kind: int, call: int = 0, payload: bytes = b"") -> None:
         if self.before_sending is not None:

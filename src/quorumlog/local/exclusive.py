@@ -19,10 +19,11 @@ from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink, LocalConnector
 from quorumlog.errors import LogLocked, UnusableDirectory
 from quorumlog.local.exclusive_files import ExclusiveDisk, ExclusiveKeyStores
-from quorumlog.local.file_systems import check_file_system, check_has_no_logs, check_lock
+from quorumlog.local.file_systems import check_file_system, check_lock
 from quorumlog.local.in_process import OpenNode, in_node_thread, serve_shared
 from quorumlog.local.node import LocalNode
 from quorumlog.local.node_thread import node_thread, started_thread
+from quorumlog.local.own_files import check_directory_is_ours
 from quorumlog.local.watch import DirectoryWatch
 from quorumlog.node.config import NodeConfig, load_config
 from quorumlog.node.core import Machine
@@ -69,7 +70,7 @@ async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
     check_file_system(path)
     disk = stack.enter_context(closing(ExclusiveDisk(path)))
     disk.make_directory(path)
-    check_has_no_logs(path)
+    check_directory_is_ours(path)
     _check_is_owner(path)
     if disk.is_locked(f"{path}/{LOCK_NAME}"):
         await _stop_moved_nodes()  # one of them may have the lock under its old path

@@ -15,8 +15,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
+from quorumlog.local.own_files import InheritingDisk
 from quorumlog.runtime.affinity import at_fork
-from quorumlog.runtime.system import SystemDisk, SystemFile, SystemLock, descriptor_limit
+from quorumlog.runtime.system import SystemFile, SystemLock, descriptor_limit
 from quorumlog.types import Buffer, GroupId
 
 if TYPE_CHECKING:
@@ -110,7 +111,7 @@ class ExclusiveDisk:
     def __init__(self, path: str) -> None:
         self.path = path
         self.indexes: dict[GroupId, _Index] = {}
-        self._real = real = SystemDisk()
+        self._real = real = InheritingDisk(path)
         self._files: set[_File] = set()
         self._locks: list[_Lock] = []
         self._watched: _Lock | None = None
@@ -124,6 +125,7 @@ class ExclusiveDisk:
         )
         self.directory_stamp, self.file_stamps = real.directory_stamp, real.file_stamps
         self.is_locked = real.is_locked
+        self.prepare_database = real.prepare_database
         _process.disks.add(self)
 
     def watch(self) -> None:
@@ -421,6 +423,7 @@ class _Index:
         from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
 
         self._disk = disk
+        self._path = path
         self._is_open = False
         try:
             self.store = SqliteKeyStore(path, before_use_of_path=self._before_use_of_path)
@@ -440,3 +443,4 @@ class _Index:
     def _before_use_of_path(self) -> None:
         self._disk.check()
         _process.make_room(self)
+        self._disk.prepare_database(self._path)

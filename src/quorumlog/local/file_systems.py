@@ -1,12 +1,10 @@
-"""Refuses the file systems and the directories that ``file:`` cannot use."""
+"""Refuses file systems on which processes cannot share a directory."""
 
 import os
 import re
-from contextlib import suppress
 from typing import Final
 
 from quorumlog.errors import UnusableDirectory
-from quorumlog.protocol.shared_directory import IDENTITY_NAME
 from quorumlog.runtime.system import lock_file
 
 _SHARED_BY_MACHINES: Final = re.compile(
@@ -55,21 +53,6 @@ def check_lock(path: str, held: str) -> None:
     except BlockingIOError:
         return
     raise UnusableDirectory(f"the file system of {path} ignores locks: {_WAY_OUT}")
-
-
-def check_has_no_logs(path: str) -> None:
-    """The data of an embedded log or table would look lost, and get foreign files beside it."""
-    if os.path.exists(f"{path}/{IDENTITY_NAME}"):
-        return
-    from quorumlog.log.paths import first_indexes_of
-
-    for directory in (".", *os.listdir(path)):
-        with suppress(OSError):
-            if first_indexes_of(os.listdir(f"{path}/{directory}")):
-                raise UnusableDirectory(
-                    f"{path} has logs of quorumlog.open, open_event_store or open_tables: bring "
-                    "them into a new directory with `quorumlog import`, and connect to that"
-                )
 
 
 def without_sockets(path: str, error: OSError) -> UnusableDirectory:

@@ -1,6 +1,6 @@
 """The process that serves a directory for as long as it has clients (decision 0043).
 
-``client/directory.py`` starts it with the directory and its mode as arguments, and with a
+``client/node_process.py`` starts it with the directory and its mode as arguments, and with a
 connection as its input. It takes the lock before it imports the node, so a process that comes
 second ends quickly.
 """
@@ -10,73 +10,117 @@ import os
 import signal
 import socket
 import sys
+import time
 from contextlib import suppress
-from importlib import import_module
 from typing import Final
 
 from quorumlog.errors import QuorumlogError, UnusableDirectory
-from quorumlog.local.file_systems import check_file_system, check_has_no_logs, check_lock
+from quorumlog.local.file_systems import check_file_system, check_lock
+from quorumlog.local.own_files import InheritingDisk, access_of, check_directory_is_ours
 from quorumlog.protocol import shared_directory as shared
-from quorumlog.runtime.system import lock_file, raise_descriptor_limit
+from quorumlog.protocol.surroundings import raise_limits, stamp_of_files
+from quorumlog.runtime.system import descriptor_limit, raise_descriptor_limit
 
-_IMPORTED_LATER: Final = (
-    "quorumlog.local.directory",
-    "quorumlog.log.key_index.sqlite_store",
-    "quorumlog.node.scrubbing",
-    "quorumlog.node.metrics.node_metrics",
-    "quorumlog.log.key_ring",
-    "structlog",
-    "cryptography.hazmat.primitives.ciphers.aead",
-    "backports.zstd",
-    "compression.zstd",
-    "encodings.utf_8_sig",
-    "queue",
-    "tomllib",
-    "shutil",
-    "uvloop",
-)
+_HAND_OVER_S: Final = 20.0
+"""How long a successor waits for the end of the node that it replaces."""
+_RELEASE_S: Final = 1.0
+"""How long it then waits for the lock, which the keeper of that node holds a moment longer."""
+_POLL_S: Final = 0.002
+_MAX_INHERITED_DESCRIPTOR: Final = 1 << 20
 
 
-def main(path: str, mode: str, first: socket.socket) -> None:
+def main(path: str, mode: str, first: socket.socket, predecessor: socket.socket | None) -> None:
     os.setsid()
     gc.disable()  # imports leave no garbage
     if mode != "rwc" and not os.path.exists(f"{path}/{shared.IDENTITY_NAME}"):
         return  # it has gone since the client has looked, which reports that
     os.chdir(path)
+    raise_limits()
     raise_descriptor_limit()
     writes = mode != "ro" and shared.may_write(path)
     check_file_system(path)
-    if writes:
-        check_has_no_logs(path)
-        _become_owner(path)
-        try:
-            lock_file(shared.LOCK_NAME)  # until this process ends
-        except BlockingIOError:
-            return
-        check_lock(path, shared.LOCK_NAME)
-        shared.sign(".")
+    if writes and not _take_directory(path, predecessor):
+        return
     # The program that has started this process must not have to wait for its end.
     if os.fork():
         return
+    _redirect_output(writes=writes)
     if writes:
         shared.sign(".")
-        with suppress(OSError), open(shared.LOG_NAME, "ab") as file:
-            os.dup2(file.fileno(), sys.stderr.fileno())
+    files = stamp_of_files()
 
     from quorumlog.local.directory import serve
 
     gc.freeze()
     if not writes:
-        return serve(path, first, writes=False)
+        return serve(path, first, files, writes=False)
     # Imports take most of a start. So this process keeps them, and replaces a node that is killed.
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     while node := os.fork():
         first.close()
-        if not os.WIFSIGNALED(os.waitpid(node, 0)[1]) or not os.path.exists(shared.WRITERS_SOCKET):
-            return None  # it has ended by itself, or before it was ready
+        _, status = os.waitpid(node, 0)
+        if not os.WIFSIGNALED(status):
+            return None
+        print(f"process {node} was ended by signal {os.WTERMSIG(status)}", file=sys.stderr)
+        if not os.path.exists(shared.WRITERS_SOCKET):
+            return None  # it was not ready, and the next one might fail in the same way
         os.unlink(shared.WRITERS_SOCKET)
     shared.sign(".")
-    return serve(path, first if first.fileno() >= 0 else None, writes=True)
+    return serve(path, first if first.fileno() >= 0 else None, files, writes=True)
+
+
+def _take_directory(path: str, predecessor: socket.socket | None) -> bool:
+    """Lock the directory until this process ends. False: another process has it."""
+    check_directory_is_ours(path)
+    _become_owner(path)
+    access = access_of(path)
+    if access is not None:
+        os.umask(0o777 & ~access.directory_mode)
+    deadline_s = 0.0
+    if predecessor is not None and _relieve(path, predecessor):
+        deadline_s = time.monotonic() + _RELEASE_S
+    while True:
+        try:
+            InheritingDisk(path).lock(shared.LOCK_NAME)
+        except BlockingIOError:
+            if time.monotonic() >= deadline_s:
+                return False
+            time.sleep(_POLL_S)
+        else:
+            check_lock(path, shared.LOCK_NAME)
+            shared.sign(".")
+            return True
+
+
+def _relieve(path: str, predecessor: socket.socket) -> bool:
+    """Ask the node at the other end to stop, and wait for that. False: it had ended before."""
+    # The other clients are served during these imports, and are not disturbed if they fail.
+    from quorumlog.local.directory import config_of
+    from quorumlog.net import local_calls as calls
+
+    config_of(path)
+    with predecessor:
+        predecessor.settimeout(_HAND_OVER_S)
+        try:
+            predecessor.sendall(calls.frame(calls.HAND_OVER))
+        except ConnectionError:
+            return False
+        with suppress(ConnectionError, TimeoutError):
+            while predecessor.recv(65_536):
+                pass
+    return True
+
+
+def _redirect_output(*, writes: bool) -> None:
+    """Until now, errors have gone to the program that has started this process."""
+    os.dup2(1, 2)
+    if writes:
+        with suppress(OSError):  # a full disk needs a node, which frees space
+            flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW
+            messages = os.open(shared.LOG_NAME, flags, 0o644)
+            os.dup2(messages, 2)
+            os.close(messages)
+            InheritingDisk(".").pass_on_access(shared.LOG_NAME)
 
 
 def _become_owner(path: str) -> None:
@@ -84,9 +128,7 @@ def _become_owner(path: str) -> None:
     owner = os.stat(shared.IDENTITY_NAME if os.path.exists(shared.IDENTITY_NAME) else ".")
     if os.geteuid() != 0 or owner.st_uid == 0:
         return
-    for module in _IMPORTED_LATER:  # the owner may not be able to read the Python of root
-        with suppress(ImportError):
-            import_module(module)
+    _hold_import_paths()
     with suppress(OSError):  # root of a container may not be able to change its user
         os.setgroups([])
         os.setgid(owner.st_gid)
@@ -95,26 +137,78 @@ def _become_owner(path: str) -> None:
         os.seteuid(0)
         if can_use:
             os.setuid(owner.st_uid)
+    if not os.access(f"{sys.modules['quorumlog'].__path__[0]}/errors.py", os.R_OK):
+        raise UnusableDirectory(
+            f"{path} is served as its owner, user {owner.st_uid}, who cannot read the packages of "
+            f"this program in {sys.prefix}: make them readable with `chmod -R a+rX`"
+        )
+
+
+def _hold_import_paths() -> None:
+    """Import through descriptors from now on, where Linux offers that. The Python of root may be
+    below a directory that no other user can enter, such as /root."""
+    if not os.path.isdir("/proc/self/fd"):
+        return
+    held: dict[str, str] = {}
+    # The longest first, because site-packages may be inside the directory of the library.
+    for path in sorted(set(sys.path), key=len, reverse=True):
+        with suppress(OSError):
+            held[path] = f"/proc/self/fd/{os.open(path, os.O_RDONLY | os.O_DIRECTORY)}"
+
+    def through_descriptor(path: str) -> str:
+        for directory, replacement in held.items():
+            if f"{path}/".startswith(f"{directory}/"):
+                return replacement + path.removeprefix(directory)
+        return path
+
+    sys.path[:] = map(through_descriptor, sys.path)
+    for module in list(sys.modules.values()):
+        paths = getattr(module, "__dict__", {}).get("__path__")
+        if isinstance(paths, list):
+            paths[:] = map(through_descriptor, paths)
+
+
+def _close_inherited(lowest: int) -> None:
+    """Close descriptors such as the sockets of a web server."""
+    try:
+        highest = max(map(int, os.listdir("/dev/fd")))
+    except (OSError, ValueError):
+        highest = min(descriptor_limit(), _MAX_INHERITED_DESCRIPTOR)
+    os.closerange(lowest, highest + 1)
 
 
 def _report(path: str, first: socket.socket, error: Exception) -> None:
     from quorumlog.net.local_calls import ERROR, encode_error, frame
 
-    sys.excepthook(type(error), error, error.__traceback__)
     if not isinstance(error, QuorumlogError):
-        error = UnusableDirectory(f"{path} cannot be served: {type(error).__name__}: {error}")
-    first.sendall(frame(ERROR, 0, encode_error(error)))
+        reason = f"{type(error).__name__}: {error}"
+        if isinstance(error, BlockingIOError | MemoryError) or "new thread" in reason:
+            reason += ". Raise the limits of this program for processes, threads and memory"
+        error = UnusableDirectory(f"{path} cannot be served: {reason}")
+    with suppress(OSError):  # the client has gone
+        first.sendall(frame(ERROR, 0, encode_error(error)))
+
+
+def _run(path: str, mode: str = "rwc", *options: str) -> None:
+    """A program of release 0.3 that runs on after an upgrade passes no mode."""
+    predecessor = None
+    if shared.SUCCESSOR_OPTION in options:
+        predecessor = socket.socket(fileno=shared.PREDECESSOR_DESCRIPTOR)
+    _close_inherited(3 if predecessor is None else shared.PREDECESSOR_DESCRIPTOR + 1)
+    # libuv does not close descriptor 0.
+    first = socket.socket(fileno=os.dup(0))
+    os.dup2(1, 0)
+    exit_code = 1
+    try:
+        main(path, mode, first, predecessor)
+        exit_code = 0
+    except Exception as error:
+        sys.excepthook(type(error), error, error.__traceback__)
+        _report(path, first, error)
+        exit_code = 0  # otherwise the client reports the last line of the output
+    finally:
+        os._exit(exit_code)
 
 
 if __name__ == "__main__":
-    os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # such as the sockets of a web server
-    # libuv does not close descriptor 0.
-    connection = socket.socket(fileno=os.dup(0))
-    os.dup2(1, 0)
-    try:
-        # A program of release 0.3 that runs on after an upgrade passes no mode.
-        main(sys.argv[1], sys.argv[2] if sys.argv[2:] else "rwc", connection)
-    except Exception as failure:
-        _report(sys.argv[1], connection, failure)
-    finally:
-        os._exit(0)
+    _run(*sys.argv[1:])

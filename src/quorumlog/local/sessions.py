@@ -52,6 +52,10 @@ class Session(Link):
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._streams: dict[int, Messages] = {}
 
+    @property
+    def has_unary_calls(self) -> bool:
+        return len(self._tasks) > len(self._streams)
+
     def connection_lost(self, error: Exception | None) -> None:
         self._leave()
 

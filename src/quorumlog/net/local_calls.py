@@ -13,6 +13,13 @@ number of its call (u64), and a payload:
     CANCEL   client   none
     CREDIT   both     u32: this many bytes of a stream were read
     LEAVE    client   none. The node closes the connection when it has released what it can
+
+With these, a node hands its directory over (decision 0043). Release 0.3 ignores them.
+
+    kind       sent by  payload
+    TERMS      node     ``Terms``, in one write with the HELLO
+    PREFER     client   none: this client would rather be served by a node that it starts itself
+    HAND_OVER  client   none: a successor is waiting, so the node is to end
 """
 
 import asyncio
@@ -29,6 +36,7 @@ from quorumlog.types import MAX_MESSAGE_BYTES
 
 PROTOCOL: Final = b"quorumlog 1"
 HELLO, UNARY, OPEN, MESSAGE, END, ERROR, CANCEL, CREDIT, LEAVE = range(9)
+TERMS, PREFER, HAND_OVER = range(9, 12)
 
 WINDOW_BYTES: Final = 1024 * 1024
 """A stream sends no further message while this much is unread. So a stream that is not read holds

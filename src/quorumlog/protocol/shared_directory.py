@@ -10,8 +10,18 @@ LOCK_NAME: Final = "shared.lock"
 """The serving process locks it, and writes its :func:`signature` into it."""
 WRITERS_SOCKET: Final = "write.sock"
 READERS_SOCKET: Final = "read.sock"
-LOG_NAME: Final = "messages.txt"
+LOG_NAME: Final = "quorumlog-messages.txt"
 SETTINGS_NAME: Final = "quorumlog.toml"
+
+SURROUNDINGS_VARIABLE: Final = "QUORUMLOG_SURROUNDINGS"
+"""In the environment of the serving process: those of the program that has started it."""
+SUCCESSOR_OPTION: Final = "successor"
+"""The process replaces the node to which ``PREDECESSOR_DESCRIPTOR`` is connected."""
+PREDECESSOR_DESCRIPTOR: Final = 3
+
+
+def socket_name(*, writes: bool) -> str:
+    return WRITERS_SOCKET if writes else READERS_SOCKET
 
 
 def may_write(directory: str) -> bool:

@@ -2,16 +2,36 @@
 
 import os
 import sys
+from typing import Final
+
+_DEBUGGING: Final = (
+    "PYTHONASYNCIODEBUG",
+    "PYTHONDEVMODE",
+    "PYTHONINSPECT",
+    "PYTHONMALLOC",
+    "PYTHONPROFILEIMPORTTIME",
+    "PYTHONTRACEMALLOC",
+    "PYTHONVERBOSE",
+    "PYTHONWARNINGS",
+)
+"""These variables are meant for the program. They would slow the other process down, or stop it."""
 
 
 def module_command(module: str) -> list[str]:
     """Raises OSError if there is no command for this Python."""
-    # In uWSGI or a frozen program, `sys.executable` would start the program a second time.
-    installed = "{}/bin/python{}.{}".format(sys.exec_prefix, *sys.version_info)
-    for python in () if hasattr(sys, "frozen") else (sys.executable or "", installed):
-        if os.path.basename(python).lower().startswith("python") and os.access(python, os.X_OK):
+    if hasattr(sys, "frozen") or "__compiled__" in globals():  # the second is that of Nuitka
+        raise OSError("this program is frozen, and has no command python")
+    name = "python{}.{}{}".format(*sys.version_info[:2], getattr(sys, "abiflags", ""))
+    installed = [f"{prefix}/bin/{name}" for prefix in (sys.exec_prefix, sys.base_exec_prefix)]
+    # Where a server embeds Python, `sys.executable` is that server (uWSGI), or the first python3 on
+    # the PATH (mod_wsgi), which may be another version.
+    is_python = os.path.basename(sys.executable or "").lower().startswith("python")
+    own = [sys.executable] if is_python else []
+    is_embedded = not sys.orig_argv
+    for python in installed + own if is_embedded else own + installed:
+        if os.access(python, os.X_OK):
             return [python, "-P", "-m", module]
-    raise OSError(f"it needs the command python, and this program runs as {sys.executable!r}")
+    raise OSError(f"this program runs as {sys.executable!r}, and {installed[0]} does not exist")
 
 
 def module_environment() -> dict[str, str]:
@@ -21,4 +41,5 @@ def module_environment() -> dict[str, str]:
     library, own = os.path.dirname(os.__file__), os.path.abspath(f"{__file__}/../../..")
     first = path[: path.index(library)] if library in path else []
     path.sort(key=lambda each: each in first and each != own)
-    return os.environ | {"PYTHONPATH": os.pathsep.join(path)}
+    kept = {name: text for name, text in os.environ.items() if name not in _DEBUGGING}
+    return kept | {"PYTHONPATH": os.pathsep.join(path)}

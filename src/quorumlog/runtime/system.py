@@ -477,7 +477,12 @@ class ThreadWorker:
             if self._is_closed:
                 raise RuntimeError("this worker is closed")
             if len(self._threads) <= min(self._unfinished, self._max_threads - 1):
-                self._start_thread()
+                try:
+                    self._start_thread()
+                except RuntimeError:
+                    # At the limit of the system, the threads that exist do all the work.
+                    if not self._threads:
+                        raise
             self._unfinished += 1
             self._jobs.put((function, future))
         return future

@@ -50,10 +50,15 @@ class KeyStores(Protocol):
 
 
 class SqliteKeyStores:
-    """One file for each group, in a directory of their own."""
+    """One file for each group, in a directory of their own.
 
-    def __init__(self, directory: str) -> None:
+    Args:
+        prepare: called with the path of a file before SQLite opens it.
+    """
+
+    def __init__(self, directory: str, prepare: Callable[[str], None] = lambda _: None) -> None:
         self._directory = Path(directory)
+        self._prepare = prepare
 
     def path_of(self, group: GroupId) -> Path:
         return self._directory / f"{group}.sqlite"
@@ -63,7 +68,8 @@ class SqliteKeyStores:
         from quorumlog.log.key_index.sqlite_store import SqliteKeyStore
 
         self._directory.mkdir(exist_ok=True)
-        return SqliteKeyStore(str(self.path_of(group)))
+        path = str(self.path_of(group))
+        return SqliteKeyStore(path, before_use_of_path=lambda: self._prepare(path))
 
     def stored(self) -> Sequence[GroupId]:
         names = (path.stem for path in self._directory.glob("*.sqlite"))
