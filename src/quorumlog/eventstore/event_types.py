@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from quorumlog.codec import Codec
 from quorumlog.errors import (
@@ -15,14 +15,18 @@ from quorumlog.errors import (
 )
 from quorumlog.eventstore.class_codecs import EVENT_JSON, MSGPACK, PROTOBUF, ClassCodec, class_codec
 from quorumlog.eventstore.limits import MAX_TYPE_BYTES, encoded_name
-from quorumlog.eventstore.models import STREAM_DELETED
+from quorumlog.eventstore.models import CODEC, SCHEMA, STREAM_DELETED, TYPE, NewEvent
 from quorumlog.read_back import Misfit, cause_of, check_read_back
 from quorumlog.runtime import callables
 from quorumlog.runtime.former_names import KeepsFormerNames
 from quorumlog.scalars import builtin
+from quorumlog.types import VersionedRecord
 
 T = TypeVar("T")
 Upgrade = Callable[[Any], Any]
+
+_MAX_DECODERS: Final = 1000
+"""A store without registered classes can have any number of types."""
 
 
 class EncodedData(NamedTuple):
@@ -93,6 +97,8 @@ class EventTypes(KeepsFormerNames):
         self._by_name: dict[str, _EventType] = {}
         self._by_class: dict[type, _EventType] = {}
         self._upgrades: dict[tuple[str, int], Upgrade] = {}
+        self._decoders: dict[tuple[bytes, bytes, bytes], Callable[[bytes], Any]] = {}
+        """The results of ``_decoder``, by the headers with the type, the codec and the version."""
 
     def event(
         self, name: str, *, version: int = 1, codec: str | None = None, subject: str | None = None
@@ -148,6 +154,7 @@ class EventTypes(KeepsFormerNames):
             # Reports unsupported classes now, unless an annotation names a class defined later.
             _ = added.codec
         self._by_name[name] = added
+        self._decoders = {}
         if cls is not dict:
             self._by_class[cls] = added
 
@@ -194,6 +201,10 @@ class EventTypes(KeepsFormerNames):
             raise self._unknown(name)
         return name
 
+    def _is_event(self, value: object) -> bool:
+        """Whether ``value`` is a ``NewEvent`` or an instance of a registered class."""
+        return type(value) in self._by_class or type(value) is NewEvent
+
     def _encode(self, name: str | None, data: Any) -> EncodedData:
         """Encode the data of a new event. ``name`` is its type, or None: that of its class.
 
@@ -232,6 +243,19 @@ class EventTypes(KeepsFormerNames):
             UnknownEventType, CodecUnavailable, UndecodableEvent: see :attr:`Event.data`.
         """
         return self._decoder(stored.type, stored.codec, stored.schema)(stored.value)
+
+    def _data_of(self, record: VersionedRecord) -> Any:
+        """As :meth:`_decode`, for the decrypted record of an event."""
+        headers, decoders = record.headers, self._decoders
+        kind = headers[TYPE], headers[CODEC], headers.get(SCHEMA, b"1")
+        decoder = decoders.get(kind)
+        if decoder is None:
+            name, codec, schema = kind
+            decoder = self._decoder(name.decode(), codec.decode(), int(schema))
+            if len(decoders) >= _MAX_DECODERS:
+                decoders.clear()
+            decoders[kind] = decoder
+        return decoder(record.value or b"")
 
     def _decoder(self, name: str, codec: str, schema: int) -> Callable[[bytes], Any]:
         """The function that decodes the data of all stored events with this type, codec and

@@ -31,7 +31,7 @@ def encoded_text(what: str, text: object) -> bytes:
 
 def encoded_name(what: str, name: object, limit_bytes: int) -> bytes:
     """As :func:`encoded_text`, for a name of 1 to ``limit_bytes`` bytes."""
-    encoded = encoded_text(what, name)
+    encoded = name.encode() if type(name) is str and name.isascii() else encoded_text(what, name)
     if not 0 < len(encoded) <= limit_bytes:
         raise InvalidArgument(
             f"{what} must have 1 to {limit_bytes} bytes in UTF-8, not {len(encoded)}"

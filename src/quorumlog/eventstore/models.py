@@ -29,6 +29,8 @@ STREAM_DELETED: Final = "quorumlog.stream-deleted"
 """The type of the event that :meth:`EventStore.delete` appends. It has no data."""
 
 TYPE: Final = "type"
+CODEC: Final = "codec"
+SCHEMA: Final = "schema"
 SUBJECT: Final = "subject"
 CORRELATION_ID: Final = "correlation-id"
 CAUSATION_ID: Final = "causation-id"

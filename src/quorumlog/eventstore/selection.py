@@ -10,8 +10,8 @@ from operator import attrgetter
 from typing import Any, Final
 
 from quorumlog.eventstore.event_types import EventTypes
-from quorumlog.eventstore.models import SUBJECT, TYPE, Event
-from quorumlog.eventstore.translation import CODEC, SCHEMA, events_of, stream_prefix
+from quorumlog.eventstore.models import CODEC, SCHEMA, SUBJECT, TYPE, Event
+from quorumlog.eventstore.translation import events_of, stream_prefix
 from quorumlog.log.key_index.reading import EncodedRecord, EncodedRecords, decoded
 from quorumlog.log.key_index.selectors import Selector
 from quorumlog.log.key_index.versions import RECORD_ID

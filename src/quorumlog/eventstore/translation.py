@@ -36,8 +36,10 @@ from quorumlog.eventstore.limits import (
 )
 from quorumlog.eventstore.models import (
     CAUSATION_ID,
+    CODEC,
     CORRELATION_ID,
     METADATA_PREFIX,
+    SCHEMA,
     STREAM_DELETED,
     SUBJECT,
     TYPE,
@@ -53,14 +55,10 @@ from quorumlog.types import (
     PRESENT,
     Conditions,
     ExpectedVersions,
-    Offset,
     RecordData,
     VersionedRecord,
     with_event_time,
 )
-
-CODEC: Final = "codec"
-SCHEMA: Final = "schema"
 
 NO_POSITION: Final = -1
 """The position of an event that is not appended yet."""
@@ -170,7 +168,7 @@ def deletion_condition(stream: str, expected: Expected) -> Conditions:
 
 def conditions(expected: Mapping[str, Expected]) -> ExpectedVersions:
     """The expected versions by key, without those that are None."""
-    if not isinstance(expected, Mapping):
+    if type(expected) is not dict and not isinstance(expected, Mapping):
         raise _wrong_type("expected", "a dict from stream to version", expected)
     return {
         stream_key(stream): checked_version(version)
@@ -188,17 +186,7 @@ def conflict_of(error: ConditionFailed) -> WrongExpectedVersion:
 
 def events_of(types: EventTypes, records: Iterable[VersionedRecord]) -> list[Event]:
     """The events that ``records`` store. They are decrypted already."""
-    decoders: dict[tuple[bytes, bytes, bytes], Callable[[bytes], Any]] = {}
-
-    def decode(record: VersionedRecord) -> Any:
-        headers = record.headers
-        kind = headers[TYPE], headers[CODEC], headers.get(SCHEMA, b"1")
-        decoder = decoders.get(kind)
-        if decoder is None:
-            name, codec, schema = kind
-            decoder = decoders[kind] = types._decoder(name.decode(), codec.decode(), int(schema))
-        return decoder(record.value or b"")
-
+    decode = types._data_of
     return [Event(record, decode) for record in records]
 
 
@@ -209,14 +197,14 @@ def stored_records(
     ``version``. With ``NO_POSITION``, all have that."""
     stored = []
     for number, record in enumerate(records):
-        offset = Offset(position if position == NO_POSITION else position + number)
+        offset: Any = position if position == NO_POSITION else position + number
         headers: Any = MappingProxyType(
             record.headers or {}
         )  # an event store has encoded their values
         read = VersionedRecord(
             offset, record.value, record.key, headers, timestamp_ms, version + number
         )
-        stored.append(with_event_time(read, record.timestamp))
+        stored.append(read if record.timestamp is None else with_event_time(read, record.timestamp))
     return stored
 
 

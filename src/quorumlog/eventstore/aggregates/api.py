@@ -1,6 +1,7 @@
 """``Aggregates`` and ``AsyncAggregates``."""
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Generic, TypeVarTuple
 from uuid import UUID
 
@@ -54,8 +55,7 @@ class Aggregates(Generic[S]):
         """
         command = Command(stream, decide, arguments, command_id, caused_by, metadata)
         key = stream_key(stream)
-        with self._calls.turn(key):
-            return finish(self._engine.execute(key, command))
+        return self._calls.in_turn(key, partial(self._engine.execute, key, command))
 
 
 class AsyncAggregates(Generic[S]):
@@ -100,5 +100,4 @@ class AsyncAggregates(Generic[S]):
         """
         command = Command(stream, decide, arguments, command_id, caused_by, metadata)
         key = stream_key(stream)
-        async with self._calls.turn(key):
-            return await self._engine.execute(key, command)
+        return await self._calls.in_turn(key, partial(self._engine.execute, key, command))

@@ -5,7 +5,7 @@ from collections.abc import Hashable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from threading import Lock
 from time import monotonic
-from typing import Final, NamedTuple
+from typing import Final
 
 from quorumlog.errors import Closed, PermissionDenied
 from quorumlog.eventstore.aggregates.snapshots import Snapshot
@@ -31,11 +31,8 @@ def _renew_lock() -> None:
 at_fork(after_in_child=_renew_lock)
 
 
-class CacheKey(NamedTuple):
-    """``kind`` is equal for aggregates that fold a stream in the same way."""
-
-    stream: bytes
-    kind: Hashable
+CacheKey = tuple[bytes, Hashable]
+"""A stream, and a value that is equal for the aggregates that fold it in the same way."""
 
 
 class SnapshotCache:
@@ -54,6 +51,7 @@ class SnapshotCache:
             return self._snapshots.get(key)
 
     def put(self, key: CacheKey, snapshot: Snapshot | None) -> None:
+        stream, _ = key
         with _lock:
             snapshots = self._snapshots
             if key in snapshots:
@@ -62,7 +60,7 @@ class SnapshotCache:
                 snapshots[key] = snapshot
                 self._size_bytes += snapshot.state.size_bytes
                 if snapshot.span is not None:
-                    self._spans[key.stream] = snapshot.span
+                    self._spans[stream] = snapshot.span
             while len(snapshots) > MAX_SNAPSHOTS or self._size_bytes > MAX_BYTES:
                 self._remove(next(iter(snapshots)))
 
@@ -70,10 +68,11 @@ class SnapshotCache:
         return self._spans.get(stream)
 
     def _remove(self, key: CacheKey) -> None:
+        stream, _ = key
         removed = self._snapshots.pop(key)
         self._size_bytes -= removed.state.size_bytes
-        if self._spans.get(key.stream) is removed.span:
-            self._spans.pop(key.stream, None)
+        if self._spans.get(stream) is removed.span:
+            self._spans.pop(stream, None)
 
     def expect_change(self, records: Iterable[RecordData]) -> None:
         """Call this before the store appends ``records``."""

@@ -6,8 +6,8 @@ The coroutines for threads block and never suspend. :func:`finish` runs them wit
 import asyncio
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final, TypeVar, cast
 from weakref import WeakValueDictionary
@@ -50,14 +50,13 @@ class ThreadCalls:
     async def sleep(self, delay_s: float) -> None:
         await self.blocking(time.sleep, delay_s)
 
-    @contextmanager
-    def turn(self, stream: bytes) -> Iterator[None]:
-        """Let the commands on a stream run one after another. This only saves conflicts."""
+    def in_turn(self, stream: bytes, run: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a command after the earlier ones on its stream. This only saves conflicts."""
         # The thread that holds a lock does not exist after a fork.
         lock = self._turns.setdefault((stream, forks()), threading.RLock())
         is_held = lock.acquire(timeout=_TURN_S)
         try:
-            yield
+            return finish(run())
         finally:
             if is_held:
                 lock.release()
@@ -86,14 +85,18 @@ class TaskCalls:
     async def sleep(self, delay_s: float) -> None:
         await asyncio.sleep(delay_s)
 
-    @asynccontextmanager
-    async def turn(self, stream: bytes) -> AsyncIterator[None]:
-        lock, is_held = self._turns.setdefault(stream, asyncio.Lock()), False
+    async def in_turn(self, stream: bytes, run: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        lock, is_held = self._turns.get(stream), False
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_TURN_S):
-                    is_held = await lock.acquire()
-            yield
+            if lock is None:
+                # No other command has this lock or waits for it, so no timer is needed.
+                lock = self._turns[stream] = asyncio.Lock()
+                is_held = await lock.acquire()
+            else:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_TURN_S):
+                        is_held = await lock.acquire()
+            return await run()
         finally:
-            if is_held:
+            if lock is not None and is_held:
                 lock.release()

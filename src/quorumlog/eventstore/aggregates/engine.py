@@ -13,6 +13,7 @@ from quorumlog.errors import InvalidArgument, RecordIdReused, WrongExpectedVersi
 from quorumlog.eventstore.aggregates.snapshots import Anchor, Snapshot
 from quorumlog.eventstore.aggregates.states import S, States, Store
 from quorumlog.eventstore.event_ids import is_made_between
+from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.limits import MAX_ID_BYTES, encoded_name
 from quorumlog.eventstore.models import AppendedEvents, Event
 from quorumlog.eventstore.translation import (
@@ -46,7 +47,7 @@ class Aggregate(Generic[S]):
     appended: AppendedEvents | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Command:
     """The arguments of ``execute``."""
 
@@ -60,12 +61,15 @@ class Command:
     def __post_init__(self) -> None:
         if not callable(self.decide):
             raise checks.wrong_type("decide", "a function that returns events", self.decide)
-        if not isinstance(self.id, UUID | None):
+        if self.id is not None and not isinstance(self.id, UUID):
             encoded_name("command_id", self.id, MAX_ID_BYTES)
 
-    def events(self, state: object) -> list[tuple[str, object]]:
+    def events(self, state: object, types: EventTypes) -> list[tuple[str, object]]:
+        """Decide, and return each new event with its stream."""
         decided = self.decide(state, *self.arguments)
-        if isinstance(decided, list | tuple | Iterator):
+        if types._is_event(decided):
+            return [(self.stream, decided)]
+        if isinstance(decided, (list, tuple, Iterator)):
             return [(self.stream, each) for each in decided]
         return [] if decided is None else [(self.stream, callables.ran("a decision", decided))]
 
@@ -85,14 +89,14 @@ class _Decision:
         records: the new events. Empty if there are none, or if there is an ``error``.
         state: the state after them, as far as it is known before they have positions.
         error: what the decision, the encoding of its events or the fold has raised.
-        has_new_ids: the ids of all events were made during the decision.
+        has_chosen_ids: an event has an id that was not made during the decision.
     """
 
     base: Snapshot | None
     records: list[RecordData]
     state: Any = None
     error: Exception | None = None
-    has_new_ids: bool = False
+    has_chosen_ids: bool = False
 
 
 class Engine(Generic[S]):
@@ -139,7 +143,7 @@ class Engine(Generic[S]):
         """None: nothing was appended, and the state has to be read."""
         # A log checks ids before conditions. If the program has chosen them, an outdated decision
         # could pass for a repetition. With the id of a command, every decision is a repetition.
-        if not decision.records or not (decision.has_new_ids or command.id is not None):
+        if not decision.records or (decision.has_chosen_ids and command.id is None):
             return None
         try:
             receipt = await self._append(key, decision.records, span)
@@ -193,7 +197,7 @@ class Engine(Generic[S]):
         types, states = self._store._types, self._states
         began_ms = time.time_ns() // 1_000_000
         try:
-            events = command.events(states.copy_of(base))
+            events = command.events(states.copy_of(base), types)
             records = new_records(types, events, command.caused_by, command.metadata)
             if not records:
                 return _Decision(base, records)
@@ -205,10 +209,11 @@ class Engine(Generic[S]):
             state = states.folded(states.copy_of(base), events_of(types, trials))
         except Exception as error:
             return _Decision(base, [], error=error)
-        has_new_ids = all(
-            is_made_between(each.headers[RECORD_ID], began_ms, now_ms) for each in trials
-        )
-        return _Decision(base, records, state, None, has_new_ids)
+        decision = _Decision(base, records, state)
+        for each in trials:
+            if not is_made_between(each.headers[RECORD_ID], began_ms, now_ms):
+                decision.has_chosen_ids = True
+        return decision
 
     async def _result(
         self,

@@ -8,7 +8,7 @@ from inspect import signature
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from quorumlog.errors import ConfigError, InvalidArgument
-from quorumlog.eventstore.aggregates.cache import CacheKey, SnapshotCache
+from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import TaskCalls, ThreadCalls
 from quorumlog.eventstore.aggregates.fingerprint import name_of
 from quorumlog.eventstore.aggregates.snapshots import (
@@ -22,7 +22,7 @@ from quorumlog.eventstore.event_types import EventTypes
 from quorumlog.eventstore.models import Event
 from quorumlog.eventstore.ports import AsyncEventLog, AsyncSnapshotStore, EventLog, SnapshotStore
 from quorumlog.eventstore.subjects import Subjects, used_keys
-from quorumlog.eventstore.translation import is_event, stored_records
+from quorumlog.eventstore.translation import events_of, is_event, stored_records
 from quorumlog.runtime import callables, checks
 from quorumlog.types import ExpectedVersions, KeySpan, Receipt, RecordData, VersionedRecord
 
@@ -88,7 +88,7 @@ class States(Generic[S]):
 
     def cached(self, key: bytes) -> Snapshot | None:
         """The snapshot in memory, if there is one. It may be outdated."""
-        return self._cache.get(CacheKey(key, self._kind))
+        return self._cache.get((key, self._kind))
 
     async def presumed_span(self, key: bytes, cached: Snapshot) -> KeySpan | None:
         """The condition under which ``cached`` is the present state. None: it is probably not."""
@@ -120,11 +120,8 @@ class States(Generic[S]):
         """
         position, versions, _ = receipt.appended
         records = stored_records(receipt.records, position, versions[0], receipt.timestamp_ms)
-        after = await self._advanced(base, records)
-        if after is not None and is_only_writer and receipt.incarnation:
-            span = KeySpan(after.oldest_position, after.last.position, receipt.incarnation)
-            after = after._replace(span=span)
-        return await self._keep(key, after)
+        incarnation = receipt.incarnation if is_only_writer else 0
+        return await self._keep(key, await self._advanced(base, records, None, incarnation))
 
     def copy_of(self, snapshot: Snapshot | None) -> S:
         """The state as an object that the caller may change."""
@@ -140,6 +137,8 @@ class States(Generic[S]):
             except Exception as error:
                 error.add_note(f"while folding {event!r}{', which is erased' * event.is_erased}")
                 raise
+            if result is None:
+                continue
             if isinstance(result, self._cls):
                 state = result
             elif callables.ran(_FOLD, result) is not None:
@@ -198,10 +197,14 @@ class States(Generic[S]):
         return secrets is not None
 
     async def _advanced(
-        self, base: Snapshot | None, page: list[VersionedRecord], rest: object = None
+        self,
+        base: Snapshot | None,
+        page: list[VersionedRecord],
+        rest: object = None,
+        incarnation: int = 0,
     ) -> Snapshot | None:
         """Fold ``page`` into ``base``, and then the records of ``rest``, which is from
-        ``read_key``."""
+        ``read_key``. With the ``incarnation`` of a receipt, the result has a span."""
         if not page:
             return base
         state, last = self.copy_of(base), page[0]
@@ -223,17 +226,21 @@ class States(Generic[S]):
                 next_version = None if last.value is None else last.version + 1
                 if is_event(last):
                     chosen.append(last)
-            events = await self._calls.result(self._store._events_of(chosen))
             if used := used_keys(chosen):
+                events = await self._calls.result(self._store._events_of(chosen))
                 encrypted = (each for each in events if each.subject is not None)
                 for used_key, event in zip(used, encrypted, strict=True):
                     keys.setdefault(used_key, not event.is_erased)
+            else:
+                events = events_of(self._store._types, chosen)
             state = self.folded(state, events)
             unsaved += len(page)
             page = [] if rest is None else await self._calls.page(rest)
         if last.value is None:
             return None
-        return Snapshot(FrozenState(state), first, Anchor.of(last), keys, unsaved, oldest_position)
+        span = KeySpan(oldest_position, last.offset, incarnation) if incarnation else None
+        anchor = Anchor.of(last)
+        return Snapshot(FrozenState(state), first, anchor, keys, unsaved, oldest_position, span)
 
     # -- stored snapshots ----------------------------------------------------------------------
 
@@ -254,10 +261,10 @@ class States(Generic[S]):
         """Keep it in memory, store it if that is due, and return it."""
         stored, cache = self._stored, self._cache
         if snapshot is None or snapshot.unsaved < self._every or stored is None or cache.is_paused:
-            cache.put(CacheKey(key, self._kind), snapshot)
+            cache.put((key, self._kind), snapshot)
             return snapshot
         snapshot = snapshot._replace(unsaved=0)
-        cache.put(CacheKey(key, self._kind), snapshot)
+        cache.put((key, self._kind), snapshot)
         with cache.tolerating("snapshot_not_stored"):
             if data := await self._calls.blocking(self._codec.encode, snapshot):
                 await self._calls.result(stored.put(key, self._name, data))
