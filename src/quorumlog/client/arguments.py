@@ -157,26 +157,37 @@ def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
     if not by_name:
         return method
 
-    def check(arguments: tuple[Any, ...], named: dict[str, Any]) -> inspect.BoundArguments:
-        bound = signature.bind(*arguments, **named)
-        for name, value in bound.arguments.items():
+    # Not `signature.bind`, which takes as long as the rest of an append.
+    parameters = signature.parameters.values()
+    positional = [each.name for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]
+    rest = next((each.name for each in parameters if each.kind is each.VAR_POSITIONAL), None)
+
+    def check(arguments: tuple[Any, ...], named: dict[str, Any]) -> list[Any]:
+        """Return the positional arguments to use, and replace those in ``named``."""
+        checked = list(arguments)
+        for place, name in enumerate(positional[: len(arguments)]):
             if name in by_name:
-                bound.arguments[name] = by_name[name](name, value)
-        return bound
+                checked[place] = by_name[name](name, arguments[place])
+        if rest in by_name:
+            checked[len(positional) :] = by_name[rest](rest, arguments[len(positional) :])
+        for name, value in named.items():
+            if name in by_name:
+                named[name] = by_name[name](name, value)
+        return checked
 
     if inspect.iscoroutinefunction(method):
 
         @wraps(method)
         async def call_async(*arguments: Any, **named: Any) -> Any:
-            bound = check(arguments, named)
-            return await method(*bound.args, **bound.kwargs)
+            checked = check(arguments, named)
+            return await method(*checked, **named)
 
         return call_async
 
     @wraps(method)
     def call(*arguments: Any, **named: Any) -> Any:
-        bound = check(arguments, named)
-        return method(*bound.args, **bound.kwargs)
+        checked = check(arguments, named)
+        return method(*checked, **named)
 
     return call
 

@@ -3,13 +3,14 @@
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from copy import copy
-from dataclasses import replace
 from functools import partial
-from itertools import starmap
 from typing import Final, NamedTuple, TypeVar
 
+from fastcrc.crc32 import iscsi as crc32c
+from google.protobuf.message import Message
+
 from quorumlog.client.arguments import checked_offset, count_of
-from quorumlog.client.client_state import token_field
+from quorumlog.client.client_state import checked_token, token_field
 from quorumlog.client.producing.encoding import encode_within_limit, has_event_times
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.routes import LAYOUT_AGE_S, Routes, TopicLayout
@@ -29,7 +30,6 @@ from quorumlog.errors import (
     Unavailable,
     WrongExpectedOffset,
 )
-from quorumlog.log.batch import Draft
 from quorumlog.log.key_index.conditions import shown_expectation
 from quorumlog.log.key_index.reading import decoded
 from quorumlog.log.key_index.versions import RECORD_ID
@@ -49,7 +49,6 @@ from quorumlog.types import (
     PRESENT,
     Appended,
     CheckpointMove,
-    Expectation,
     ExpectedVersions,
     KeySpan,
     KeyState,
@@ -126,24 +125,18 @@ class KeyedCalls:
                 await self._leader_calls.require_event_times(topic, self._request_timeout_s)
             record_id = _add_id(data)
             body = await encode_within_limit(self._routes, topic, partial(encode_body, data))
-            request = pb.AppendKeyedRequest(
-                topic=topic,
-                batch=pb.Batch(
-                    body=body,
-                    record_count=len(data),
-                    body_crc=Draft.of(body, len(data)).body_crc,
-                    fencing_token=token_field(fencing_token),
-                ),
-                conditions=starmap(_condition, conditions.items()),
-                expected_end=expected_end,
-                checkpoint=None if checkpoint is None else _move_message(checkpoint),
-            )
-            keys = {each.key for each in data if each.key is not None}
-            send = partial(self._send, request, record_id)
+            request = _append_request(topic, body, len(data), conditions, fencing_token)
+            if expected_end is not None:
+                request.expected_end = expected_end
+            if checkpoint is not None:
+                request.checkpoint.CopyFrom(_move_message(checkpoint))
             if partition is None:
-                response = await self._at_keys(topic, {*conditions, *keys}, topic_id, send)
+                keys = {*conditions, *(each.key for each in data if each.key is not None)}
+                send = partial(self._send, request, record_id)
+                response = await self._at_keys(topic, keys, topic_id, send)
             else:
-                response = await send(count_of(partition, "partition"), parse_topic_id(topic_id))
+                number = count_of(partition, "partition")
+                response = await self._send(request, record_id, number, parse_topic_id(topic_id))
             if _is_refusal(response):
                 raise _refusal(request, response, conditions)
             span.set_position(partition, response.base_offset)
@@ -207,21 +200,24 @@ class KeyedCalls:
         doubt: Doubt,
     ) -> Sequence[pb.AppendKeyedResponse | None]:
         topic, partition, topic_id = target
-        call = partial(
-            self._leader_calls.call,
-            topic,
-            partition,
-            timeout_s=self._request_timeout_s,
-            topic_id=topic_id,
-            doubt=doubt,
-        )
+
+        def call(method: str, request: Message, kind: type[MessageT]) -> Awaitable[MessageT]:
+            return self._leader_calls.call(
+                topic,
+                partition,
+                LOG_SERVICE + method,
+                request,
+                kind,
+                self._request_timeout_s,
+                topic_id=topic_id,
+                doubt=doubt,
+            )
+
         if len(requests) == 1:
-            return [await call(LOG_SERVICE + "AppendKeyed", requests[0], pb.AppendKeyedResponse)]
+            return [await call("AppendKeyed", requests[0], pb.AppendKeyedResponse)]
         group = pb.AppendKeyedGroupRequest(topic=topic, partition=partition, appends=requests)
         try:
-            response = await call(
-                LOG_SERVICE + "AppendKeyedGroup", group, pb.AppendKeyedGroupResponse
-            )
+            response = await call("AppendKeyedGroup", group, pb.AppendKeyedGroupResponse)
         except DiskFull:
             # Release 0.2 also raises this if it has appended the first ones of the group.
             doubt.exists = doubt.exists or not doubt.is_fenced
@@ -352,16 +348,16 @@ class KeyedCalls:
             return await self.key_page(topic, partition, prefix, after, _FITTING_PAGE, topic_id)
         return response.keys, response.next_after if response.HasField("next_after") else None
 
-    async def _call(
+    def _call(
         self,
         method: str,
         request: pb.ReadKeyRequest | pb.ListKeysRequest,
         response_type: type[MessageT],
         partition: int,
         topic_id: TopicId,
-    ) -> MessageT:
+    ) -> Awaitable[MessageT]:
         request.partition = partition
-        return await self._leader_calls.call(
+        return self._leader_calls.call(
             request.topic,
             partition,
             LOG_SERVICE + method,
@@ -430,16 +426,33 @@ def _partition_of(topic: str, layout: TopicLayout, keys: set[bytes]) -> int:
     return partitions.pop()
 
 
-def _condition(key: bytes, expected: Expectation) -> pb.KeyCondition:
-    if isinstance(expected, KeySpan):
-        # A node that cannot check the span checks the version, which no record has.
-        condition = pb.KeyCondition(key=key, version=MAX_VERSION)
-        span = condition.span
-        span.first_offset, span.last_offset, span.incarnation = expected
-        return condition
-    if isinstance(expected, KeyState):
-        return pb.KeyCondition(key=key, present=expected is PRESENT)
-    return pb.KeyCondition(key=key, version=expected)
+def _append_request(
+    topic: str,
+    body: bytes,
+    record_count: int,
+    conditions: ExpectedVersions,
+    fencing_token: int | None,
+) -> pb.AppendKeyedRequest:
+    # The fields are set in place: passing messages to a constructor takes three times as long.
+    request = pb.AppendKeyedRequest()
+    request.topic = topic
+    batch = request.batch
+    batch.body, batch.record_count, batch.body_crc = body, record_count, crc32c(body)
+    if fencing_token is not None:
+        batch.fencing_token = checked_token(fencing_token)
+    for key, expected in conditions.items():
+        condition = request.conditions.add()
+        condition.key = key
+        if isinstance(expected, KeySpan):
+            # A node that cannot check the span checks the version, which no record has.
+            condition.version = MAX_VERSION
+            span = condition.span
+            span.first_offset, span.last_offset, span.incarnation = expected
+        elif isinstance(expected, KeyState):
+            condition.present = expected is PRESENT
+        else:
+            condition.version = expected
+    return request
 
 
 def _move_message(move: object) -> pb.CheckpointMove:
@@ -483,12 +496,16 @@ def _add_id(records: list[RecordData]) -> bytes:
     The leader finds only the ids of records with a key. A second id would differ if the program
     repeats the call.
     """
-    keyed = [number for number, record in enumerate(records) if record.key is not None]
-    for number in keyed:
-        if RECORD_ID in (headers := records[number].headers or {}):
-            return as_bytes("a record id", headers[RECORD_ID])
-    if not keyed:
+    first_keyed = None
+    for number, record in enumerate(records):
+        if record.key is not None:
+            if record.headers and RECORD_ID in record.headers:
+                return as_bytes("a record id", record.headers[RECORD_ID])
+            if first_keyed is None:
+                first_keyed = number
+    if first_keyed is None:
         return b""
-    first, record_id = records[keyed[0]], uuid.uuid4().bytes
-    records[keyed[0]] = replace(first, headers={RECORD_ID: record_id, **(first.headers or {})})
+    first, record_id = records[first_keyed], uuid.uuid4().bytes
+    headers = {RECORD_ID: record_id, **(first.headers or {})}
+    records[first_keyed] = RecordData(first.value, first.key, headers, timestamp=first.timestamp)
     return record_id

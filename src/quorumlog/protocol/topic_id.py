@@ -75,10 +75,19 @@ def parse_topic_id(text: str | None) -> TopicId:
     """
     if text is None:
         return ANY_TOPIC
-    found = _TEXT.fullmatch(text) if isinstance(text, str) else None
-    if found is None or int(found[2]) >> _GROUP_BITS:
+    topic_id = _parsed(text) if isinstance(text, str) else None
+    if topic_id is None:
         raise InvalidArgument(
             f"{text!r} is not a topic id: pass the id that `describe_topic` returns, for example "
             "'5f3a9c1e-12'"
         )
+    return topic_id
+
+
+@lru_cache(maxsize=256)
+def _parsed(text: str) -> TopicId | None:
+    """Cached, because an event store names its topic in each call."""
+    found = _TEXT.fullmatch(text)
+    if found is None or int(found[2]) >> _GROUP_BITS:
+        return None
     return TopicId(int(found[1], 16) << _GROUP_BITS | int(found[2]))
