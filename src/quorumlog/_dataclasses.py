@@ -2,10 +2,10 @@
 
 The standard decorator compiles up to six methods for each class. That was a third of the time for
 which a short program imported this package, although it calls few of them (decision 0081). The
-classes are ordinary dataclasses, and the standard library still writes their methods.
+classes are ordinary dataclasses.
 """
 
-from dataclasses import FrozenInstanceError, fields, is_dataclass
+from dataclasses import MISSING, FrozenInstanceError, InitVar, fields, is_dataclass
 from dataclasses import dataclass as _standard_dataclass
 from typing import TYPE_CHECKING, Any, Final
 
@@ -33,7 +33,8 @@ _USUAL_OPTIONS: Final = {"frozen", "slots", "eq", "kw_only"}
 
 def _decorated(kind: type[Any], options: dict[str, bool]) -> type[Any]:
     is_usual = options.get("slots") and options.keys() <= _USUAL_OPTIONS
-    if not is_usual or is_dataclass(kind):
+    has_init_var = any(isinstance(each, InitVar) for each in kind.__annotations__.values())
+    if not is_usual or has_init_var or is_dataclass(kind):
         return _standard_dataclass(kind, **options)
     is_frozen, compares = options.get("frozen", False), options.get("eq", True)
     # Without a docstring, the standard decorator makes one from the signature, which is slow.
@@ -67,23 +68,61 @@ class _DeferredMethod:
 
     def __get__(self, instance: object, owner: type[Any]) -> Any:
         # Two threads may both get here. Their methods are equal.
-        method = self._compile()
-        setattr(self._kind, self._name, method)
+        kind, name = self._kind, self._name
+        method = _init_of(kind) if name == "__init__" else _standard_method(kind, name)
+        method.__module__, method.__qualname__ = kind.__module__, f"{kind.__qualname__}.{name}"
+        setattr(kind, name, method)
         return method.__get__(instance, owner)
 
-    def _compile(self) -> Any:
-        """Take the method from another class that inherits the same fields. That is no subclass of
-        the real one, so that nothing else can find it."""
-        kind, name = self._kind, self._name
-        shared = ("__dataclass_fields__", "__dataclass_params__", "__post_init__")
-        attributes = {each: getattr(kind, each) for each in shared if hasattr(kind, each)}
-        base = type("Fields", (), attributes)
-        twin = type(kind.__name__, (base,), {"__module__": kind.__module__, "__doc__": name})
-        options = _NO_METHODS | {_OPTION_OF_METHOD[name]: True}
+
+def _standard_method(kind: type[Any], name: str) -> Any:
+    """Take the method from another class that inherits the same fields. That is no subclass of
+    ``kind``, so that nothing else can find it."""
+    shared = ("__dataclass_fields__", "__dataclass_params__")
+    base = type("Fields", (), {each: getattr(kind, each) for each in shared})
+    twin = type(kind.__name__, (base,), {"__module__": kind.__module__, "__doc__": name})
+    options = _NO_METHODS | {_OPTION_OF_METHOD[name]: True}
+    is_frozen = kind.__dataclass_params__.frozen
+    return vars(_standard_dataclass(twin, frozen=is_frozen, **options))[name]
+
+
+class _Factory:
+    """The default of a parameter whose field has a ``default_factory``."""
+
+    def __repr__(self) -> str:
+        return "<factory>"
+
+
+def _init_of(kind: type[Any]) -> Any:
+    """A program needs this method of about a hundred classes, and :func:`_standard_method` takes
+    four times as long."""
+    names: dict[str, Any] = {"_set": object.__setattr__, "_FACTORY": _Factory()}
+    positional, keyword_only, body = ["self"], list[str](), []
+    for field in fields(kind):
+        name, default = field.name, f"_default_{field.name}"
+        parameter, value = name, name
+        if field.default is not MISSING:
+            names[default] = field.default
+            parameter, value = f"{name}={default}", name if field.init else default
+        elif field.default_factory is not MISSING:
+            names[default] = field.default_factory
+            parameter, value = f"{name}=_FACTORY", f"{default}()"
+            if field.init:
+                value += f" if {name} is _FACTORY else {name}"
+        elif not field.init:
+            continue
+        if field.init:
+            (keyword_only if field.kw_only else positional).append(parameter)
         is_frozen = kind.__dataclass_params__.frozen
-        method = vars(_standard_dataclass(twin, frozen=is_frozen, slots=True, **options))[name]
-        method.__qualname__ = f"{kind.__qualname__}.{name}"
-        return method
+        body.append(f"_set(self, {name!r}, {value})" if is_frozen else f"self.{name} = {value}")
+    if hasattr(kind, "__post_init__"):
+        body.append("self.__post_init__()")
+    parameters = [*positional, "*", *keyword_only] if keyword_only else positional
+    exec(f"def __init__({', '.join(parameters)}): {'; '.join(body) or 'pass'}", names)
+    method = names["__init__"]
+    types = {field.name: field.type for field in fields(kind) if field.init}
+    method.__annotations__ = types | {"return": None}
+    return method
 
 
 def _set_unless_field(self: Any, name: str, value: object) -> None:

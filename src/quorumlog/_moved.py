@@ -29,12 +29,14 @@ MOVED: Final = {
 """Modules and packages that the examples of a release have imported, or that had a class which was
 returned and not exported."""
 
+_PREFIXES: Final = tuple(f"quorumlog.{old}" for old in MOVED)
+
 
 class MovedModules:
     """A finder and loader for ``sys.meta_path``. Both paths lead to the same module object."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        if name.startswith("quorumlog."):
+        if name.startswith(_PREFIXES):  # every import of the program passes here
             for old, new in MOVED.items():
                 if f"{name}.".startswith(f"quorumlog.{old}."):
                     present = name.replace(f".{old}", f".{new}", 1)
