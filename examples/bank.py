@@ -1,7 +1,7 @@
 """A bank in an event store: many threads transfer money at once, and the sum never changes.
 
-``python -m examples.bank`` keeps the events in memory, ``python -m examples.bank DIR`` in a
-directory.
+``python -m examples.bank`` keeps the events in memory, ``python -m examples.bank file:DIR`` in a
+directory. Any other address works too.
 """
 
 import random
@@ -36,9 +36,10 @@ def transfer(store: EventStore, source: str, target: str, amount: int) -> int:
             conflicts += 1  # Another thread was faster: load the account and decide again.
 
 
-def main(directory: str | None = None) -> None:
+def main(address: str = "memory:") -> None:
     accounts = [f"account-{number}" for number in range(8)]
-    with quorumlog.open_event_store(directory, types=types) as store:
+    with quorumlog.connect(address) as client:
+        store = client.event_store("bank", types=types)
         for account in accounts:
             store.append(account, MoneyMoved(100))
         before = sum(event.data.amount for event in store.read_all())

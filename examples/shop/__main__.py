@@ -21,17 +21,12 @@ options = parser.parse_args()
 signal.signal(signal.SIGTERM, signal.default_int_handler)
 options.data.mkdir(parents=True, exist_ok=True)
 # Positions belong to one event store, so each has a read model of its own.
-database = options.data / ("cluster.db" if options.server else "directory.db")
+database = options.data / ("cluster.db" if options.server else "local.db")
 if options.rebuild and database.exists():
     delete_read_model(database)
-store: quorumlog.EventStore
 with contextlib.ExitStack() as stack, contextlib.suppress(KeyboardInterrupt):
-    if options.server:
-        client = stack.enter_context(quorumlog.Client(options.server))
-        store = client.event_store("shop", types=types)
-    else:
-        directory = options.data / "events"
-        store = stack.enter_context(quorumlog.open_event_store(directory, types=types))
+    client = stack.enter_context(quorumlog.connect(options.server or options.data / "store"))
+    store = client.event_store("shop", types=types)
     url = stack.enter_context(serving(store, database, options.port))
     print(f"Open {url} in a browser.", flush=True)
     signal.pause()

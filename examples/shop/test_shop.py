@@ -60,8 +60,8 @@ class Browser:
 @pytest.fixture
 def url(tmp_path: Path) -> Iterator[str]:
     with (
-        quorumlog.open_event_store(None, types=types) as store,
-        serving(store, tmp_path / "orders.db") as url,
+        quorumlog.connect("memory:") as client,
+        serving(client.event_store("shop", types=types), tmp_path / "orders.db") as url,
     ):
         yield url
 
@@ -130,7 +130,8 @@ def test_typed_texts_are_shown_as_text(url: str) -> None:
 
 def test_a_wrong_read_model_is_rebuilt_from_the_events(tmp_path: Path) -> None:
     database = tmp_path / "orders.db"
-    with quorumlog.open_event_store(None, types=types) as store:
+    with quorumlog.connect("memory:") as client:
+        store = client.event_store("shop", types=types)
         with serving(store, database) as url:
             ada = Browser(url)
             ada.place("Ada", "pears")

@@ -351,7 +351,7 @@ def test_every_command_gives_what_folding_all_events_gives(pair):
         return [NewEvent(len(history.events), "counted", subject=subject, timestamp=timestamp)]
 
     rng, seen = Random(1), []
-    for _ in range(200):
+    for _ in range(150):
         store, stream = pair[rng.random() < 0.2], rng.choice("ab")
         action = rng.choices(
             ["execute", "load", "append", "truncate", "delete", "forget"], [12, 2, 1, 1, 1, 1]

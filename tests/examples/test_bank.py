@@ -13,7 +13,7 @@ from examples.bank import MoneyMoved, main, transfer, types
 def test_concurrent_transfers_keep_the_sum(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], is_stored: bool
 ) -> None:
-    main(str(tmp_path / "bank") if is_stored else None)
+    main(f"file:{tmp_path}/bank?exclusive=1" if is_stored else "memory:")
     before, after, _, *balances = map(int, re.findall(r"-?\d+", capsys.readouterr().out))
     assert before == after == 800
     assert len(balances) == 8
@@ -21,7 +21,8 @@ def test_concurrent_transfers_keep_the_sum(
 
 
 def test_a_transfer_needs_enough_money() -> None:
-    with quorumlog.open_event_store(None, types=types) as store:
+    with quorumlog.connect("memory:") as client:
+        store = client.event_store("bank", types=types)
         store.append("ada", MoneyMoved(10))
         transfer(store, "ada", "bob", 11)
         assert [event.data.amount for event in store.load("ada")] == [10]
