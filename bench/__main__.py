@@ -31,6 +31,7 @@ from bench.replicated import measure_replicated
 from bench.report import Report, publish, render
 from bench.storage import measure_storage
 from bench.subscriptions import measure_subscriptions
+from bench.tenants import measure_tenants
 from bench.tls import measure_tls
 from bench.workers import measure_workers
 
@@ -38,16 +39,19 @@ DIRECTORY: Final = Path(".run/bench")
 
 
 def _table_of(
-    measure: Callable[[Path, Scale], list[Figure]],
+    *measures: Callable[[Path, Scale], list[Figure]],
 ) -> Callable[[Path, Scale], Report]:
-    return lambda directory, scale: render(measure(directory, scale), scale)
+    def report(directory: Path, scale: Scale) -> Report:
+        return render([row for measure in measures for row in measure(directory, scale)], scale)
+
+    return report
 
 
 PARTS: Final[dict[str, Callable[[Path, Scale], Report]]] = {
     "storage": _table_of(measure_storage),
     "eventstore": _table_of(measure_eventstore),
     "aggregates": _table_of(measure_aggregates),
-    "directory": _table_of(measure_directory),
+    "directory": _table_of(measure_directory, measure_tenants),
     "replay": _table_of(measure_replay),
     "objects": _table_of(measure_objects),
     "subscriptions": _table_of(measure_subscriptions),

@@ -102,6 +102,11 @@ class SegmentMaintenance:
         """Close the files that nobody reads at the moment."""
         self._files.close_idle()
 
+    def drop_cache(self) -> None:
+        """Free the memory of the batches that can be read from the files."""
+        with self._state.lock:
+            self._layout.tail.evict(self._layout.written_index, keep_bytes=0)
+
     def segments(self) -> list[SegmentInfo]:
         """See :meth:`quorumlog.log.log.Log.segments`."""
         infos, damage = self.segments_before_damage()

@@ -27,6 +27,7 @@ from typing import Final
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import ProtocolError
 from quorumlog.ports import Clock, Disk
+from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.metrics import Histogram
 from quorumlog.types import Buffer, GroupId, NodeId
@@ -165,6 +166,7 @@ class DiskLatencyMonitor:
         neighbours: Callable[[], Sequence[NodeId]],
         send: Callable[[NodeId, GroupId, bytes], None],
         probe: Callable[[], Awaitable[object]],
+        idleness: Idleness,
     ) -> None:
         """``probe`` makes a small write durable on this disk. Its errors are ignored."""
         self.latency = DiskLatency(normal_s)
@@ -176,6 +178,7 @@ class DiskLatencyMonitor:
         """For each node its delay, and when it reported that."""
         self._was_slow = False
         self._probe = probe
+        self._idleness = idleness
         self._probing: asyncio.Future[object] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
@@ -208,6 +211,10 @@ class DiskLatencyMonitor:
         self._reported[sender] = delay_s, self._clock.monotonic_s()
 
     def _check(self) -> None:
+        if self._idleness.is_idle:
+            self._timer = None
+            self._idleness.call_at_end(self.start)
+            return
         self._timer = asyncio.get_running_loop().call_later(_CHECK_INTERVAL_S, self._check)
         now = self._clock.monotonic_s()
         slow = self.latency.take_warning(now)

@@ -42,6 +42,7 @@ from quorumlog.replication.replica import Replica
 from quorumlog.replication.saved_state import MachineState
 from quorumlog.replication.space_monitor import SPACE_GROUP, SpaceMonitor
 from quorumlog.replication.state_machine import Compacting, StateMachine
+from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, GroupId, Index, NodeId
 
@@ -105,6 +106,8 @@ class GroupHost:
         )
         self.incarnation = rng.getrandbits(64)
         """Differs between two runs of a node, and between nodes."""
+        self.idleness = Idleness()
+        """Each proposal to a quiesced group ends it."""
         self._quiescer = Quiescer(
             node_id=node_id,
             incarnation=self.incarnation,
@@ -112,6 +115,7 @@ class GroupHost:
             config=self._config,
             clock=clock,
             send=transport.send,
+            idleness=self.idleness,
         )
         self._clocks = ClockExchange(
             node_id=node_id,
@@ -134,11 +138,13 @@ class GroupHost:
             send=transport.send,
             # It writes to the file that only reserves space.
             probe=lambda: worker.run(partial(write_something, disk, f"{directory}.reserve")),
+            idleness=self.idleness,
         )
         self.space = SpaceMonitor(
             disk=disk,
             path=f"{directory}.reserve",
             reserve_bytes=self._config.reserve_bytes,
+            grows=self._config.is_alone,
             retry_s=self._config.disk_full_retry_s,
             clock=clock,
             worker=worker,
@@ -203,6 +209,11 @@ class GroupHost:
         """A leader is needed, or a node may have failed: detect failures at the usual speed. See
         ``ReplicationConfig.idle_after_s``."""
         self._quiescer.wake()
+
+    @property
+    def is_quiesced(self) -> bool:
+        """Whether all groups are quiesced."""
+        return self._quiescer.is_quiesced
 
     @property
     def is_resting(self) -> bool:
@@ -357,6 +368,8 @@ class GroupHost:
             spec = GroupSpec(members, state_machine, log_config)
             replica = await self._open_or_resync(group, spec, None)
             self._specs[group] = spec
+            if self.space.reserve.is_growing:
+                self.space.reserve.add_group(replica.log.maintenance.size_bytes())
             if self._config.is_alone:
                 replica.campaign()
             return replica
@@ -368,7 +381,8 @@ class GroupHost:
         replica = await self._opener.open(group, spec, machine_state)
         self.replicas[group] = replica
         self._quiescer.opened(replica)
-        self._clocks.start()
+        if not self._config.is_alone:
+            self._clocks.start()
         self.disk_monitor.start()
         _log.info("group_opened", group=group, last_index=replica.log.last_index)
         recovery = replica.log.recovery

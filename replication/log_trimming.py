@@ -24,6 +24,7 @@ from quorumlog.errors import (
 from quorumlog.log.batch import Draft
 from quorumlog.ports import Clock
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import Index
 
@@ -46,6 +47,7 @@ class LogTrimming:
         trim_draft: Callable[[Index], Draft],
         on_damage: Callable[[Corrupt], object],
         saves_states: bool = False,
+        idleness: Idleness | None = None,
     ) -> None:
         """Does nothing before :meth:`run`.
 
@@ -58,6 +60,7 @@ class LogTrimming:
             on_damage: called if a segment cannot be read.
             saves_states: save a state whenever only that prevents the removal of a file. Otherwise
                 files wait for the states that are saved anyway.
+            idleness: while the node is idle, only :meth:`wake` starts a turn.
         """
         self._replica = replica
         self._clock = clock
@@ -66,6 +69,7 @@ class LogTrimming:
         self._trim_draft = trim_draft
         self._on_damage = on_damage
         self._saves_states = saves_states
+        self._idleness = idleness or Idleness()
         self._wake = asyncio.Event()
 
     def wake(self) -> None:
@@ -76,7 +80,7 @@ class LogTrimming:
         """Repeat :meth:`run_once`. Raises only InvariantViolation, which is a bug."""
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._pause_s()):
+                async with self._idleness.routine_timeout(self._pause_s()):
                     await self._wake.wait()
             self._wake.clear()
             await self.take_turn()

@@ -22,7 +22,7 @@ from quorumlog.errors import (
     ProtocolError,
     Unavailable,
 )
-from quorumlog.log.batch import Batch, Draft
+from quorumlog.log.batch import HEADER_SIZE, Batch, Draft
 from quorumlog.log.hard_state import HardStateFile
 from quorumlog.log.log import Log
 from quorumlog.log.state_snapshot import StateSnapshot
@@ -257,6 +257,11 @@ class Replica:
         """On a leader: whether a proposal that may use the reserve is not committed yet."""
         return self._urgent_index > self.core.commit_index
 
+    @property
+    def is_alone(self) -> bool:
+        """Whether this node has no network."""
+        return self._config.is_alone
+
     def expect_command(self) -> None:
         """The leader has a command for this replica that follows batches which are not on disk
         yet."""
@@ -440,7 +445,10 @@ class Replica:
             full = self._driver.persister.full
             if full is not None:
                 raise DiskFull(str(full)) from full
-            if self._space.is_low:
+            reserve = self._space.reserve
+            if reserve.is_growing and size_bytes is not None and not reserve.is_low:
+                reserve.add_data(HEADER_SIZE + size_bytes)
+            if reserve.is_low:
                 raise DiskFull(
                     "the disk of this node is nearly full: it accepts no records until "
                     "retention deletes old ones, or space is freed"

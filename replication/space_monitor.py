@@ -72,6 +72,7 @@ class SpaceMonitor:
         disk: Disk,
         path: str,
         reserve_bytes: int,
+        grows: bool,
         retry_s: float,
         clock: Clock,
         worker: Worker,
@@ -84,12 +85,17 @@ class SpaceMonitor:
         Args:
             path: of the file that reserves the space.
             reserve_bytes: its size; 0: no reserve.
+            grows: it begins small, and grows to that size with the data.
             retry_s: the interval of checks while the disk is short of space.
             reopen: closes a replica and opens it with what is on disk.
         """
         loop = asyncio.get_running_loop()
         self.reserve = SpaceReserve(
-            disk, path, reserve_bytes, lambda: loop.call_soon_threadsafe(self._on_low_space)
+            disk,
+            path,
+            reserve_bytes,
+            lambda: loop.call_soon_threadsafe(self._on_low_space),
+            grows=grows,
         )
         self._has_reserve = reserve_bytes > 0
         self._retry_s = retry_s

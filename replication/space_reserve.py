@@ -5,6 +5,9 @@ follow the batches that producers sent before. So a file reserves some space, an
 write finds the disk full. From then on producers are refused, until the file has its full size
 again.
 
+The reserve of a node without a network grows with its data, so that a small directory is small
+(decision 0078). It grows before a batch is accepted. So half of it always covers what is unwritten.
+
 etcd refuses writes but accepts deletions when its database reaches a quota; Redpanda does the same
 below a number of free bytes. A file also works if other programs fill the disk, and with quotas
 that ``statvfs`` does not show.
@@ -25,8 +28,14 @@ T = TypeVar("T")
 _LARGEST_PART: Final = 16
 """On a small disk, the reserve is the size of the disk divided by this number."""
 
-
 _QUARTERS: Final = 4
+
+_BYTES_PER_GROUP: Final = 128 * 1024
+"""A growing reserve has this much for each group: for elections, new segments and saved states."""
+_BYTES_PER_DATA_BYTE: Final = 2
+"""Records may use only half of the reserve."""
+_STEP: Final = 4
+"""It grows by its size divided by this number more than is needed, and so it rarely grows."""
 
 
 class Purpose(Enum):
@@ -53,15 +62,26 @@ class SpaceReserve:
     """
 
     def __init__(
-        self, disk: Disk, path: str, size_bytes: int, on_low: Callable[[], object] = lambda: None
+        self,
+        disk: Disk,
+        path: str,
+        size_bytes: int,
+        on_low: Callable[[], object] = lambda: None,
+        *,
+        grows: bool = False,
     ) -> None:
         """Nothing is on disk before :meth:`restore`. ``on_low`` is called whenever ``is_low``
-        becomes true, on the thread that noticed it."""
+        becomes true, on the thread that noticed it. If the reserve ``grows``, ``size_bytes`` is
+        its limit."""
         self.is_low = False
         self._disk = disk
         self._path = path
         self._directory = path.rpartition("/")[0] or "."
-        self._size_bytes = size_bytes
+        self._limit_bytes = size_bytes
+        self._size_bytes = min(size_bytes, _BYTES_PER_GROUP) if grows else size_bytes
+        self._needed_bytes = 0
+        self.is_growing = self._size_bytes < self._limit_bytes
+        """Whether the calls of :meth:`add_group` and :meth:`add_data` are needed."""
         self._on_low = on_low
         self._lock = Lock()
 
@@ -81,6 +101,27 @@ class SpaceReserve:
                     raise
                 if not self._give_up(to_bytes=self._size_now() * purpose().value // _QUARTERS):
                     raise
+
+    def add_group(self, stored_bytes: int) -> None:
+        """Grow for a group that has been opened. Blocks."""
+        self._grow(_BYTES_PER_GROUP + _BYTES_PER_DATA_BYTE * stored_bytes)
+
+    def add_data(self, size_bytes: int) -> None:
+        """Grow for a batch, before it is accepted. If the disk has no space for that, ``is_low``
+        is true afterwards. Blocks only when the file grows, about 20 times in all."""
+        self._grow(_BYTES_PER_DATA_BYTE * size_bytes)
+
+    def _grow(self, more_bytes: int) -> None:
+        needed_bytes = self._needed_bytes + more_bytes
+        if needed_bytes > self._size_bytes:
+            before_bytes = self._size_bytes
+            self._size_bytes = min(needed_bytes + needed_bytes // _STEP, self._limit_bytes)
+            if not self.restore():
+                # The batch is refused. Smaller ones must not have to wait for its space.
+                self._size_bytes = before_bytes
+                return
+            self.is_growing = self._size_bytes < self._limit_bytes
+        self._needed_bytes = needed_bytes
 
     def note_low(self) -> None:
         """The disk is nearly full."""

@@ -345,7 +345,7 @@ class SqliteKeyStore:
             yield
 
     def disconnect_if_unused(self, then: Callable[[], None]) -> None:
-        """Close the file and call ``then``, unless a call is in progress. The next call opens it."""
+        """Close the file until the next call, and call ``then``. Does nothing during a call."""
         with ExitStack() as locks:
             for lock in (self._write_lock, self._read_lock):
                 if not lock.acquire(blocking=False):

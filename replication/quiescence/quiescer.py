@@ -15,6 +15,7 @@ from quorumlog.replication.quiescence.protocol import QuiescenceProtocol
 from quorumlog.replication.quiescence.rest import Rest
 from quorumlog.replication.quiescence.round_trips import RoundTrips
 from quorumlog.replication.replica import Replica
+from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId, Index, NodeId, Term
 
@@ -53,6 +54,7 @@ class Quiescer:
         config: ReplicationConfig,
         clock: Clock,
         send: Callable[[NodeId, GroupId, bytes], None],
+        idleness: Idleness,
     ) -> None:
         """``incarnation``: 64 random bits that identify this process. ``replicas``: the open ones;
         the host updates it."""
@@ -61,6 +63,7 @@ class Quiescer:
         self._config = config
         self._clock = clock
         self._send = send
+        self._idleness = idleness
         raft = config.raft
         self._protocol = QuiescenceProtocol(incarnation, raft.election_timeout_s, self)
         self._round_trips = RoundTrips(
@@ -85,8 +88,11 @@ class Quiescer:
 
     def wake(self) -> None:
         """This node is not idle. If it rests, it tells the others at once."""
+        self._idleness.end()
         if self._rest.work(self._clock.monotonic_s()) and not self._closed:
             self._arm(0.0)
+        elif self._timer is None and self._config.is_alone and not self._closed:
+            self._arm(self._rest.interval_s)
 
     def handle(self, replica: Replica, event: Event) -> None:
         """Handle an event of the core of ``replica``."""
@@ -104,6 +110,10 @@ class Quiescer:
         if self._timer is not None:
             self._timer.cancel()
             self._send_heartbeats()
+
+    @property
+    def is_quiesced(self) -> bool:
+        return not self._active
 
     @property
     def is_resting(self) -> bool:
@@ -175,6 +185,9 @@ class Quiescer:
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_interval)
 
     def _on_interval(self) -> None:
+        if self._config.is_alone and not self._active:
+            self._timer = None  # no other node waits for heartbeats
+            return
         now, rest = self._clock.monotonic_s(), self._rest
         self._round_trips.decay()
         slack_s = self._round_trips.timeout_slack_s

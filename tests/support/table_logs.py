@@ -19,6 +19,7 @@ class ListLog:
     """Implements ``TableLog``. While ``holds`` is set, appends are not committed."""
 
     compacted_to = tombstones_before = 0
+    is_alone = False
 
     def __init__(self) -> None:
         self.term = 1

@@ -162,21 +162,22 @@ class Controller:
         membership.on_change(lambda member: self._registration_loop.trigger())
 
     def _create_loops(self, retention: RetentionConfig, balance: BalanceConfig) -> None:
+        self._routine_loop = partial(ReconcileLoop, idleness=self._host.idleness)
         self._replica_loop = ReconcileLoop()
-        self._index_loop = ReconcileLoop()
+        self._index_loop = self._routine_loop()
         self._freshness_loop = ReconcileLoop()
-        self._registration_loop = ReconcileLoop(interval_s=_INTERVAL_S)
+        self._registration_loop = self._routine_loop(interval_s=_INTERVAL_S)
         self._reassignment_loop = ReconcileLoop(delay_s=_DELAY_S)
         self._room_loop = ReconcileLoop()
-        self._bucket_loop = ReconcileLoop(interval_s=_INTERVAL_S)
+        self._bucket_loop = self._routine_loop(interval_s=_INTERVAL_S)
         self._drain_loop = ReconcileLoop(delay_s=_DELAY_S)
-        self._balance_loop = ReconcileLoop(interval_s=balance.rest_s)
-        self.retention_loop = ReconcileLoop(interval_s=retention.interval_s)
+        self._balance_loop = self._routine_loop(interval_s=balance.rest_s)
+        self.retention_loop = self._routine_loop(interval_s=retention.interval_s)
         self._upload_loop = ReconcileLoop(
             interval_s=retention.interval_s if self.has_bucket else None, delay_s=_DELAY_S
         )
-        self._compaction_loop = ReconcileLoop(interval_s=retention.interval_s)
-        self._local_compaction_loop = ReconcileLoop(interval_s=retention.interval_s)
+        self._compaction_loop = self._routine_loop(interval_s=retention.interval_s)
+        self._local_compaction_loop = self._routine_loop(interval_s=retention.interval_s)
 
     def _create_views(self, can_accept: Callable[[], bool]) -> None:
         """What this node finds out about the other nodes."""
@@ -309,6 +310,7 @@ class Controller:
             on_moved=self.retention_loop.trigger,
         )
         self.erasure_status = self._uploads.erasure_status
+        self.ages = self._retention.ages
         self.cleaned = self._retention.partitions.cleaned
         self._host.space.on_low(self.retention_loop.trigger)
         self._compaction = CompactionReconciler(
@@ -336,6 +338,7 @@ class Controller:
             trim_draft=trim_draft,
             on_damage=partial(self._host.report_damage, METADATA_GROUP),
             saves_states=True,
+            idleness=self._host.idleness,
         )
         self._host.space.on_low(self._trimming.wake)
 
@@ -517,7 +520,7 @@ class Controller:
                 self._reassignment_loop.run(self._reassignment),
                 self._room_loop.run(self.move_room),
                 self._drain_loop.run(self._drain),
-                *(ReconcileLoop(interval_s=_INTERVAL_S).run(each) for each in periodic),
+                *(self._routine_loop(interval_s=_INTERVAL_S).run(each) for each in periodic),
                 self.retention_loop.run(self._retention),
                 self._compaction_loop.run(self._compaction),
                 self._local_compaction_loop.run(self._local_compaction),

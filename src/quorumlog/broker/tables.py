@@ -86,7 +86,7 @@ class NodeTables:
         self._send: Send | None = None
         self._fetch: FetchFromLeader | None = None
         self._find: FindAtLeader | None = None
-        self._loop = ReconcileLoop()
+        self._loop = ReconcileLoop(idleness=host.idleness)
         self._tasks: asyncio.TaskGroup | None = None
         self._open: dict[GroupId, _Open] = {}
         self._queues: dict[TableServer, QueueServer] = {}

@@ -24,6 +24,7 @@ from quorumlog.tables.rows import committed_batches
 class EmbeddedTableLog:
     """Implements :class:`~quorumlog.tables.ports.TableLog`. Concurrent appends share one flush."""
 
+    is_alone = True
     tombstones_before = 0
     """A table is loaded once, in much less than the day for which tombstones are kept."""
 

@@ -44,7 +44,9 @@ def exclusive_connector(address: DirectoryAddress) -> LocalConnector:
     async def attach(link: ClientLink) -> None:
         await in_node_thread(_serve(store, link, asyncio.get_running_loop()))
 
-    return LocalConnector(spelling_of(address.path), attach)
+    connector = LocalConnector(spelling_of(address.path), attach)
+    connector.node_thread = node_thread
+    return connector
 
 
 async def _serve(
@@ -77,7 +79,7 @@ async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
     workers, capacity = node_thread().workers(), PartitionCapacity(descriptor_limit())
     key_stores = ExclusiveKeyStores(disk)
     machine = Machine(disk, SystemClock(), workers, key_stores, random.Random(), capacity)
-    node = LocalNode(_config_of(path), machine)
+    node = LocalNode(_config_of(path), machine, on_sleep=disk.give_back)
     stack.push_async_callback(node.close)
     try:
         await node.start()

@@ -1,7 +1,7 @@
 """A cluster of one node without a network. Its data directory is that of any node."""
 
 import asyncio
-from collections.abc import Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -17,6 +17,7 @@ from quorumlog.broker.metadata.model import LOCAL_ADDRESS
 from quorumlog.errors import OwnedByNode, QuorumlogError, Unavailable
 from quorumlog.local.due_work import do_due_work, partitions_to_visit
 from quorumlog.local.first_use import FirstUse
+from quorumlog.local.idle import Sleeper
 from quorumlog.local.last_run import LastRun, load_last_run, save_last_run
 from quorumlog.local.node_thread import WorkerShare
 from quorumlog.node.config import NodeConfig
@@ -43,16 +44,25 @@ class LocalNode:
     """
     Args:
         is_read_only: append nothing to the logs but the empty batches of elections.
+        on_sleep: called when the node has been idle for some seconds.
 
     Attributes:
         failure: completes with the error after which the node must be closed.
     """
 
-    def __init__(self, config: NodeConfig, machine: Machine, *, is_read_only: bool = False) -> None:
+    def __init__(
+        self,
+        config: NodeConfig,
+        machine: Machine,
+        *,
+        is_read_only: bool = False,
+        on_sleep: Callable[[], None] = lambda: None,
+    ) -> None:
         self.failure: asyncio.Future[QuorumlogError] = asyncio.get_running_loop().create_future()
         self._config = config
         self._machine = machine
         self._is_read_only = is_read_only
+        self._on_sleep = on_sleep
         self._stack = AsyncExitStack()
         self._tasks: list[asyncio.Task[Any]] = []
         self._metrics: NodeMetrics | None = None
@@ -71,6 +81,9 @@ class LocalNode:
         except OSError as error:
             raise unusable(self._config.data_dir, error) from error
         self._run(self.services.run())
+        interval_s = self._config.retention_interval_ms / 1000
+        sleeper = Sleeper(self.core, interval_s, self._on_sleep, is_read_only=self._is_read_only)
+        self._run(sleeper.run())
         if self._config.scrub_bytes_s:
             self._run(self._scrub_later())
         ready = self._run(self._wait_ready())
@@ -240,7 +253,7 @@ class LocalNode:
                 raise unusable(self._config.data_dir, error) from error
 
     async def _scrub_later(self) -> None:
-        await asyncio.sleep(_SCRUB_AFTER_S)
+        await self.core.host.idleness.routine_sleep(_SCRUB_AFTER_S)
         self.core.scrub(self._stack)
 
     async def _problems(self, nodes: Sequence[NodeId]) -> "Reports":

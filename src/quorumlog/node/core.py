@@ -151,6 +151,7 @@ class NodeCore:
             self._machine.clock,
             self._config.scrub_bytes_s,
             on_damage=self.host.report_damage,
+            idleness=self.host.idleness,
         )
         stack.push_async_callback(scrubbing.close)
 

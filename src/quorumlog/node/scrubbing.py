@@ -19,6 +19,7 @@ from quorumlog.log.inspection.scrubber import (
 )
 from quorumlog.log.pacer import Pacer, Stopped
 from quorumlog.ports import Clock, Disk
+from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.system import ThreadWorker
 from quorumlog.types import GroupId
@@ -55,6 +56,7 @@ class Scrubbing:
         bytes_s: int,
         pause_s: float = DEFAULT_PAUSE_S,
         on_damage: Callable[[GroupId, Corrupt], object] = lambda group, error: None,
+        idleness: Idleness | None = None,
     ) -> None:
         """
         Args:
@@ -63,6 +65,7 @@ class Scrubbing:
             bytes_s: bytes to read per second, for all logs together. 0 disables scrubbing.
             pause_s: seconds between two passes over the same log.
             on_damage: called in the event loop when a log has lost data.
+            idleness: no pass begins while the node is idle.
         """
         self._logs = logs
         self._disk = disk
@@ -72,6 +75,7 @@ class Scrubbing:
         self._pause_s = pause_s
         self._on_damage = on_damage
         self._progress: dict[GroupId, _ScrubPass] = {}
+        self._idleness = idleness or Idleness()
         self._worker = ThreadWorker(1)
         self._task = asyncio.create_task(self._run()) if bytes_s else None
 
@@ -81,15 +85,20 @@ class Scrubbing:
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
-        await asyncio.to_thread(self._worker.close)
+        try:
+            await asyncio.to_thread(self._worker.close)
+        except RuntimeError:  # the program is ending, and starts no threads
+            self._worker.close()
 
     async def _run(self) -> None:
         while True:
-            turn = self._due()
-            for group in turn:
-                await self._check_next(group)
-            if not turn:
-                await asyncio.sleep(_CHECK_INTERVAL_S)
+            while turn := self._due():
+                for group in turn:
+                    await self._check_next(group)
+            # A process with hundreds of nodes must not keep a thread for each.
+            self._worker.abandon()
+            self._worker = ThreadWorker(1)
+            await self._idleness.routine_sleep(_CHECK_INTERVAL_S)
 
     def _due(self) -> list[GroupId]:
         """Return the groups whose pass has begun or is due."""

@@ -2,10 +2,13 @@
 
 import asyncio
 from collections.abc import Sequence
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from quorumlog.log.batch import Batch, Draft
 from quorumlog.protocol._pb import table_pb2 as pb
+
+LONGEST_WAIT_S: Final = 24 * 3600.0
+"""How long a table waits for a change of a log that is alone, if nothing is due."""
 
 
 class TableLog(Protocol):
@@ -20,6 +23,11 @@ class TableLog(Protocol):
     def term(self) -> int:
         """0 unless the table can append. It changes whenever appended batches may have been lost,
         or another writer may have appended."""
+        ...
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether no other writer can take over. A table with nothing due then needs no checks."""
         ...
 
     @property

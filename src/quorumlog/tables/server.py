@@ -35,7 +35,7 @@ from quorumlog.tables.clock import FIRST_TICK_MS, ONE_WRITER, Writers
 from quorumlog.tables.containers import Recent
 from quorumlog.tables.events import Events
 from quorumlog.tables.lock_waiters import LockWaiters
-from quorumlog.tables.ports import TableLog, Targets
+from quorumlog.tables.ports import LONGEST_WAIT_S, TableLog, Targets
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.rows import Row
 from quorumlog.tables.watch_waiters import WatchWaiters
@@ -476,7 +476,8 @@ class TableServer:
         is_busy = replica.state.parts or replica.committed_end < replica.state.end
         due_s = _POLL_S if is_busy else _IDLE_S
         if deadline is None:
-            return due_s
+            needs_checks = is_busy or not (replica.term and self._log.is_alone)
+            return due_s if needs_checks else LONGEST_WAIT_S
         now_ms = replica.now_ms()
         if replica.term:
             return min(due_s, (min(deadline[0], replica.clock.next_tick_ms) - now_ms) / 1000)

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from quorumlog.broker.groups.balance import balanced
-from quorumlog.broker.groups.control import IDLE_S, control, rows_of
+from quorumlog.broker.groups.control import control, rows_of
 from quorumlog.broker.groups.ports import Layout, Topics
 from quorumlog.protocol import group_keys as keys
 from quorumlog.protocol.group_keys import GIVES, OWNS, Member, Owner, Source
@@ -49,7 +49,7 @@ class Assignor:
     async def run(self) -> None:
         await control(self._table, self._replica, self._step)
 
-    async def _step(self) -> float:
+    async def _step(self) -> float | None:
         replica, state = self._replica, self._replica.state
         # Commits only replace values. Joining, leaving and releasing create or delete keys.
         if self._settled != (replica.courier, state.keys.version, self._layouts()):
@@ -68,7 +68,7 @@ class Assignor:
             replica.append(changes)
             self._settled = None if writes else (replica.courier, state.keys.version, layouts)
             await asyncio.sleep(min(state.keys.count() * _REST_PER_KEY_S, _LAYOUT_CHECK_S))
-        return _LAYOUT_CHECK_S if state.leases else IDLE_S
+        return _LAYOUT_CHECK_S if state.leases else None
 
     def _layouts(self) -> dict[str, Layout]:
         found = {topic: self._topics.layout(topic) for topic in self._subscribed}

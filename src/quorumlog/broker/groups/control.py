@@ -8,13 +8,14 @@ from quorumlog.errors import Closed, InvariantViolation, QuorumlogError, Unavail
 from quorumlog.protocol import group_keys as keys
 from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.rate_limit import RateLimit
+from quorumlog.tables.ports import LONGEST_WAIT_S
 from quorumlog.tables.replica import TableReplica
 from quorumlog.tables.rows import Row
 from quorumlog.tables.state import TableState
 
 _log = get_logger(__name__)
 
-IDLE_S: Final = 30.0
+_IDLE_S: Final = 30.0
 POLL_S: Final = 0.1
 _REST_S: Final = 0.02
 """Between two steps, so that one step covers many changes of a busy table."""
@@ -25,12 +26,13 @@ _PAGE_KEYS: Final = 64
 async def control(
     table: str,
     replica: TableReplica,
-    step: Callable[[], Awaitable[float]],
+    step: Callable[[], Awaitable[float | None]],
     follow: Callable[[], None] = lambda: None,
 ) -> None:
     """Call ``step`` while ``replica`` leads, and ``follow`` otherwise, until its log is closed.
 
     ``step`` returns the time after which it is due again, unless the table changes before.
+    None: nothing is due until it changes.
     """
     log, warnings = replica.log, RateLimit(10.0)
     while True:
@@ -38,10 +40,12 @@ async def control(
             end = log.end
             if log.term and replica.advance() and replica.term:
                 due_s = await step()
+                if due_s is None:
+                    due_s = LONGEST_WAIT_S if log.is_alone else _IDLE_S
             else:
                 follow()
                 # An election does not wake this task, so it polls if a new leader would have work.
-                due_s = POLL_S if log.term or _may_have_work(replica) else IDLE_S
+                due_s = POLL_S if log.term or _may_have_work(replica) else _IDLE_S
             await log.wait_above(end, due_s)
             await asyncio.sleep(_REST_S)
         except Closed:

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from quorumlog.broker.groups.control import IDLE_S, POLL_S, control, rows_of
+from quorumlog.broker.groups.control import POLL_S, control, rows_of
 from quorumlog.broker.groups.ports import Topics
 from quorumlog.broker.groups.reading import Rereader, warn_of_deletion
 from quorumlog.errors import InvariantViolation, QuorumlogError
@@ -37,12 +37,12 @@ class DeadLetters:
     async def run(self) -> None:
         await control(self._table, self._replica, self._step)
 
-    async def _step(self) -> float:
+    async def _step(self) -> float | None:
         replica = self._replica
         rows = list(rows_of(replica.state, keys.DEAD, MAX_BACKLOG))
         self.is_backed_up = len(rows) == MAX_BACKLOG
         if not rows or len(replica.state.parts) >= _MAX_TRANSACTIONS:
-            return POLL_S if rows else IDLE_S
+            return POLL_S if rows else None
         letters = _Letters(self._group, self._topics)
         for key, row in rows:
             if len(letters.moved) == _RECORDS or not await letters.add(key, row):

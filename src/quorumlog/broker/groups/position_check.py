@@ -10,7 +10,7 @@ a position beyond the end moves by itself. If the partition has passed it again,
 
 from typing import Final
 
-from quorumlog.broker.groups.control import IDLE_S, POLL_S, control, rows_of
+from quorumlog.broker.groups.control import POLL_S, control, rows_of
 from quorumlog.broker.groups.ports import Topics
 from quorumlog.broker.groups.rewinding import rewinding_writes
 from quorumlog.errors import NotFound, Unavailable
@@ -42,7 +42,7 @@ class PositionCheck:
     async def run(self) -> None:
         await control(self._table, self._replica, self._step)
 
-    async def _step(self) -> float:
+    async def _step(self) -> float | None:
         replica = self._replica
         if self._term != replica.term:
             found = (
@@ -62,7 +62,7 @@ class PositionCheck:
             except NotFound:
                 pass
             del self._unchecked[source]
-        return POLL_S if self._unchecked else IDLE_S
+        return POLL_S if self._unchecked else None
 
     async def check(self, source: Source, read_to: int = 0) -> None:
         """Move the position back if it is beyond the end. A queue also forgets the records that it

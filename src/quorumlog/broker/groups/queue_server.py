@@ -7,7 +7,7 @@ from functools import partial
 from itertools import islice
 from typing import Final, TypeVar
 
-from quorumlog.broker.groups.control import IDLE_S, POLL_S, control, rows_of, value_of
+from quorumlog.broker.groups.control import POLL_S, control, rows_of, value_of
 from quorumlog.broker.groups.dead_letters import DeadLetters
 from quorumlog.broker.groups.ports import Topics
 from quorumlog.broker.groups.position_check import PositionCheck
@@ -393,12 +393,12 @@ class QueueServer:
         for topic in list(self._open):
             self._close(topic)
 
-    async def _step(self) -> float:
+    async def _step(self) -> float | None:
         """Take back the records of lost workers, and offer those whose time has come."""
         replica = self._replica
         if not replica.state.leases:
             self._close_all()
-            return IDLE_S
+            return None
         due_s = POLL_S
         for topic in list(self._open):
             # The topic may have been dropped, so only the call of a worker opens it again.

@@ -38,6 +38,10 @@ class PartitionTableLog:
         return self.replica.core.term if self.replica.serving else 0
 
     @property
+    def is_alone(self) -> bool:
+        return self.replica.is_alone
+
+    @property
     def compacted_to(self) -> int:
         return self._partition.machine.compaction.compacted_to
 

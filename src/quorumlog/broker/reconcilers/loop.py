@@ -4,6 +4,7 @@ import asyncio
 from typing import Final, Protocol
 
 from quorumlog.errors import InvariantViolation, QuorumlogError
+from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 
 _RETRY_S: Final = 0.5
@@ -29,15 +30,23 @@ class Reconciler(Protocol):
 class ReconcileLoop:
     """Calls a reconciler after each :meth:`trigger`, and periodically."""
 
-    def __init__(self, *, interval_s: float | None = None, delay_s: float = 0.0) -> None:
+    def __init__(
+        self,
+        *,
+        interval_s: float | None = None,
+        delay_s: float = 0.0,
+        idleness: Idleness | None = None,
+    ) -> None:
         """
         Args:
             interval_s: the time between two calls without a trigger; None: only triggers count.
             delay_s: the time between a trigger and the call, so that one call handles several
                 triggers.
+            idleness: while the node is idle, only triggers count.
         """
         self._interval_s = interval_s
         self._delay_s = delay_s
+        self._timeout = asyncio.timeout if idleness is None else idleness.routine_timeout
         self._triggered = asyncio.Event()
         self._next_call: asyncio.Event | None = None
         """Is set when the next call has ended, if something waits for that."""
@@ -61,7 +70,7 @@ class ReconcileLoop:
         wait_s = self._interval_s
         while True:
             try:
-                async with asyncio.timeout(wait_s):
+                async with self._timeout(wait_s):
                     await self._triggered.wait()
             except TimeoutError:
                 pass

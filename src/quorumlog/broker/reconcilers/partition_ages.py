@@ -5,8 +5,10 @@ majority of the nodes agrees on, otherwise that of the earliest clock, or the ti
 process itself has seen the records (:mod:`quorumlog.log.cleaning.record_ages`).
 """
 
+from math import ceil
+
 from quorumlog.broker.reconcilers.lone_clock import LoneClock
-from quorumlog.log.cleaning.record_ages import IsOlder, RecordAges, SteadyClock
+from quorumlog.log.cleaning.record_ages import Aged, IsOlder, RecordAges, SteadyClock
 from quorumlog.ports import Clock
 from quorumlog.replication.clocks import ClockTrust
 from quorumlog.replication.host import GroupHost
@@ -25,6 +27,9 @@ class PartitionAges:
         self.lone_clock: LoneClock | None = None
         """That of a node without a network, which knows how much time has passed between its runs.
         """
+        self.first_due_ms: int | None = None
+        """The first time at which records reach an age that they did not have when it was asked
+        for. A caller that wants to know it sets it to None before a turn."""
         self._host = host
         self._clock = clock
         self._ages: dict[GroupId, dict[str, RecordAges]] = {}
@@ -77,6 +82,26 @@ class PartitionAges:
         """
         if age_s is None:
             return _never
+        is_older = self._is_older(replica, limit, age_s, seen_offset)
+
+        def noting(records: Aged) -> bool:
+            if is_older(records):
+                return True
+            self.note_due(records.last_timestamp_ms, age_s)
+            return False
+
+        return noting
+
+    def note_due(self, timestamp_ms: int, age_s: float) -> None:
+        """Something is due when the records with ``timestamp_ms`` are ``age_s`` old."""
+        # Records with a timestamp in the future age from now on.
+        due_ms = min(timestamp_ms, self._clock.wall_ms()) + ceil(1000 * age_s) + 1
+        if self.first_due_ms is None or due_ms < self.first_due_ms:
+            self.first_due_ms = due_ms
+
+    def _is_older(
+        self, replica: Replica, limit: str, age_s: float, seen_offset: int | None
+    ) -> IsOlder:
         ages = self.of(replica, limit)
         ages.observe(replica.high_watermark.value if seen_offset is None else seen_offset, age_s)
         if self._now_ms is not None:

@@ -16,6 +16,7 @@ from quorumlog.types import GroupId
 
 _PER_TURN: Final = 1000
 """Replicas or topics that are looked at before other tasks may run."""
+_STALE_S: Final = 3 * INTERVAL_S
 _KEPT: Final = KEPT_INTERVALS * WIDTH
 _IDLE: Final[Counts] = (0,) * WIDTH
 
@@ -36,6 +37,8 @@ class RateMeter:
 
     def add_to(self, usage: Usage, topic: GroupId | None) -> Usage:
         """With the series of one topic, or else the newest interval of all that had traffic."""
+        if self._clock.monotonic_s() - self._measured_at_s > _STALE_S:
+            return usage  # the node is idle, and does not measure
         if topic is None:
             newest = ((group, series[-WIDTH:]) for group, series in self._topics.items())
             topics = {group: rates for group, rates in newest if any(rates)}

@@ -22,7 +22,12 @@ from quorumlog.errors import (
     ConfigError,
 )
 from quorumlog.log.cleaning.record_ages import IsOlder, RecordAges
-from quorumlog.log.cleaning.retention import Deletable, SegmentExtent, find_deletable
+from quorumlog.log.cleaning.retention import (
+    ROLLS_PER_LIMIT,
+    Deletable,
+    SegmentExtent,
+    find_deletable,
+)
 from quorumlog.log.log import SegmentInfo
 from quorumlog.ports import MAX_TRANSFER_S, Clock
 from quorumlog.protocol.retention import Retention
@@ -173,7 +178,11 @@ class RetentionReconciler:
         """
         active = replica.log.maintenance.active()
         has_records = active.next_offset > active.base_offset
-        if not has_records or not ages.should_roll(active, limits):
+        if not has_records:
+            return False
+        if not ages.should_roll(active, limits):
+            if limits.age_s is not None and active.first_timestamp_ms is not None:
+                self.ages.note_due(active.first_timestamp_ms, limits.age_s / ROLLS_PER_LIMIT)
             return False
         replica.trimmer.roll()
         return True
