@@ -141,6 +141,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         nodes = Nodes(addresses, connector, rng, connect_timeout_s, recorder)
         renewer = Renewer(nodes, tls, token or "", store) if has_renewer else None
         super().__init__(nodes, rng, clock or SystemClock(), recorder, renewer, request_timeout_s)
+        self._connector = connector
         self._producers: dict[Producer[Any], None] = {}
         self._consumers: dict[Consumer[Any] | MultiTopicConsumer[Any], None] = {}
 
@@ -161,6 +162,7 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         Close producers first: records that are not acknowledged fail here. Calls of other tasks
         raise ``Closed``.
         """
+        self._release_connector()
         if self._nodes.affinity.is_unusable:
             # The connections belong to another process, or to a closed event loop.
             self._nodes.abandon()
@@ -204,6 +206,10 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         from quorumlog.node.backup.cluster.to_directory import back_up_to_directory
 
         await back_up_to_directory(self, path, keys, self._request_timeout_s)
+
+    def _release_connector(self) -> None:
+        if isinstance(self._connector, AddressedConnector):
+            self._connector.release()
 
     @part
     def permissions(self) -> "Permissions":

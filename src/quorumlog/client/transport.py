@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 
 if TYPE_CHECKING:
     from quorumlog.client.known_store import KnownStore
+    from quorumlog.runtime.loop_thread import LoopThread
 
 MessageT = TypeVar("MessageT", bound=Message)
 ResponseT_co = TypeVar("ResponseT_co", bound=Message, covariant=True)
@@ -89,8 +90,14 @@ class AddressedConnector:
     """Where that node logs its errors."""
     has_direct_calls: bool = False
     """Whether ``unary`` may be called outside of the event loop (``runtime/calling_thread.py``)."""
+    node_thread: "Callable[[], LoopThread] | None" = None
+    """Returns the thread of this process that runs the node. A blocking client then runs there too,
+    and needs no thread and no event loop of its own."""
     reopen: "Callable[[], Connector] | None" = None
     """Returns a connector to the same data for the child of a fork. None: no other process can
     reach the node."""
     store: "KnownStore | None" = None
     """What the client has seen in its directory. None: it has no directory."""
+
+    def release(self) -> None:
+        """The client is closing, whether it has connected or not. Any thread may call this."""

@@ -15,6 +15,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
 from quorumlog.broker.reconcilers.key_indexes import KEY_INDEXES, SqliteKeyStores
+from quorumlog.errors import WrongContext
 from quorumlog.local.own_files import InheritingDisk
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.system import SystemFile, SystemLock, descriptor_limit
@@ -43,6 +44,8 @@ class _Process:
     """What all exclusive directories of this process share."""
 
     def __init__(self) -> None:
+        self.inherited_paths: set[str] = set()
+        """The directories whose indexes a parent had open when it forked without the hooks."""
         self.reset()
 
     def reset(self) -> None:
@@ -50,6 +53,7 @@ class _Process:
         self.no_fork = threading.Lock()
         """Held while a lock or an index exists that its disk does not know yet, and by a fork."""
         self._fork = ExitStack()
+        self._is_prepared = False
         self._holders: dict[_Holder, None] = {}
         """Those that have descriptors now, in the order in which they have opened them."""
         self._descriptors = 0
@@ -87,13 +91,17 @@ class _Process:
         for disk in list(self.disks):
             for index in list(disk.indexes.values()):
                 self._fork.enter_context(index.store.disconnected())
+        self._is_prepared = True
 
     def after_fork_in_parent(self) -> None:
+        self._is_prepared = False
         self._fork.close()
 
     def after_fork_in_child(self) -> None:
         for disk in self.disks:
             disk.disown()
+            if disk.indexes and not self._is_prepared:
+                self.inherited_paths.add(disk.path)
         self.reset()
 
 
@@ -109,6 +117,12 @@ class ExclusiveDisk:
     """Implements ``Disk`` for the node of the directory ``path``. Any thread may use it."""
 
     def __init__(self, path: str) -> None:
+        """Raises WrongContext."""
+        if path in _process.inherited_paths:
+            raise WrongContext(
+                f"{path} was open with exclusive=1 when the server forked this worker: make the "
+                "first call in the worker, or connect without exclusive=1"
+            )
         self.path = path
         self.indexes: dict[GroupId, _Index] = {}
         self._real = real = InheritingDisk(path)

@@ -13,7 +13,7 @@ from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink
 from quorumlog.errors import QuorumlogError
 from quorumlog.local.node import LocalNode
-from quorumlog.local.node_thread import node_loop, node_thread
+from quorumlog.local.node_thread import node_thread
 from quorumlog.local.sessions import Session
 from quorumlog.local.watch import DirectoryWatch
 from quorumlog.net.local_calls import Link
@@ -192,7 +192,7 @@ async def serve_shared(
 
 async def in_node_thread(work: Coroutine[Any, Any, None]) -> None:
     """Await ``work`` in the thread of the nodes, from any event loop."""
-    loop = node_loop()
+    loop = node_thread().loop
     if loop is asyncio.get_running_loop():
         await work
     else:

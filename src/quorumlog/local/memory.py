@@ -11,6 +11,7 @@ from weakref import WeakSet, WeakValueDictionary
 from quorumlog.client.local_transport import ClientLink, LocalConnector
 from quorumlog.local.in_process import InProcessNode, OpenNode, in_node_thread, serve_shared
 from quorumlog.local.node import LocalNode
+from quorumlog.local.node_thread import node_thread
 from quorumlog.log.key_index.store import MemoryKeyStore
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Machine, Workers
@@ -94,6 +95,7 @@ class _NamedConnector(LocalConnector):
 
     def __init__(self, name: str) -> None:
         super().__init__(f"memory:{name}", self._serve)
+        self.node_thread = node_thread
         with _names.lock:
             data = _names.data.get(name)
             if data is None or not data.connectors:
@@ -101,15 +103,15 @@ class _NamedConnector(LocalConnector):
             data.connectors.add(self)
         self._data: _Data | None = data
 
+    def release(self) -> None:
+        with _names.lock:
+            if self._data is not None:
+                self._data.connectors.discard(self)
+
     async def close(self) -> None:
         self.release()
+        self._data = None
         await super().close()
-
-    def release(self) -> None:
-        data, self._data = self._data, None
-        if data is not None:
-            with _names.lock:
-                data.connectors.discard(self)
 
     async def _serve(self, link: ClientLink) -> None:
         data, loop = self._data, asyncio.get_running_loop()

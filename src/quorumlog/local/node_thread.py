@@ -5,6 +5,7 @@ never a thread of the program, so Ctrl-C cannot interrupt a node in the middle o
 """
 
 import asyncio
+import atexit
 import threading
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -12,8 +13,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorumlog.errors import Closed
 from quorumlog.node.core import Workers, new_threads
-from quorumlog.runtime.affinity import at_fork, check_threads
-from quorumlog.runtime.loop_thread import new_event_loop
+from quorumlog.runtime.affinity import at_fork, check_threads, is_subinterpreter
+from quorumlog.runtime.background_loop import close_in_subinterpreter
+from quorumlog.runtime.loop_thread import LoopThread
 from quorumlog.runtime.system import ThreadWorker
 
 if TYPE_CHECKING:
@@ -22,7 +24,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class NodeThread:
+class NodeThread(LoopThread):
     """An event loop in a daemon thread, and the workers of its nodes. It lasts as long as the
     process, and sleeps while no node has work.
 
@@ -33,18 +35,23 @@ class NodeThread:
     """
 
     def __init__(self) -> None:
-        self.loop = new_event_loop()
         self.nodes: dict[object, InProcessNode] = {}
         # They must outlast the functions of `atexit`, which may use a client or close it.
         self._workers = new_threads(closes_at_exit=False)
-        threading.Thread(target=self._run, name="quorumlog-node", daemon=True).start()
+        super().__init__(shares_clock=False, name="quorumlog-node")
 
     def workers(self) -> Workers:
         """Return the workers of one node, which closes them."""
         return Workers(*map(WorkerShare, self._workers))
 
-    def _run(self) -> None:
-        self.loop.run_forever()
+    def close(self) -> None:
+        """Stop all nodes, and end all threads."""
+        self.end(self._stop_nodes())
+        for worker in self._workers:
+            worker.close()
+
+    async def _stop_nodes(self) -> None:
+        await asyncio.gather(*(node.stop() for node in self.nodes.values()))
 
 
 class WorkerShare:
@@ -102,8 +109,14 @@ def node_thread() -> NodeThread:
 
 
 def started_thread() -> NodeThread | None:
+    """Like :func:`node_thread`, but it starts none."""
     return _process.thread
 
 
-def node_loop() -> asyncio.AbstractEventLoop:
-    return node_thread().loop
+@atexit.register
+def _end_in_subinterpreter() -> None:
+    """Python aborts the process if a subinterpreter ends while it has threads."""
+    if _process.thread is not None and is_subinterpreter():
+        close_in_subinterpreter()  # the clients, which need the thread for that
+        _process.thread.close()
+        _process.reset()

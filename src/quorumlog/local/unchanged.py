@@ -70,7 +70,9 @@ class UnchangedDirectory:
     def open(self, group: GroupId) -> KeyStore:
         original = SqliteKeyStores(f"{self._path}/{KEY_INDEXES}").path_of(group)
         try:
-            self._copies = self._copies or TemporaryDirectory(prefix="quorumlog-")
+            self._copies = self._copies or TemporaryDirectory(
+                prefix="quorumlog-", ignore_cleanup_errors=True
+            )
             copies = SqliteKeyStores(self._copies.name)
             for suffix in ("", "-wal"):
                 with suppress(FileNotFoundError):
@@ -90,4 +92,4 @@ class UnchangedDirectory:
 
     def close(self) -> None:
         if self._copies is not None:
-            shutil.rmtree(self._copies.name, ignore_errors=True)
+            self._copies.cleanup()

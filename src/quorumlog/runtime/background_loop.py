@@ -18,7 +18,7 @@ from quorumlog.runtime.affinity import (
     watch_forks_of_uwsgi,
 )
 from quorumlog.runtime.calling_thread import Interruption, is_in_loop
-from quorumlog.runtime.loop_thread import LoopThread
+from quorumlog.runtime.loop_thread import BorrowedThread, LoopThread
 
 T = TypeVar("T")
 
@@ -52,6 +52,7 @@ class BackgroundLoop:
         on_drop: returns the last coroutine, if this object becomes garbage without ``close``.
         reopens_handles: whether :meth:`take_over` may be called with this object after a fork.
         has_direct_calls: without it, :meth:`run_direct` is the same as :meth:`run`.
+        borrow: returns a thread to use instead of a new one.
     """
 
     def __init__(
@@ -60,7 +61,9 @@ class BackgroundLoop:
         *,
         reopens_handles: bool = False,
         has_direct_calls: bool = False,
+        borrow: Callable[[], LoopThread] | None = None,
     ) -> None:
+        self._borrow = borrow
         self._affinity = Affinity("this client")
         self._running: LoopThread | None = None
         self._on_drop = on_drop
@@ -140,8 +143,9 @@ class BackgroundLoop:
                     return result
             call = _Call(coroutine, context)
             with self._lock:
-                loop = self._running_loop()
-                loop.call_soon_threadsafe(call.start, loop)
+                running = self._running_thread()
+                loop = running.loop
+                loop.call_soon_threadsafe(call.start, running)
             call.wait()
         except BaseException:
             if loop is None:
@@ -182,7 +186,10 @@ class BackgroundLoop:
         try:
             self._affinity.check_process()
             with self._lock:
-                return asyncio.run_coroutine_threadsafe(coroutine, self._running_loop())
+                running = self._running_thread()
+                started = asyncio.run_coroutine_threadsafe(coroutine, running.loop)
+                running.adopt(started)
+                return started
         except (Closed, RuntimeError):
             coroutine.close()
             raise
@@ -191,7 +198,7 @@ class BackgroundLoop:
         """In the event loop: do not count as dropped while ``task`` runs."""
         task.add_done_callback(lambda _: self)
 
-    def _running_loop(self) -> asyncio.AbstractEventLoop:
+    def _running_thread(self) -> LoopThread:
         if self._closed:
             raise Closed("this client is closed")
         running = self._running or self._start_thread()
@@ -200,11 +207,15 @@ class BackgroundLoop:
                 "a synchronous client cannot be used from its own callbacks: use it in another "
                 "thread"
             )
-        return running.loop
+        return running
 
     def _start_thread(self) -> LoopThread:
         watch_forks_of_uwsgi()
-        running = self._running = LoopThread(shares_clock=self._has_direct_calls)
+        if self._borrow is None:
+            running = LoopThread(shares_clock=self._has_direct_calls)
+        else:
+            running = BorrowedThread(self._borrow())
+        self._running = running
         _started.add(self)
         if self._on_drop is not None:
             self._finalizer = finalize(self, _end_dropped, running, self._on_drop, self._affinity)
@@ -259,8 +270,9 @@ class _Call(Generic[T]):
         """Held until the task has ended."""
         self._running.acquire()
 
-    def start(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.task = loop.create_task(self._coroutine, context=self._context)
+    def start(self, running: LoopThread) -> None:
+        self.task = running.loop.create_task(self._coroutine, context=self._context)
+        running.adopt(self.task)
         self.task.add_done_callback(self._end)
 
     def wait(self) -> None:
@@ -305,7 +317,7 @@ async def _next_items(source: AsyncGenerator[T, None]) -> tuple[list[T], Excepti
 _started: Final[WeakSet[BackgroundLoop]] = WeakSet()
 
 
-def _close_in_subinterpreter() -> None:
+def close_in_subinterpreter() -> None:
     """Python aborts the process if a subinterpreter ends while it has threads."""
     if not _started or not is_subinterpreter():
         return
@@ -315,4 +327,4 @@ def _close_in_subinterpreter() -> None:
                 background.close(background._on_drop())
 
 
-atexit.register(_close_in_subinterpreter)
+atexit.register(close_in_subinterpreter)

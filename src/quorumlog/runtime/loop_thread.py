@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Coroutine
 from typing import Any, Final
+from weakref import WeakSet
 
 from quorumlog.runtime.affinity import is_subinterpreter
 
@@ -32,33 +33,36 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
 class LoopThread:
     """Starts at once. The thread is a daemon, so it does not keep a program from ending."""
 
-    def __init__(self, *, shares_clock: bool) -> None:
+    def __init__(self, *, shares_clock: bool, name: str = "quorumlog-client") -> None:
         """With ``shares_clock``, the time of the loop is ``time.monotonic``, which other threads
         can read. That of uvloop stands still between its turns, and may have another origin."""
         self.loop = new_event_loop()
         if shares_clock:
             self.loop.time = time.monotonic  # type: ignore[method-assign]
-        self.thread = threading.Thread(target=self._run, name="quorumlog-client", daemon=True)
+        self.thread = threading.Thread(target=self._run, name=name, daemon=True)
         self.thread.start()
+
+    def adopt(self, work: "asyncio.Task[Any] | concurrent.futures.Future[Any]") -> None:
+        """Note ``work`` as something that :meth:`end` cancels. A loop of its own knows that."""
 
     def end(self, last: Coroutine[Any, Any, None]) -> None:
         """Run ``last``, cancel all other coroutines and end the thread, each with a time limit.
 
         An error of ``last`` is raised after the thread has ended.
         """
-        ending = asyncio.run_coroutine_threadsafe(_end(last, CLOSE_TIMEOUT_S), self.loop)
+        ending = asyncio.run_coroutine_threadsafe(self._end(last, CLOSE_TIMEOUT_S), self.loop)
         try:
             concurrent.futures.wait([ending], 2 * CLOSE_TIMEOUT_S)
         finally:
             self._stop()
-        self.thread.join(CLOSE_TIMEOUT_S)
+        self._join()
         with contextlib.suppress(TimeoutError):
             ending.result(0)
 
     def end_later(self, last: Coroutine[Any, Any, None]) -> None:
         """As :meth:`end`, without waiting and without a limit for ``last``. The garbage collector
         may call this in any thread."""
-        ending = asyncio.run_coroutine_threadsafe(_end(last, None), self.loop)
+        ending = asyncio.run_coroutine_threadsafe(self._end(last, None), self.loop)
         ending.add_done_callback(self._stop_after)
 
     def _stop_after(self, ending: "concurrent.futures.Future[None]") -> None:
@@ -70,19 +74,60 @@ class LoopThread:
     def _stop(self) -> None:
         self.loop.call_soon_threadsafe(self.loop.stop)
 
+    def _join(self) -> None:
+        self.thread.join(CLOSE_TIMEOUT_S)
+
     def _run(self) -> None:
         self.loop.run_forever()
         self.loop.close()
 
+    async def _end(self, last: Coroutine[Any, Any, None], timeout_s: float | None) -> None:
+        try:
+            async with asyncio.timeout(timeout_s):
+                await last
+        finally:
+            await self._cancel_others()
 
-async def _end(last: Coroutine[Any, Any, None], timeout_s: float | None) -> None:
-    try:
-        async with asyncio.timeout(timeout_s):
-            await last
-    finally:
-        others = asyncio.all_tasks() - {asyncio.current_task()}
-        for task in others:
-            task.cancel()
-        if others:
-            await asyncio.wait(others, timeout=CLOSE_TIMEOUT_S / 2)
-        await asyncio.get_running_loop().shutdown_asyncgens()
+    async def _cancel_others(self) -> None:
+        await _cancel(asyncio.all_tasks() - {asyncio.current_task()})
+        await self.loop.shutdown_asyncgens()
+
+
+class BorrowedThread(LoopThread):
+    """The use that one client makes of the thread of ``owner``. Its end cancels only the work that
+    it has adopted, and leaves the thread running."""
+
+    def __init__(self, owner: LoopThread) -> None:
+        self.loop, self.thread = owner.loop, owner.thread
+        self._tasks: WeakSet[asyncio.Task[Any]] = WeakSet()
+        self._futures: WeakSet[concurrent.futures.Future[Any]] = WeakSet()
+
+    def adopt(self, work: "asyncio.Task[Any] | concurrent.futures.Future[Any]") -> None:
+        if isinstance(work, concurrent.futures.Future):
+            self._futures.add(work)
+        else:
+            self._tasks.add(work)
+
+    def end(self, last: Coroutine[Any, Any, None]) -> None:
+        if threading.current_thread() is self.thread:
+            self.end_later(last)  # in a finalizer: waiting would stop all users of the thread
+        else:
+            super().end(last)
+
+    def _stop(self) -> None:
+        pass
+
+    def _join(self) -> None:
+        pass
+
+    async def _cancel_others(self) -> None:
+        for future in list(self._futures):
+            future.cancel()
+        await _cancel(set(self._tasks))
+
+
+async def _cancel(tasks: "set[asyncio.Task[Any]]") -> None:
+    for task in tasks:
+        task.cancel()
+    if tasks:
+        await asyncio.wait(tasks, timeout=CLOSE_TIMEOUT_S / 2)

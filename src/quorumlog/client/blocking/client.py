@@ -111,6 +111,7 @@ class Client(Coordinator):
             reopens_handles=self._new_connector is not None,
             has_direct_calls=isinstance(connector, AddressedConnector)
             and connector.has_direct_calls,
+            borrow=connector.node_thread if isinstance(connector, AddressedConnector) else None,
         )
         self._background = self._make_background(self._client._close_dropped)
         if self._new_connector is not None:
@@ -153,6 +154,7 @@ class Client(Coordinator):
         Close producers first: records that are not acknowledged fail here. Calls of other threads
         raise ``Closed``.
         """
+        self._client._release_connector()  # a client without a call has no event loop
         self._background.close(self._client.close())
 
     def event_store(
