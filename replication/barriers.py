@@ -29,6 +29,7 @@ class Barriers:
             self._confirmed.append((index, barrier))
         else:
             barrier.set_result(applied_index)
+            return barrier  # a callback would cost a turn of the event loop
         barrier.add_done_callback(_note)
         return barrier
 

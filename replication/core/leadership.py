@@ -296,6 +296,8 @@ class Leadership:
 
         It is committed only if its batch is of this term (§5.4.2).
         """
+        if not self._peers:
+            return durable_index
         matches = {self._node_id: durable_index}
         for peer, progress in self._peers.items():
             matches[peer] = progress.match_index
@@ -305,6 +307,8 @@ class Leadership:
         """Whether no other member can have been elected yet
         (:mod:`~quorumlog.replication.core.reads`)."""
         peers = self._peers
+        if not peers:
+            return not self._lease_ended
         confirmed_at = agreed(
             self._members,
             lambda voter: now if voter == self._node_id else peers[voter].confirmed_at,

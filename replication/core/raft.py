@@ -280,7 +280,7 @@ class RaftCore:
         leadership = self.leadership
         if (
             leadership is None
-            or self.quiesced
+            or (self.quiesced and leadership.has_peers)
             or self.commit_index < leadership.first_index
             or not leadership.holds_lease(now)
         ):
@@ -798,7 +798,7 @@ class RaftCore:
     # (`quorumlog.replication.quiescence`) replace those of the leader, and the driver reports
     # failed nodes here. Term, vote and log are not touched. Quiescence influences only timing, so
     # an error here can cost liveness, never safety. It must not extend a lease either: a quiesced
-    # leader has none.
+    # leader has none, unless it is the only member.
 
     def quiesce_leader(self, failed: Collection[NodeId], now: float) -> tuple[NodeId, ...] | None:
         """Quiesce as the leader, if nothing is in progress.

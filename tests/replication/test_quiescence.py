@@ -112,3 +112,14 @@ async def test_a_learner_that_knows_no_present_member_unquiesces_the_group() -> 
     assert cluster.replicas[newcomer].log.last_index == leader.log.last_index
     assert all(replica.core.quiesced for replica in cluster.replicas.values())
     await cluster.close()
+
+
+@simulated
+async def test_the_only_member_answers_reads_at_once_and_stays_quiesced() -> None:
+    cluster = Cluster(1)
+    await cluster.open()
+    await fall_asleep(cluster)
+    leader = await cluster.leader()
+    assert leader.read_barrier().done()
+    assert leader.core.quiesced
+    await cluster.close()

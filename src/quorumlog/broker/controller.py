@@ -648,8 +648,10 @@ class Controller:
 
         Until then, it must not report a topic as unknown: the topic may be in the rest of the log.
         """
+        if self._caught_up:
+            return True
         replica = self._host.replicas.get(METADATA_GROUP)
-        if not self._caught_up and replica is not None:
+        if replica is not None:
             core, log = replica.core, replica.log
             self._caught_up = (
                 core.leader_id is not None

@@ -56,7 +56,7 @@ class CheckpointAck:
     previous_consumer_id: int = 0
 
 
-@dataclass(frozen=True, slots=True)
+@fast_dataclass(frozen=True, slots=True)
 class KeyedAck:
     """As :class:`ProduceAck`, with the version of each record that has a key. ``is_duplicate``: the
     records were appended by an earlier request."""
@@ -67,7 +67,7 @@ class KeyedAck:
     is_duplicate: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@fast_dataclass(frozen=True, slots=True)
 class RecordPage:
     """Some records of a key. ``has_more``: there may be more after them."""
 

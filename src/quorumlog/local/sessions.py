@@ -76,7 +76,7 @@ class Session(Link):
                 raise ProtocolError(f"call {call} is open already")
             if kind == calls.OPEN:
                 self._streams[call] = Messages(self, call)
-            self._tasks[call] = asyncio.create_task(self._serve(call, payload))
+            self._tasks[call] = asyncio.get_running_loop().create_task(self._serve(call, payload))
         elif kind == calls.CANCEL:
             if (task := self._tasks.get(call)) is not None:
                 task.add_done_callback(lambda _: self._forget(call))  # it may not have begun

@@ -79,6 +79,8 @@ class UploadedRecords:
     @property
     def start_offset(self) -> Offset:
         start = start_of(self._replica)
+        if start == 0:
+            return start
         return start if self.is_known else min(start, self._replica.state_machine.log_start.offset)
 
     @property
