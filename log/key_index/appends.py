@@ -86,8 +86,8 @@ class KeyedAppends:
         self._first_offset = 0
         """The offset at which ``_batches`` begins."""
         self._entries: dict[bytes, list[Entry]] = {}
-        """The records of each key in ``_batches``, from its newest tombstone on. Both versions and
-        offsets increase."""
+        """The records of each key in ``_batches``, from its newest tombstone on. Offsets increase,
+        and so do the versions after the tombstone."""
         self._record_ids: dict[bytes, Offset] = {}
         """The records with an id in ``_batches``."""
         self._truncated_index = Index(0)
@@ -248,7 +248,7 @@ class KeyedAppends:
             if entries is None or is_tombstone:
                 self._entries[key] = [entry]
             else:
-                while entries and entries[-1].version >= version:
+                while entries and entries[-1].version >= version and not entries[-1].is_tombstone:
                     # All records of the key were deleted, and its versions begin again.
                     entries.pop()
                 entries.append(entry)

@@ -92,6 +92,8 @@ class BufferedKeyStore:
         first_version = recent.changes.first_versions.get(key, 0)
         oldest = recent.store.entries(key, start_offset, 0, 1, reverse=False)
         if not oldest and not first_version:
+            if not self._filter.may_have(key):
+                return []
             return self._store.entries(key, start_offset, version, limit, reverse=reverse)
         found = recent.store.entries(key, start_offset, version, limit, reverse=reverse)
         if reverse:

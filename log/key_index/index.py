@@ -61,12 +61,17 @@ class KeyIndex:
     the start of the log. The other methods answer from the batches that are covered so far.
 
     Records before the start of the log are not found, although the store may still have them.
+
+    Attributes:
+        deletions: increases after each change that may have removed entries, and before
+            ``covered_index`` includes that change.
     """
 
     def __init__(
         self, log: ReadableLog, store: KeyStore, older: OlderRecords | None = None
     ) -> None:
         """The owner passes the batches of ``older`` to :meth:`add_older`."""
+        self.deletions = 0
         self._log = log
         self._older = older
         self._start: ReadableLog | OlderRecords = older or log
@@ -112,6 +117,8 @@ class KeyIndex:
             self._store.clear()
         except DamagedIndex as error:
             raise StorageError(f"the key index cannot be written: {error}") from error
+        finally:
+            self.deletions += 1
 
     @property
     def covered_index(self) -> Index:
@@ -180,6 +187,8 @@ class KeyIndex:
         if batches:
             covered = Covered(batches[-1].header.last_index, _identity(batches[-1]))
             self._store.write(changes, covered)
+            if changes.first_versions or any(entry.is_tombstone for _, entry in changes.entries):
+                self.deletions += 1
             self._covered = covered
 
     def _forget_deleted(self) -> None:
@@ -252,6 +261,7 @@ class KeyIndex:
                         removals.record_ids.append((record.record_id, offset))
         with self._advancing:
             self._store.forget_compacted(removals)
+            self.deletions += 1
 
     def forget_record_id(self, record_id: bytes, offset: Offset) -> None:
         """Forget the id of a record that was erased from ``older``. Blocks. Raises as

@@ -374,3 +374,16 @@ async def test_a_checkpoint_does_not_move_if_its_records_are_lost(topic: Topic) 
         restored.restore(before.snapshot())
         restored.apply(following)
         assert restored.client_state.checkpoints == checkpoints
+
+
+@with_topic
+async def test_a_repeated_read_of_a_key_omits_what_was_compacted_meanwhile(topic: Topic) -> None:
+    async def values() -> list[bytes | None]:
+        return [record.value async for record in topic.client.read_key(TOPIC, b"a")]
+
+    await topic.configure(key_index=True)
+    await topic.client.append_keyed(TOPIC, [(b"a", b"a1"), (b"a", b"a2")])
+    assert await values() == [b"a1", b"a2"]
+    await topic.configure(**AT_ONCE)
+    await topic.until_stored((b"a", b"a2"))
+    assert await values() == [b"a2"]

@@ -6,6 +6,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Final, TypeVar
 
+from quorumlog.broker.partition.key_pages import KeyPages, KnownPage
 from quorumlog.broker.partition.uploaded import UploadedRecords
 from quorumlog.broker.tiering.reader import BucketReader
 from quorumlog.errors import NotLeader, QuorumlogError, StorageError, Unavailable
@@ -43,7 +44,12 @@ class PartitionKeyIndex:
     """
 
     def __init__(
-        self, replica: Replica, store: KeyStore, worker: Worker, reader: BucketReader
+        self,
+        replica: Replica,
+        store: KeyStore,
+        worker: Worker,
+        reader: BucketReader,
+        pages: KeyPages,
     ) -> None:
         self.replica = replica
         self._worker = worker
@@ -51,6 +57,9 @@ class PartitionKeyIndex:
         self._store = BufferedKeyStore(store, writes_through=True)
         self._index = KeyIndex(replica.log, self._store, self._uploaded)
         self._appends = KeyedAppends(replica.log, self._index, _MAX_GAP)
+        self._pages = pages
+        self._owner_of_pages = object()
+        """Not this index itself, because its pages stay in the cache after it is closed."""
         self._term = 0
         self._stall = ""
         self._is_closing = False
@@ -164,6 +173,31 @@ class PartitionKeyIndex:
         """A page of up to ``limit`` records of ``key`` from ``version`` on, or back from it; and
         whether there may be more. It is as new as what is applied now. Raises as :meth:`catch_up`.
         """
+        if reverse:
+            return await self._read(key, version, limit, reverse, min_offset)
+        index, name = self._index, (self._owner_of_pages, key)
+        page = self._pages.get(name)
+        newer: list[EncodedRecord] = []
+        has_more = False
+        if page is not None and len(page.records) < limit:
+            _, _, _, last_version = page.records[-1]
+            rest = limit - len(page.records)
+            newer, has_more = await self._read(key, last_version + 1, rest, False, min_offset)
+        # Compared after that read, because it may wait for the index to apply a deletion.
+        basis = (version, min_offset, index.deletions, index.start_offset)
+        if page is None or page.basis != basis or len(page.records) >= limit:
+            page = KnownPage.empty(basis, key)
+            newer, has_more = await self._read(key, version, limit, False, min_offset)
+        if newer:
+            page = page.extended(newer)
+            if not has_more:
+                self._pages.put(name, page)
+        return page.records, has_more
+
+    async def _read(
+        self, key: bytes, version: int, limit: int, reverse: bool, min_offset: int
+    ) -> tuple[list[EncodedRecord], bool]:
+        """As :meth:`read`, without the known pages."""
         try:
             while True:
                 entries = self._entries_at_once(key, version, limit, reverse, min_offset)
@@ -172,6 +206,8 @@ class PartitionKeyIndex:
                     entries = self._index.entries(
                         key, version, limit, reverse=reverse, min_offset=min_offset
                     )
+                if not entries:
+                    return [], False
                 records, count = await self._read_page(entries)
                 has_more = count < len(entries) or count == limit
                 if records or not has_more:
@@ -199,12 +235,12 @@ class PartitionKeyIndex:
     async def _read_page(self, entries: Sequence[Entry]) -> tuple[list[EncodedRecord], int]:
         """A page has records of either the log or the bucket."""
         log = self.replica.log
-        if not entries or entries[0].offset >= log.start_offset:
-            start_offset = log.start_offset
-            if entries and entries[-1].offset < start_offset:
+        start_offset = log.start_offset
+        if entries[0].offset >= start_offset:
+            if entries[-1].offset < start_offset:
                 entries = list(takewhile(lambda each: each.offset >= start_offset, entries))
             return read_page(log.batch_at, entries)
-        offsets = [each.offset for each in entries if each.offset < log.start_offset]
+        offsets = [each.offset for each in entries if each.offset < start_offset]
         found = await self._uploaded.batches_at(offsets)
         return read_page(found.__getitem__, list(takewhile(lambda it: it.offset in found, entries)))
 

@@ -8,6 +8,7 @@ from typing import Final, Protocol
 
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
+from quorumlog.broker.partition.key_pages import KeyPages
 from quorumlog.broker.tiering.reader import BucketReader
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
@@ -122,6 +123,7 @@ class KeyIndexReconciler:
         self._has_descriptors = has_descriptors
         self._worker = worker
         self._reader = reader
+        self._pages = KeyPages()
         self._is_caught_up = is_caught_up
         self._stored: set[GroupId] | None = None
 
@@ -156,7 +158,7 @@ class KeyIndexReconciler:
     async def _open(self, group: GroupId, replica: Replica) -> None:
         try:
             store = await self._worker.run(partial(self._stores.open, group))
-            index = PartitionKeyIndex(replica, store, self._worker, self._reader)
+            index = PartitionKeyIndex(replica, store, self._worker, self._reader, self._pages)
             await index.open()
         except (DamagedIndex, QuorumlogError, OSError) as error:
             _log.warning("key_index_not_opened", group=group, error=str(error))

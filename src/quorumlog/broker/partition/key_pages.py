@@ -1,0 +1,67 @@
+"""The records of the keys that were read last.
+
+A program loads a stream before each append, and each of its records is usually a batch of its own.
+With the result of the last read, the node has to find and parse only the records after it.
+"""
+
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Final
+
+from quorumlog.log.fast_dataclass import fast_dataclass
+from quorumlog.log.key_index.reading import EncodedRecord
+
+MAX_BYTES: Final = 4 * 1024 * 1024
+"""Of all pages of a node. Beyond it, those that were stored first are dropped."""
+MAX_PAGE_BYTES: Final = 128 * 1024
+"""A larger page is not kept, because it would replace many others."""
+
+_OVERHEAD_BYTES: Final = 200
+"""What Python needs for a record or a key, in addition to its bytes."""
+
+
+@fast_dataclass(frozen=True, slots=True)
+class KnownPage:
+    """All records that a read of a key has found, oldest first.
+
+    Attributes:
+        basis: the arguments of the read, and what the index had deleted before it. Another read
+            with an equal basis begins with the same records.
+        size_bytes: the memory that the page takes.
+    """
+
+    basis: Hashable
+    records: list[EncodedRecord]
+    size_bytes: int
+
+    @staticmethod
+    def empty(basis: Hashable, key: bytes) -> "KnownPage":
+        return KnownPage(basis, [], len(key) + 2 * _OVERHEAD_BYTES)
+
+    def extended(self, newer: list[EncodedRecord]) -> "KnownPage":
+        size_bytes = self.size_bytes
+        for encoded, _, _, _ in newer:
+            size_bytes += len(encoded) + _OVERHEAD_BYTES
+        return KnownPage(self.basis, self.records + newer, size_bytes)
+
+
+class KeyPages:
+    """The known pages of all partitions of a node. Called in the event loop."""
+
+    def __init__(self) -> None:
+        self.size_bytes = 0
+        self._pages: OrderedDict[Hashable, KnownPage] = OrderedDict()
+        self.get = self._pages.get
+
+    def put(self, name: Hashable, page: KnownPage) -> None:
+        """Keep ``page`` in place of the one with this name, unless it is too large."""
+        replaced = self._pages.pop(name, None)
+        if replaced is not None:
+            self.size_bytes -= replaced.size_bytes
+        if page.size_bytes > MAX_PAGE_BYTES:
+            return
+        self._pages[name] = page
+        self.size_bytes += page.size_bytes
+        while self.size_bytes > MAX_BYTES:
+            _, oldest = self._pages.popitem(last=False)
+            self.size_bytes -= oldest.size_bytes
