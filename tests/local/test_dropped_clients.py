@@ -1,5 +1,6 @@
 """Clients that the program drops without ``close``."""
 
+import asyncio
 import gc
 import os
 import threading
@@ -10,6 +11,7 @@ import pytest
 
 import quorumlog
 from quorumlog.eventstore import NewEvent
+from quorumlog.runtime.system import SystemDisk
 from support.shared_directories import released_afterwards
 from support.waiting import wait_for
 
@@ -109,3 +111,23 @@ def test_embedded_tables_release_their_directory(tmp_path):
 def test_the_serving_process_ends_with_the_last_dropped_client(tmp_path):
     with released_afterwards(tmp_path):
         quorumlog.connect(tmp_path).table("s").put("k", b"")
+
+
+@pytest.mark.parametrize("address", ["file:{}", "file:{}?exclusive=1", "memory:", "memory:dropped"])
+async def test_a_client_for_asyncio_ends_its_tasks(tmp_path, address):
+    with released_afterwards(tmp_path):
+        table = quorumlog.connect_async(address.format(tmp_path)).table("s")
+        await table.put("k", b"1")
+        gc.collect()
+        assert (await table.get("k")).value == b"1"
+        others = asyncio.all_tasks() - {asyncio.current_task()}
+        del table
+        gc.collect()
+        _, pending = await asyncio.wait(others, timeout=60)
+        assert not pending
+
+
+def test_an_exclusive_directory_is_released(tmp_path):
+    quorumlog.connect(tmp_path, exclusive=True).table("s").put("k", b"")
+    gc.collect()
+    wait_for("the end of the node", lambda: not SystemDisk().is_locked(f"{tmp_path}/node.lock"))

@@ -189,10 +189,15 @@ class _Directory:
         return process.connection if await _greeting_on(process.connection) else None
 
     async def _keep_awake(self, link: ClientLink) -> None:
+        """An idle client has no timer. Otherwise a server that forks without Python's hooks could
+        do so while this thread holds the GIL."""
         while True:
+            await link.has_sent.wait()
             await asyncio.sleep(_WAKE_S)
             if link.responses or link.streams or link.is_leaving:
                 node_process.wake(self._path)
+            else:
+                link.has_sent.clear()
 
     def _describe(self) -> str:
         found = shared.signature(self._path)

@@ -6,6 +6,7 @@ from contextlib import suppress
 from copy import copy
 from itertools import count
 from typing import Final, Generic
+from weakref import finalize
 
 from google.protobuf.message import Message
 
@@ -14,6 +15,7 @@ from quorumlog.client.transport import AddressedConnector, MessageT, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
 from quorumlog.net.local_calls import Link, Messages
+from quorumlog.runtime.affinity import forks
 from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
 
 _MAX_UNSENT_BYTES: Final = 128 * 1024 * 1024
@@ -29,6 +31,7 @@ class ClientLink(Link):
         self.streams: dict[int, Messages] = {}
         self.describe_node: Callable[[], str] = lambda: "the node"
         self.is_leaving = False
+        self.has_sent = asyncio.Event()
         self._unsent: dict[int, bytes] = {}
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -41,6 +44,7 @@ class ClientLink(Link):
         self.end(Unavailable("the connection to the node has ended"))
 
     def send(self, kind: int, call: int = 0, payload: bytes = b"") -> None:
+        self.has_sent.set()
         if self.transport is not None:
             super().send(kind, call, payload)
         elif kind == calls.CANCEL:
@@ -86,30 +90,34 @@ class ClientLink(Link):
             stream.fail(error)
 
 
+_Attach = Callable[[ClientLink], Awaitable[None]]
+
+
 class LocalConnector(AddressedConnector):
     """A ``Connector`` and its only ``Connection``, because all addresses lead to the same node.
 
     Args:
         address: as ``quorumlog.connect`` takes it.
         attach: connects a link to the node, and returns when that connection has ended. It is
-            called at the first call, and at the first one after each end.
+            called at the first call, and at the first one after each end. It must not refer to
+            the connector, or a dropped client would stay connected.
         direct: makes the unary calls that begin outside of the event loop.
     """
 
     def __init__(
         self,
         address: str,
-        attach: Callable[[ClientLink], Awaitable[None]],
+        attach: _Attach,
         direct: DirectCalls | None = None,
     ) -> None:
         self.address = address
         self.has_direct_calls = direct is not None
         self._direct = direct
-        self._attach = attach
+        self._attach: _Attach | None = attach
+        """None after ``close``, because it may refer to the data of a node in memory."""
         self._link: ClientLink | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._numbers = count(1)
-        self._is_closed = False
 
     def connect(self, address: str) -> "LocalConnector":
         return self
@@ -161,7 +169,7 @@ class LocalConnector(AddressedConnector):
 
     async def close(self) -> None:
         """If this was the last client of its node, the node has stopped on return."""
-        self._is_closed = True
+        self._attach = None
         if self.store is not None:
             self.store.close()
         link, self._link = self._link, None
@@ -190,33 +198,49 @@ class LocalConnector(AddressedConnector):
             await asyncio.wait(self._tasks)
 
     def _current(self) -> ClientLink:
-        if self._is_closed:
+        if self._attach is None:
             raise Unavailable("this connection is closed")
         link = self._link
         if link is None or link.ended.is_set():
             link = self._link = ClientLink()
-            task = asyncio.create_task(self._run(link), name=f"connection to {self.address}")
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._start(self._attach, link)
         elif link.transport and link.transport.get_write_buffer_size() > _MAX_UNSENT_BYTES:
             refusal = Overloaded(f"{link.describe_node()} does not read its requests")
             refusal.is_definite = True
             raise refusal
         return link
 
-    async def _run(self, link: ClientLink) -> None:
-        try:
-            await self._attach(link)
-        except QuorumlogError as error:
-            if link.transport is None:
-                if isinstance(error, Unavailable):
-                    error.is_definite = True
-                else:
-                    error._prevents_connection = True
-                link.end(error)
-        finally:
-            link.abort()
-            link.connection_lost(None)
+    def _start(self, attach: _Attach, link: ClientLink) -> None:
+        """Connect ``link``. It also ends if the program drops the client without ``close``, so its
+        task must not refer to this connector."""
+        task = asyncio.create_task(_run(attach, link), name=f"connection to {self.address}")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        on_drop = finalize(self, _cancel_soon, task, forks())
+        on_drop.atexit = False
+        task.add_done_callback(lambda _: on_drop.detach())
+
+
+async def _run(attach: _Attach, link: ClientLink) -> None:
+    try:
+        await attach(link)
+    except QuorumlogError as error:
+        if link.transport is None:
+            if isinstance(error, Unavailable):
+                error.is_definite = True
+            else:
+                error._prevents_connection = True
+            link.end(error)
+    finally:
+        link.abort()
+        link.connection_lost(None)
+
+
+def _cancel_soon(task: "asyncio.Task[None]", forks_at_start: int) -> None:
+    """The garbage collector calls this in any thread, also in the child of a fork."""
+    if forks() == forks_at_start:
+        with suppress(RuntimeError):  # the event loop is closed
+            task.get_loop().call_soon_threadsafe(task.cancel)
 
 
 class _Stream(Generic[MessageT]):

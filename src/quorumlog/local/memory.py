@@ -5,6 +5,7 @@ import random
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Any, Final, TypeVar
 from weakref import WeakSet, WeakValueDictionary
 
@@ -31,7 +32,7 @@ SETTINGS: Final[dict[str, Any]] = {
 
 def memory_connector(name: str = "") -> LocalConnector:
     """The node starts at the first call. Without a ``name``, its data ends with the connector."""
-    return _NamedConnector(name) if name else _PrivateConnector()
+    return _NamedConnector(name) if name else _private_connector()
 
 
 class _Data:
@@ -57,20 +58,10 @@ class _Data:
         return OpenNode(node)
 
 
-class _PrivateConnector(LocalConnector):
+def _private_connector() -> LocalConnector:
     """Its node runs in the event loop of its client, which may have a virtual clock."""
-
-    def __init__(self) -> None:
-        self._node: InProcessNode | None = InProcessNode(_Data().start_node)
-        super().__init__("memory:", self._serve)
-
-    async def close(self) -> None:
-        self._node = None
-        await super().close()
-
-    async def _serve(self, link: ClientLink) -> None:
-        if self._node is not None:
-            await self._node.serve(link, asyncio.get_running_loop())
+    node = InProcessNode(_Data().start_node)
+    return LocalConnector("memory:", lambda link: node.serve(link, asyncio.get_running_loop()))
 
 
 class _Names:
@@ -94,14 +85,14 @@ class _NamedConnector(LocalConnector):
     create a client, run an application, and then read what that has written."""
 
     def __init__(self, name: str) -> None:
-        super().__init__(f"memory:{name}", self._serve)
-        self.node_thread = node_thread
         with _names.lock:
             data = _names.data.get(name)
             if data is None or not data.connectors:
                 data = _names.data[name] = _Data()
             data.connectors.add(self)
         self._data: _Data | None = data
+        super().__init__(f"memory:{name}", partial(_serve_named, data))
+        self.node_thread = node_thread
 
     def release(self) -> None:
         with _names.lock:
@@ -113,10 +104,9 @@ class _NamedConnector(LocalConnector):
         self._data = None
         await super().close()
 
-    async def _serve(self, link: ClientLink) -> None:
-        data, loop = self._data, asyncio.get_running_loop()
-        if data is not None:
-            await in_node_thread(serve_shared(data, data.start_node, link, loop))
+
+async def _serve_named(data: _Data, link: ClientLink) -> None:
+    await in_node_thread(serve_shared(data, data.start_node, link, asyncio.get_running_loop()))
 
 
 class InlineWorker:
