@@ -147,7 +147,8 @@ class LocalConnector(AddressedConnector):
     ) -> bytes | QuorumlogError:
         link, loop = self._current(), asyncio.get_running_loop()
         link.send(calls.UNARY, call, payload)
-        response = link.responses[call] = loop.create_future()
+        response: asyncio.Future[bytes | QuorumlogError] = loop.create_future()
+        link.responses[call] = response
         timer = loop.call_later(timeout_s, link.expire, call)
         try:
             return await response
