@@ -27,6 +27,10 @@ DEFAULT_MAX_GAP: Final = 10_000
 
 _READ_BYTES: Final = 1 << 20
 
+_MAX_OLDEST_KEYS: Final = 2048
+_MAX_OLDEST_KEY_BYTES: Final = 128
+"""The number and the size of the keys whose oldest offset is kept: about 0.4 MB at most."""
+
 _VERSION: Final = attrgetter("version")
 _OFFSET: Final = attrgetter("offset")
 
@@ -94,7 +98,10 @@ class KeyedAppends:
         """The newest known batch that truncates a key."""
         self._prepared: PreparedBatch | None = None
         self._found: dict[bytes, Entry | None] = {}
-        """What the index said during the present call of ``prepare``."""
+        """The results of ``_find`` during the present call, since the last batch was added."""
+        self._oldest_offsets: dict[bytes, Offset] = {}
+        """Of some keys, the oldest record in the index after ``_seen_deletions`` deletions."""
+        self._seen_deletions = 0
 
     @property
     def held_records(self) -> int:
@@ -235,6 +242,7 @@ class KeyedAppends:
                 self._first_offset = header.base_offset
             self._batches[header.index] = header, records, versions
             self._add_records(header.base_offset, records, versions or self._next_versions(records))
+            self._found.clear()
         elif header.kind is Kind.COMMAND and truncation_of(batch.body) is not None:
             self._truncated_index = header.index
         self._known_index = Index(header.index + header.index_count - 1)
@@ -275,12 +283,14 @@ class KeyedAppends:
 
     def _find(self, key: bytes) -> Entry | None:
         """The newest record of ``key`` that is not deleted."""
-        recent = self._entries.get(key)
-        if recent and recent[-1].offset >= self._index.start_offset:
-            return recent[-1]
-        if key not in self._found:
-            self._found[key] = self._index.newest(key)
-        return self._found[key]
+        found = self._found
+        if key not in found:
+            recent = self._entries.get(key)
+            if recent and recent[-1].offset >= self._index.start_offset:
+                found[key] = recent[-1]
+            else:
+                found[key] = self._index.newest(key)
+        return found[key]
 
     def _next_versions(self, records: Sequence[KeyedRecord]) -> tuple[int, ...]:
         newest: dict[bytes, int] = {}
@@ -329,5 +339,23 @@ class KeyedAppends:
             return False
         if self._batches and offset >= self._first_offset:
             return True
-        oldest = self._index.entries(key, 0, 1)
-        return bool(oldest) and oldest[0].offset <= offset
+        oldest_offset = self._oldest_offset(key)
+        return oldest_offset is not None and oldest_offset <= offset
+
+    def _oldest_offset(self, key: bytes) -> Offset | None:
+        """The offset of the oldest record of ``key`` in the index. The last results are kept,
+        because each append to a stream asks again."""
+        index, known = self._index, self._oldest_offsets
+        deletions = index.deletions
+        if deletions != self._seen_deletions or len(known) >= _MAX_OLDEST_KEYS:
+            known.clear()
+            self._seen_deletions = deletions
+        offset = known.get(key)
+        if offset is not None and offset >= index.start_offset:
+            return offset
+        oldest = index.entries(key, 0, 1)
+        if not oldest:
+            return None
+        if len(key) <= _MAX_OLDEST_KEY_BYTES:
+            known[key] = oldest[0].offset
+        return oldest[0].offset

@@ -2,16 +2,21 @@
 
 from itertools import product
 from random import Random
+from unittest.mock import patch
 
+import pytest
+
+from quorumlog.errors import ConditionFailed
 from quorumlog.log.batch import Draft
 from quorumlog.log.config import LogConfig
 from quorumlog.log.key_index.appends import KeyedAppends
 from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.store import MemoryKeyStore
+from quorumlog.log.key_index.truncation import Truncation
 from quorumlog.log.log import Log
 from quorumlog.log.records import encode_body
 from quorumlog.runtime.memory_disk import MemoryDisk
-from quorumlog.types import MAX_VERSION, RecordData
+from quorumlog.types import MAX_VERSION, KeySpan, Offset, RecordData
 from sim.storage.batches import FixedClock
 
 KEYS = (b"a", b"b")
@@ -71,3 +76,29 @@ def compare_entries(seed: int) -> int:
                 assert found == leader.current.entries(key, version, limit, **query)
                 found_early += found != leader.index.entries(key, version, limit, **query)
     return found_early
+
+
+@pytest.mark.parametrize("by_truncation", [False, True])
+def test_a_span_needs_one_query_until_its_first_record_is_deleted(by_truncation: bool) -> None:
+    leader, draft = Leader(), Draft.of(encode_body([RecordData(b"value", b"a")]), 1)
+
+    def index_all() -> None:
+        leader.commit(leader.log.last_index)
+        leader.index.advance(leader.log.last_index)
+
+    for _ in range(3):
+        leader.append(draft)
+    index_all()
+    whole_key = {b"a": KeySpan(first_offset=0, last_offset=2, incarnation=0)}
+    with patch.object(leader.index, "entries", wraps=leader.index.entries) as queries:
+        for _ in range(3):
+            leader.appends.prepare(draft, whole_key)
+    assert queries.call_count == 1
+
+    if by_truncation:
+        leader.append(Truncation(b"a", Offset(1)).draft())
+    else:
+        leader.log.advance_start(1)
+    index_all()
+    with pytest.raises(ConditionFailed):
+        leader.appends.prepare(draft, whole_key)

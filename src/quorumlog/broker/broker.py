@@ -94,6 +94,9 @@ class Broker:
         self._fetches: TurnCache[tuple[Replica, int, int, int, int], Fetch] = TurnCache()
         self._scans = Scans(host.worker)
         self.storage = Storage(self._metadata)
+        self._last_asked: object = None
+        self._last_led: LedPartition | None = None
+        """The last result of ``_led``, for the arguments and the metadata in ``_last_asked``."""
         self._client_state = ClientStateHandler(self._led)
         self._key_indexes = controller.key_indexes
         self._keyed_records = KeyedRecordHandler(
@@ -316,9 +319,8 @@ class Broker:
         self, topic: str, partition: int, topic_id: TopicId
     ) -> tuple[LeaderEpochs, int, int]:
         """The epochs, the term and the high watermark of a partition. Raises NotLeader."""
-        info = self.metadata.partition(topic, partition, topic_id)
-        replica, machine = self._leading(info), self._controller.partitions[info.group]
-        return machine.epochs, replica.core.term, replica.high_watermark.value
+        led = self._led(topic, partition, topic_id)
+        return led.machine.epochs, led.replica.core.term, led.replica.high_watermark.value
 
     def local_start(self, topic: str, partition: int) -> int:
         """The offset from which :meth:`fetch` does not wait for a bucket. Raises NotLeader."""
@@ -903,8 +905,13 @@ class Broker:
         return replica
 
     def _led(self, topic: str, partition: int, topic_id: TopicId = ANY_TOPIC) -> LedPartition:
-        info = self.metadata.partition(topic, partition, topic_id)
-        return self._partition(info, self._leading(info))
+        # A request may ask twice, and the next one is often for the same partition.
+        asked, led = (topic, partition, topic_id, self._metadata.applied_index), self._last_led
+        if led is None or asked != self._last_asked or not led.replica.serving:
+            info = self.metadata.partition(topic, partition, topic_id)
+            led = self._partition(info, self._leading(info))
+            self._last_asked, self._last_led = asked, led
+        return led
 
     def _replicated(self, topic: str, partition: int, topic_id: TopicId) -> LedPartition:
         """Like ``_led``, but this node may be a follower."""
