@@ -1,5 +1,5 @@
 """Fuzz targets for text: addresses, seeds and start positions on the command line, and the errors
-of buckets."""
+of buckets. Also the runs of a directory."""
 
 from datetime import datetime
 from typing import Final
@@ -11,7 +11,10 @@ from quorumlog.cli.positions import parse_start
 from quorumlog.client.routing.nodes import server_address
 from quorumlog.discovery.seeds import SeedKind, parse_seed
 from quorumlog.errors import ConfigError, InvalidArgument
+from quorumlog.local.addresses import parse_address
 from quorumlog.net.buckets.failures import Failure
+from quorumlog.protocol.directory_address import DirectoryAddress
+from quorumlog.protocol.runs import SLOT_BYTES, Run, decode_runs, includes, next_run
 
 _CONTEXT: Final = click.Context(click.Command("consume"))
 _PARAMETER: Final = click.Option(["--from"])
@@ -30,6 +33,21 @@ def _check_seed(data: bytes) -> None:
         "every seed except a service has a port",
     )
     expect(0 <= seed.port <= 65_535, "a port is at most 65535")
+
+
+def _check_address(data: bytes) -> None:
+    address = parse_address(_text(data))
+    if isinstance(address, DirectoryAddress):
+        expect(address.path.startswith("/"), "a directory has an absolute path")
+        expect(parse_address(str(address)) == address, "a directory keeps its address")
+
+
+def _check_runs(data: bytes) -> None:
+    runs = decode_runs(data)
+    expect(all(includes(runs, run) for run in runs), "a directory has its own runs")
+    following = next_run(runs)
+    expect(not includes(runs, following), "a copy lacks the next run")
+    expect(len(following.encode()) == SLOT_BYTES, "any file can get another run")
 
 
 def _check_server(data: bytes) -> None:
@@ -76,6 +94,19 @@ TEXT_TARGETS: Final = (
         (ConfigError,),
         lambda: [b"node-2:7946", b"[::1]:7946", b"dns+a://q.local:7946", b"dns+srv://_q._udp.a.b"],
     ),
+    Target(
+        "address-of-connect",
+        _check_address,
+        (InvalidArgument,),
+        lambda: [
+            b"file:data/?mode=ro&exclusive=1",
+            b"file:///srv/my%20data%3F",
+            b"file:app?mode=memory&cache=shared",
+            b"memory:app",
+            b"quorumlog://a:1,b:2",
+        ],
+    ),
+    Target("runs", _check_runs, (), lambda: [bytes(SLOT_BYTES) + Run(1, 2, 3).encode()]),
     Target("server", _check_server, (InvalidArgument,), lambda: [b"127.0.0.1:7400", b"[::1]:1"]),
     Target(
         "start-on-command-line",

@@ -249,8 +249,11 @@ def _print_stop(node: str, found: "StopInfo") -> None:
 def settings(context: CliContext, /, **options: Any) -> None:
     """Show the settings of the whole cluster, and change those that are given."""
 
+    changes = any(value is not None for value in options.values())
+    context.creates_directory = changes
+
     async def work(client: "AsyncClient") -> "ClusterSettings":
-        if all(value is None for value in options.values()):
+        if not changes:
             return (await client.cluster_status()).settings
         if options["metadata_voters"] is not None:
             options["metadata_voters"] = int(options["metadata_voters"])

@@ -581,6 +581,7 @@ def topic_restore(
     from quorumlog.node.backup.cluster.point import Point
     from quorumlog.node.backup.cluster.topic import restore_topic
 
+    context.creates_directory = True
     ring, topic = key_files(keys), new_name or name
     shortfalls = _Shortfalls(context, allow_missing)
 

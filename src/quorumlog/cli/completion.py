@@ -142,7 +142,7 @@ class _Name(click.types.StringParamType):
     ) -> list[CompletionItem]:
         context = ctx.ensure_object(CliContext)
         context.timeout_s = _TIMEOUT_S
-        # For file:, a client would create the directory and start a node.
+        # For file:, a client would start a node.
         if self._find is not _contexts and not isinstance(destination(context)[0], list):
             return []
         names = sorted(self._find(context))

@@ -43,6 +43,8 @@ class CliContext:
             :func:`chosen_access` adds the environment and the named contexts.
         environment: that of the user, without the variables that this process sets for itself.
         exit_timeout_s: after the command, the process waits no longer than this for its threads.
+        creates_directory: the command stores something even if there is no data yet. For all other
+            commands, the directory of a ``file:`` address must exist.
     """
 
     json: bool = False
@@ -56,6 +58,7 @@ class CliContext:
     environment: dict[str, str] = field(default_factory=lambda: dict(os.environ))
     exit_timeout_s: float | None = None
     context_name: str | None = None
+    creates_directory: bool = False
 
 
 class Interrupted(Exception):
@@ -206,11 +209,16 @@ def _client_arguments(context: CliContext) -> tuple[list[str], dict[str, Any]]:
 def destination(context: CliContext) -> "tuple[list[str] | Connector, Tls | None, str | None]":
     """Return the servers or a transport, the TLS files, and the token as a client takes it."""
     from quorumlog.errors import InvalidArgument
-    from quorumlog.local.connect import place_of
+    from quorumlog.local.connect import one_address, place_at
+    from quorumlog.protocol.directory_address import DirectoryAddress
 
     name, access = chosen_access(context)
     try:
-        place = place_of(*access.servers) if access.servers else place_of(None)
+        address = one_address(*access.servers) if access.servers else one_address(None)
+        must_exist = not context.creates_directory
+        if must_exist and isinstance(address, DirectoryAddress) and address.mode == "rwc":
+            address = address._replace(mode="rw")
+        place = place_at(address)
     except InvalidArgument as error:
         hint = f"context {name}" if name else "--server" if access.servers else SERVER_VARIABLE
         raise click.BadParameter(str(error), param_hint=hint) from error

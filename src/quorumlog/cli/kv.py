@@ -94,6 +94,7 @@ def put(
     fencing_token: int | None,
 ) -> None:
     """Set KEY to VALUE, or to the bytes of stdin. Create TABLE if it does not exist."""
+    context.creates_directory = True
     data = _value(value)
     revision = with_client(
         context,
@@ -127,6 +128,7 @@ def cas(
     """Compare and swap: set KEY as `put` does if a condition is met. Otherwise exit with 1."""
     if [if_revision is not None, if_value is not None, if_absent].count(True) != 1:
         raise click.UsageError("pass exactly one of --if-revision, --if-value and --if-absent")
+    context.creates_directory = True
     data = _value(value)
 
     async def work(client: "AsyncClient") -> int:

@@ -194,6 +194,7 @@ def elect(
 
 def _prepare(context: CliContext, command: Collection[str], timeout_s: float | None) -> None:
     """Refuse options that would have no effect, and apply ``--timeout`` to requests."""
+    context.creates_directory = bool(command)
     if command:
         require_posix("running a command under a lock")
     invoked = click.get_current_context()

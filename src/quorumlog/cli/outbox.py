@@ -85,6 +85,7 @@ def relay(
     from quorumlog.node.main import configure_logging
     from quorumlog.outbox.database import Database, describe
 
+    context.creates_directory = True
     schema, _, name = table.rpartition(".")
     source = Outbox(name=name, schema=schema or None)
     engine = _chosen_engine(database, settings, alias)

@@ -26,6 +26,7 @@ def change(
 ) -> tuple[T, dict[str, Any]]:
     """Make a change, and warn of the nodes that have not confirmed it. Returns its result, and
     those nodes for ``--json``."""
+    context.creates_directory = True
 
     async def changing(client: "AsyncClient") -> tuple[T, tuple[str, ...]]:
         return await work(client.permissions), client.permissions.unconfirmed_nodes

@@ -201,6 +201,7 @@ def create(
     **settings: Any,
 ) -> None:
     """Create a topic."""
+    context.creates_directory = True
     made = with_client(
         context,
         lambda client: client.create_topic(

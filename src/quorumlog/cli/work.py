@@ -164,6 +164,7 @@ def work(
         raise click.UsageError("--subject-keys needs --events")
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
+    context.creates_directory = True
     context.exit_timeout_s = _EXIT_S
     if settings is not None:
         handlers.set_up_django(settings)

@@ -29,7 +29,14 @@ from quorumlog.protocol.table_limits import MIN_COMPACTION_LAG_MS, SEGMENT_BYTES
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.background_loop import BackgroundLoop
 from quorumlog.runtime.cancellation import finish
-from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, ThreadWorker, real_path
+from quorumlog.runtime.system import (
+    PathArgument,
+    SystemClock,
+    SystemDisk,
+    ThreadWorker,
+    real_path,
+    refuse_address,
+)
 from quorumlog.runtime.tasks import Tasks
 from quorumlog.tables.commands import TOKENS_PER_TABLE
 from quorumlog.tables.numbers import numbers_of
@@ -65,6 +72,8 @@ class AsyncTables(AsyncCoordinator):
 
     def __init__(self, path: PathArgument | None, fsync: str) -> None:
         """Use :func:`quorumlog.open_tables_async`."""
+        if path is not None:
+            refuse_address("path", path)
         self._store = _Store(None if path is None else real_path("path", path), fsync)
 
     def _port_of(self, name: str) -> TablePort:

@@ -13,7 +13,7 @@ from quorumlog.embedded.opening import open as open_log
 from quorumlog.embedded.options import coder_of
 from quorumlog.log.config import check_whole
 from quorumlog.runtime.affinity import check_threads
-from quorumlog.runtime.system import PathArgument, ThreadWorker, absolute_path
+from quorumlog.runtime.system import PathArgument, ThreadWorker, absolute_path, refuse_address
 from quorumlog.scalars import argument
 from quorumlog.types import V
 
@@ -42,6 +42,8 @@ def open_async(
     """
     max_waiting_bytes = argument(max_waiting_bytes)
     check_whole("max_waiting_bytes", max_waiting_bytes, 4096, 16 * 1024**3)
+    if path is not None:
+        refuse_address("path", path)
     # Resolved now, because the working directory may change before the thread opens the log.
     directory = None if path is None else absolute_path("path", path)
     keys = settings.get("keys")

@@ -13,7 +13,13 @@ from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.log.config import DEFAULT_SEGMENT_BYTES, FSYNC_ALWAYS, LogConfig
 from quorumlog.log.paths import KEY_INDEX_NAME
 from quorumlog.ports import Disk
-from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, real_path
+from quorumlog.runtime.system import (
+    PathArgument,
+    SystemClock,
+    SystemDisk,
+    real_path,
+    refuse_address,
+)
 from quorumlog.types import V
 
 if TYPE_CHECKING:
@@ -115,6 +121,7 @@ def open(
         disk, directory = MemoryDisk(), IN_MEMORY
         open_key_store: Callable[[], KeyStore] = MemoryKeyStore
     else:
+        refuse_address("path", path)
         directory = real_path("path", path)
         open_key_store = partial(_open_key_store, f"{directory}/{KEY_INDEX_NAME}")
     return EmbeddedLog(

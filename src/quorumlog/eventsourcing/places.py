@@ -10,7 +10,7 @@ from quorumlog.eventstore.ports import EventLog
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.net.tls.settings import Tls
 from quorumlog.permissions.tokens import chosen_token, digest_of
-from quorumlog.runtime.system import real_path
+from quorumlog.runtime.system import real_path, refuse_address
 
 _IN_MEMORY: Final = ":memory:"
 _NUMBERS: Final = itertools.count()
@@ -35,6 +35,7 @@ def place_of(path: str | None, servers: str | None, environment: Mapping[str, st
     ``environment`` has the settings for TLS, and the token.
     """
     if path and path != _IN_MEMORY:
+        refuse_address("QUORUMLOG_PATH", path)
         directory = real_path("QUORUMLOG_PATH", path)
         return Place(directory, partial(_open_directory, directory))
     if servers and not path:

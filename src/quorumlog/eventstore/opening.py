@@ -19,7 +19,7 @@ from quorumlog.eventstore.store import EventStore
 from quorumlog.eventstore.subject_keys import SubjectKeys, key_file_path
 from quorumlog.eventstore.subjects import opened_keys
 from quorumlog.log.paths import AGGREGATES_NAME
-from quorumlog.runtime.system import PathArgument, real_path
+from quorumlog.runtime.system import PathArgument, real_path, refuse_address
 
 
 def open_event_store(
@@ -65,6 +65,8 @@ def open_event_store_async(
     end of the block. With ``store = await quorumlog.open_event_store_async(path)`` the program has
     to close it.
     """
+    if path is not None:
+        refuse_address("path", path)
     # Resolved now, because the working directory may change before the store is opened.
     directory = None if path is None else real_path("path", path)
     if isinstance(subject_keys, str | PathLike):

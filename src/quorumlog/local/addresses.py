@@ -11,10 +11,11 @@ from typing import Final, NamedTuple, cast, get_args
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.directory_address import SCHEME, DirectoryAddress, Mode, spelling_of
 from quorumlog.protocol.shared_directory import IDENTITY_NAME
-from quorumlog.runtime.system import PathArgument, real_path
+from quorumlog.runtime.system import PathArgument, real_path, refuse_address
 
 _FORMS: Final = "HOST:PORT, quorumlog://HOST:PORT,HOST:PORT, file:DIRECTORY or memory:"
 _SQLITE_MEMORY: Final = ":memory:"
+_SQLITE_SUFFIXES: Final = (".db", ".sqlite", ".sqlite3")
 _MODES: Final = get_args(Mode)
 _YES: Final = ("1", "true", "yes", "on")
 _NO: Final = ("0", "false", "no", "off")
@@ -51,6 +52,7 @@ def parse_address(
     if address is None:
         address = _default_address()
     if isinstance(address, os.PathLike):
+        refuse_address("a Path", address)
         return _directory(address, arguments)
     if not isinstance(address, str):
         raise InvalidArgument(f"an address must be a str or a Path, not {type(address).__name__}")
@@ -102,6 +104,10 @@ def _servers(listed: str, address: str) -> list[str]:
     if "@" in listed or "?" in listed:
         raise InvalidArgument("an address must have no user or options: pass them as arguments")
     servers = [each for each in listed.split(",") if each.strip()]
+    if ":" not in listed and ("/" in listed or listed.endswith(_SQLITE_SUFFIXES)):
+        raise InvalidArgument(
+            f"an address must be {_FORMS}, not {address!r}: for a directory, write file:{listed}"
+        )
     if not servers or "/" in listed or listed.strip(": ").lower() == "memory":
         raise InvalidArgument(f"a server must be {_FORMS}, not {address!r}")
     return [server_address(server) for server in servers]

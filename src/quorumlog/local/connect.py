@@ -87,11 +87,6 @@ def client_arguments(
     return [], {**limits, "connector": place, "connect_timeout_s": request_timeout_s}
 
 
-def place_of(*addresses: PathArgument | None) -> list[str] | Connector:
-    """Return the servers of a cluster, or the transport to a node without a network."""
-    return place_at(one_address(*addresses))
-
-
 def one_address(*addresses: PathArgument | None) -> Address:
     """Parse what a command was given. Only the servers of a cluster can be several."""
     servers = []
@@ -106,7 +101,7 @@ def one_address(*addresses: PathArgument | None) -> Address:
 
 
 def place_at(address: Address) -> list[str] | Connector:
-    """Like :func:`place_of`, for an address that is parsed."""
+    """Return the servers of a cluster, or the transport to a node without a network."""
     if isinstance(address, MemoryAddress):
         from quorumlog.local.memory import memory_connector
 

@@ -15,7 +15,7 @@ from quorumlog.net.addresses import check_can_be_dialled, is_wildcard, parse_add
 from quorumlog.net.buckets.locations import resolved_location
 from quorumlog.net.tls.settings import Tls, check_mode, tls_of
 from quorumlog.protocol.releases import level_text
-from quorumlog.runtime.system import absolute_path
+from quorumlog.runtime.system import absolute_path, refuse_address
 from quorumlog.scalars import convert_fields
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, MAX_RECORD_BYTES
 
@@ -272,6 +272,7 @@ class NodeConfig:
             raise ConfigError(f"rack must have at most 64 bytes, all printable, not {self.rack!r}")
         if not self.data_dir:
             raise ConfigError("data_dir must not be empty: set it to a directory")
+        refuse_address("data_dir", self.data_dir)
         for name in _PATHS:
             if getattr(self, name):
                 object.__setattr__(self, name, absolute_path(name, getattr(self, name)))

@@ -335,6 +335,19 @@ def real_path(name: str, path: PathArgument) -> str:
     return os.path.realpath(absolute_path(name, path))
 
 
+def refuse_address(name: str, path: PathArgument) -> None:
+    """Raise ConfigError if ``path``, which should name a directory, is an address of ``connect`` or
+    of SQLite. Earlier releases have created directories with such names, and these still open."""
+    text = expand_home(name, path)
+    match = re.match(r":memory:$|(file|memory|quorumlog|sqlite3?(\+\w+)?):", text, re.IGNORECASE)
+    if match and not os.path.exists(text.partition("/")[0]):
+        raise ConfigError(
+            f"{name} must be the path of a directory, and {match[0]} begins an address: give the "
+            "path alone, or pass the address as a str to quorumlog.connect. For a directory with "
+            "such a name, give its absolute path"
+        )
+
+
 def refuse_connection_string(name: str, path: PathArgument, instead: str) -> None:
     """Raise ConfigError if ``path``, which should name an SQLite file, names a database server.
 
