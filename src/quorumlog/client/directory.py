@@ -167,7 +167,8 @@ class _Directory:
     def _take_turn(self, turn: ExitStack) -> bool:
         """This only saves work. Of several processes that are started, one gets the directory."""
         try:
-            turn.callback(lock_file(self._path).release)
+            # With the dot, no file is created in the place of a directory that has just gone.
+            turn.callback(lock_file(f"{self._path}/.").release)
         except OSError as error:
             return not isinstance(error, BlockingIOError)
         return True

@@ -7,7 +7,15 @@ from collections.abc import Callable, Coroutine, Generator
 from typing import Any, ClassVar, Final, Self, TypeVar
 
 from quorumlog.coordination.ports import TablePort
-from quorumlog.errors import Closed, LeaseEnded, NotFound, QuorumlogError, Unavailable, WrongContext
+from quorumlog.errors import (
+    Closed,
+    DirectoryChanged,
+    LeaseEnded,
+    NotFound,
+    QuorumlogError,
+    Unavailable,
+    WrongContext,
+)
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.runtime import callables
 from quorumlog.runtime.former_names import KeepsFormerNames
@@ -107,7 +115,7 @@ class AsyncLease(KeepsFormerNames):
             try:
                 async with asyncio.timeout(self._until_s(LOST_AFTER)):
                     await self._port.write(pb.Command(renew=self.id))
-            except LeaseEnded:
+            except (LeaseEnded, DirectoryChanged):
                 self._end_external()
                 self._renewed_s = min(self._renewed_s, sent_s - self.ttl_s)
                 return
