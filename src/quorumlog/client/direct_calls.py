@@ -140,7 +140,7 @@ class _Connection:
         except (ConnectionResetError, ProtocolError):
             outcome = None
         if outcome is None:
-            return Unavailable("the connection to the node has ended")
+            return Unavailable("the connection to the store has ended")
         self.is_idle = True
         return outcome
 

@@ -15,6 +15,7 @@ from quorumlog.client.transport import AddressedConnector, MessageT, Stream
 from quorumlog.errors import Closed, OutcomeUnknown, Overloaded, QuorumlogError, Unavailable
 from quorumlog.net import local_calls as calls
 from quorumlog.net.local_calls import Link, Messages
+from quorumlog.protocol.local_wording import reword
 from quorumlog.runtime.affinity import forks
 from quorumlog.runtime.calling_thread import enter_loop, is_in_loop
 
@@ -29,7 +30,7 @@ class ClientLink(Link):
         super().__init__()
         self.responses: dict[int, asyncio.Future[bytes | QuorumlogError]] = {}
         self.streams: dict[int, Messages] = {}
-        self.describe_node: Callable[[], str] = lambda: "the node"
+        self.describe_node: Callable[[], str] = lambda: "the store"
         self.is_leaving = False
         self.has_sent = asyncio.Event()
         self._unsent: dict[int, bytes] = {}
@@ -41,7 +42,7 @@ class ClientLink(Link):
             self._unsent.clear()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.end(Unavailable("the connection to the node has ended"))
+        self.end(Unavailable("the connection to the store has ended"))
 
     def send(self, kind: int, call: int = 0, payload: bytes = b"") -> None:
         self.has_sent.set()
@@ -231,7 +232,7 @@ async def _run(attach: _Attach, link: ClientLink) -> None:
                 error.is_definite = True
             else:
                 error._prevents_connection = True
-            link.end(error)
+            link.end(reword(error))
     finally:
         link.abort()
         link.connection_lost(None)

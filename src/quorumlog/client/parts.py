@@ -120,6 +120,7 @@ class ClientParts(KeepsFormerNames, QuotaClient):
             self._request_timeout_s,
             self._nodes.affinity,
             self._recorder,
+            self._nodes.worded,
         )
 
     @part

@@ -230,7 +230,8 @@ class ClusterTable:
                 doubt.resolve()
             if result.HasField("error"):
                 found = result.error
-                raise error_from(found.reason, found.message, found.metadata, found.retryable)
+                refusal = error_from(found.reason, found.message, found.metadata, found.retryable)
+                raise self._calls.nodes.worded(refusal)
             return result
 
     async def _send(self, command: pb.Command, doubt: Doubt) -> tuple[TopicId, pb.Result]:

@@ -78,8 +78,8 @@ def serve(path: str, first: socket.socket | None, files: Stamp, *, writes: bool)
         if not writes and shared.is_served(path):
             return  # the client finds the writers' process
         raise LogLocked(
-            f"a node, a command or a program with exclusive=1 has {path} for itself: wait until "
-            "it has ended, or connect to the node with quorumlog://HOST:PORT"
+            f"another process has {path} for itself, with exclusive=1 or as a command: wait until "
+            "it has ended. If it is `quorumlog serve`, connect to quorumlog://HOST:PORT"
         )
     serving = _serve_all(config, first, files) if writes else _serve_reader(config, first)
     new_event_loop().run_until_complete(serving)

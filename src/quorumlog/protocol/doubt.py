@@ -54,8 +54,8 @@ def unconfirmed_refusal() -> OutcomeUnknown:
     """The error for a refusal that is not known to be true of the earlier attempts."""
     return OutcomeUnknown(
         "the last attempt of the write changed nothing, but an earlier one got no result and may "
-        "take effect: the leader can exclude that only if the write has an id, and all nodes run "
-        "release 0.3 or later"
+        "take effect: that can be excluded only if the write has an id, and release 0.3 or later "
+        "serves it"
     )
 
 

@@ -275,7 +275,9 @@ class Feed:
             async with asyncio.timeout(SILENCE_LIMIT_S):
                 response = await stream.receive()
         except TimeoutError:
-            raise OutcomeUnknown(f"the node sent nothing for {SILENCE_LIMIT_S:g} s") from None
+            raise OutcomeUnknown(
+                f"the subscription has received nothing for {SILENCE_LIMIT_S:g} s"
+            ) from None
         if response is None:
             return False
         batches = [*iterate_batches(response.batches)]

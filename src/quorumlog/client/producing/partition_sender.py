@@ -65,6 +65,7 @@ class SenderServices:
     request_timeout_s: float
     affinity: Affinity
     metrics: Recorder | None
+    worded: Callable[[QuorumlogError], QuorumlogError]
 
 
 class SenderOwner(Protocol):
@@ -292,9 +293,10 @@ class PartitionSender:
             batch.in_doubt = True
         elif answer.HasField("error"):
             failed = answer.error
-            answer = error_from(failed.reason, failed.message, failed.metadata, failed.retryable)
+            error = error_from(failed.reason, failed.message, failed.metadata, failed.retryable)
+            answer = error = self._services.worded(error)
             # The response is valid for this attempt. An earlier one may have succeeded.
-            batch.in_doubt = batch.in_doubt or not had_no_effect(answer)
+            batch.in_doubt = batch.in_doubt or not had_no_effect(error)
         batch.answer = answer
         in_flight = self.queue.in_flight
         while in_flight and (first_answer := in_flight[0].answer) is not None:

@@ -24,6 +24,7 @@ from quorumlog.errors import (
 )
 from quorumlog.net.addresses import parse_address
 from quorumlog.protocol.doubt import Doubt
+from quorumlog.protocol.local_wording import reword
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.calling_thread import enter_loop
@@ -241,11 +242,20 @@ class Nodes:
         ever responded."""
         return timeout_s if self._answered else min(timeout_s, self._connect_timeout_s)
 
+    def worded(self, error: QuorumlogError) -> QuorumlogError:
+        """Return ``error`` in words that fit the address of this client. Its transport does that
+        for the errors of calls, but not for those within responses."""
+        return reword(error) if isinstance(self._connector, AddressedConnector) else error
+
     def exhausted(self, last_error: QuorumlogError, timeout_s: float = 0.0) -> QuorumlogError:
         """Return the error for a call whose attempts have all failed, within ``timeout_s``."""
-        if isinstance(self._connector, AddressedConnector) and isinstance(last_error, NotLeader):
-            what = str(last_error).partition(": check")[0]
-            last_error = NotLeader(f"{what}: see {self._connector.messages} for the cause")
+        if isinstance(self._connector, AddressedConnector):
+            last_error = self.worded(last_error)
+            if isinstance(last_error, NotLeader) and timeout_s:
+                # There is no other node that could lead, so the partition has failed to open.
+                what = str(last_error).partition(": check")[0]
+                last_error = Unavailable(f"{what}: see {self._connector.messages} for the cause")
+                last_error.is_definite = True
         if self._answered or isinstance(self._connector, AddressedConnector):
             return gave_up(last_error, timeout_s) if timeout_s else last_error
         if self._tls_cause:

@@ -1,0 +1,229 @@
+"""Errors of ``file:`` and ``memory:`` do not speak of leaders, nodes or clusters."""
+
+import ast
+import json
+import re
+import shutil
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+import quorumlog
+from quorumlog.ports import Space
+from quorumlog.protocol.local_wording import REPLACEMENTS, reworded
+from quorumlog.runtime.system import SystemDisk
+
+_SOURCE = Path(quorumlog.__file__).parent
+
+_WITHOUT_A_NETWORK = [
+    "api/object_check.py",
+    "api/selection_stream.py",
+    "broker/admin/metadata_commands.py",
+    "broker/admin/restored_topics.py",
+    "broker/admin/topic_guard.py",
+    "broker/admin/topics.py",
+    "broker/backups/*.py",
+    "broker/broker.py",
+    "broker/groups/*.py",
+    "broker/leader_relay.py",
+    "broker/limits.py",
+    "broker/metadata/capacity.py",
+    "broker/metadata/levels.py",
+    "broker/metadata/model.py",
+    "broker/metadata/permissions.py",
+    "broker/metadata/placement.py",
+    "broker/metadata/proposer.py",
+    "broker/metadata/quotas.py",
+    "broker/metadata/snapshot.py",
+    "broker/metadata/state.py",
+    "broker/partition/*.py",
+    "broker/quotas/*.py",
+    "broker/tables.py",
+    "broker/tiering/storage.py",
+    "client/routing/retry.py",
+    "errors.py",
+    "log/hard_state.py",
+    "log/ownership.py",
+    "node/core.py",
+    "node/identity.py",
+    "node/storage.py",
+    "protocol/doubt.py",
+    "protocol/leader_epochs.py",
+    "protocol/table_limits.py",
+    "protocol/wire_errors.py",
+    "replication/catch_up/resync.py",
+    "replication/group_files.py",
+    "replication/host.py",
+    "replication/opening.py",
+    "replication/replica.py",
+    "replication/trimmer.py",
+    "tables/*.py",
+]
+"""The modules whose errors can reach the client of a node without a network."""
+
+_ONLY_IN_A_CLUSTER = (
+    *("take over the leadership", "candidates", "replace_failed_after_s", "metadata_voters"),
+    *("at least 1 replica", "cannot be placed", "on different nodes", "no other live node"),
+    *("worker", "node X cannot", "node X is", "node X still", "was removed after", "a node id"),
+    "only that node may write",  # raised by quorumlog.open
+)
+"""Parts of the messages in these modules that need other nodes, or a call that manages nodes."""
+
+
+def cluster_words_in(message):
+    """The names of commands and files are no such words."""
+    prose = re.sub(r"`[^`]*`|node\.json|node\.lock|/\S*", "", message)
+    return re.findall(
+        r"\b(?:leader|leads?\b|nodes?\b|cluster|majority|replica\b)|--data-dir", prose
+    )
+
+
+def texts_in(tree):
+    """Yield the strings that are not docstrings, with ``X`` for each value."""
+    for node in ast.iter_child_nodes(tree):
+        if isinstance(node, ast.JoinedStr):
+            yield "".join(it.value if isinstance(it, ast.Constant) else "X" for it in node.values)
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+            if not isinstance(tree, ast.Expr):
+                yield node.value
+        else:
+            yield from texts_in(node)
+
+
+@cache
+def messages():
+    files = [file for pattern in _WITHOUT_A_NETWORK for file in _SOURCE.glob(pattern)]
+    texts = [text for file in files for text in texts_in(ast.parse(file.read_text()))]
+    return [text for text in texts if text.count(" ") > 2]
+
+
+def test_each_message_has_other_words():
+    reachable = [it for it in messages() if not any(part in it for part in _ONLY_IN_A_CLUSTER)]
+    assert [it for it in map(reworded, reachable) if cluster_words_in(it)] == []
+
+
+def test_each_replacement_is_needed():
+    texts, unused = messages(), []
+    for pattern, replacement in REPLACEMENTS:
+        before, texts = texts, [re.sub(pattern, replacement, text) for text in texts]
+        if texts == before:
+            unused.append(pattern)
+    assert unused == []
+
+
+def test_names_and_keys_stay_as_they_are():
+    message = "this node's replica of the table 'this node' lacks b'the leader'"
+    assert reworded(message) == "the table 'this node' lacks b'the leader'"
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    path = tmp_path_factory.mktemp("original")
+    with quorumlog.connect(path, exclusive=True) as client:
+        client.create_topic("t")
+        client.append_at("t", 0, 0, [b"a" * 100])
+    return path
+
+
+def change_identity(path, **fields):
+    identity = json.loads((path / "node.json").read_text())
+    (path / "node.json").write_text(json.dumps(identity | fields))
+
+
+def zero(file):
+    file.write_bytes(bytes(file.stat().st_size))
+
+
+def settings(text):
+    return lambda path: (path / "quorumlog.toml").write_text(text)
+
+
+def read(client):
+    client.fetch("t", 0, 0)
+
+
+def append(client):
+    client.append_at("t", 0, 1, [b"b"])
+
+
+def produce(client):
+    with client.producer("t", delivery_timeout_s=2) as producer:
+        producer.send(b"b")
+
+
+def unchanged(path):
+    pass
+
+
+_TROUBLE = {
+    "replicas": (unchanged, lambda it: it.create_topic("u", replicas=3), "replicas must be 1"),
+    "more replicas": (unchanged, lambda it: it.alter_topic("t", replicas=2), "replicas must be 1"),
+    "later release": (lambda it: change_identity(it, level=[9, 9]), read, "run release 9.9"),
+    "later format": (lambda it: change_identity(it, format=9), read, "from a backup"),
+    "no identity": (lambda it: (it / "node.json").unlink(), read, "from a backup"),
+    "no logs": (lambda it: shutil.rmtree(it / "groups"), read, "from a backup"),
+    "no metadata": (lambda it: shutil.rmtree(it / "groups/0"), read, "from a backup"),
+    "damaged metadata": (lambda it: zero(next(it.glob("groups/0/*.log"))), read, "damaged"),
+    "damaged state": (lambda it: zero(it / "groups/0/hard-state"), read, "from a backup"),
+    "no key file": (settings('keys = "/nonexistent/keys"'), read, "/nonexistent/keys"),
+}
+
+
+def assert_plain(call, client, text):
+    with pytest.raises(quorumlog.QuorumlogError, match=text) as raised:
+        call(client)
+    assert not cluster_words_in(str(raised.value))
+    assert not isinstance(raised.value, quorumlog.NotLeader)
+
+
+@pytest.fixture
+def path(original, tmp_path):
+    return shutil.copytree(original, tmp_path / "data")
+
+
+@pytest.mark.parametrize("name", _TROUBLE)
+def test_errors_that_users_meet(path, name):
+    prepare, call, text = _TROUBLE[name]
+    prepare(path)
+    with quorumlog.connect(path, exclusive=True) as client:
+        assert_plain(call, client, text)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["replicas", "no logs"])
+def test_errors_of_the_serving_process(path, name):
+    prepare, call, text = _TROUBLE[name]
+    prepare(path)
+    with quorumlog.connect(path) as client:
+        assert_plain(call, client, text)
+
+
+@pytest.mark.slow
+def test_a_damaged_partition_names_where_its_cause_is(path):
+    zero(next(path.glob("groups/1/*.log")))
+    with quorumlog.connect(path) as patient, quorumlog.connect(path, request_timeout_s=3) as client:
+        patient.list_topics()
+        assert_plain(read, client, "messages.txt for the cause")
+        assert_plain(produce, client, "not acknowledged")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("call", [append, produce, lambda it: it.table("t2").put("k", b"")])
+def test_a_full_disk(path, monkeypatch, call):
+    monkeypatch.setattr(SystemDisk, "space", lambda *_: Space(1 << 40, free_bytes=4096))
+    with (
+        quorumlog.connect(path, exclusive=True) as patient,
+        quorumlog.connect(path, exclusive=True, request_timeout_s=3) as client,
+    ):
+        patient.list_topics()
+        assert_plain(call, client, "nearly full")
+
+
+@pytest.mark.slow
+def test_a_directory_that_another_program_has(path):
+    for first, second in (True, False), (False, True):
+        with quorumlog.connect(path, exclusive=first) as holder:
+            holder.list_topics()
+            with quorumlog.connect(path, exclusive=second) as client:
+                assert_plain(read, client, "exclusive=1")
