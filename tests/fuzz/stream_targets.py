@@ -8,6 +8,7 @@ from quorumlog.errors import OffsetOutOfRange, ProtocolError
 from quorumlog.net import local_calls
 from quorumlog.net.tcp_streams.framing import PREFIX_BYTES, MessageDecoder, length_prefix
 from quorumlog.net.tcp_streams.handshake import TOKEN_BYTES, Offer
+from quorumlog.protocol.surroundings import Surroundings, Terms
 from quorumlog.types import MAX_MESSAGE_BYTES
 
 
@@ -66,6 +67,13 @@ def _check_frames(data: bytes) -> None:
     expect(data.startswith(encoded), "the frames are the beginning of the input")
 
 
+def _check_terms(data: bytes) -> None:
+    terms = Terms.decode(data)
+    expect(Terms.decode(terms.encode()) == terms, "the terms are encoded without a change")
+    terms.are_met()
+
+
+_TERMS: Final = Terms(Surroundings((0, 4, 1, -19), 77), ("obstore",), ("/etc/keys.toml",))
 _ERRORS: Final = [*map(local_calls.encode_error, (OffsetOutOfRange(1, 2, 3), ProtocolError("x")))]
 
 STREAM_TARGETS: Final = (
@@ -75,6 +83,7 @@ STREAM_TARGETS: Final = (
         (ProtocolError,),
         lambda: [local_calls.frame(local_calls.UNARY, 1, b"/a/B\0request") + local_calls.frame(4)],
     ),
+    Target("local-terms", _check_terms, (ProtocolError,), lambda: [_TERMS.encode()]),
     Target("local-error", local_calls.decode_error, (ProtocolError,), lambda: _ERRORS),
     Target(
         "tcp-messages",

@@ -3,11 +3,7 @@
 import os
 import shutil
 import signal
-import subprocess
-import sys
 from contextlib import contextmanager
-from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import pytest
 from hypothesis import given
@@ -17,48 +13,23 @@ import quorumlog
 from quorumlog.eventstore import NewEvent
 from quorumlog.protocol.shared_directory import signature
 from quorumlog.runtime.memory_disk import MemoryDisk
+from support.shared_directories import WITHOUT_CAPABILITIES, directory_of, program_on
 from support.waiting import wait_for
 
 OWNER = 54321
 
-_READER = """
-import sys, quorumlog
-
-with quorumlog.connect("file:" + sys.argv[1]) as client:
-    store, table = client.event_store("events"), client.table("t")
-    for line in sys.stdin:
-        try:
-            print(eval(line), flush=True)
-        except quorumlog.QuorumlogError as error:
-            print(type(error).__name__, flush=True)
-"""
-
 
 @pytest.fixture
 def path():
-    if os.geteuid() != 0 or not shutil.which("setpriv"):
-        pytest.skip("needs root and setpriv")
-    # Not tmp_path, which only root can enter.
-    with TemporaryDirectory(dir="/tmp") as directory:
-        os.chown(directory, OWNER, OWNER)
-        os.chmod(directory, 0o755)
-        umask = os.umask(0o022)
-        yield Path(directory)
-        os.umask(umask)
+    with directory_of(OWNER) as directory:
+        yield directory
 
 
 @contextmanager
 def reader_of(path):
-    """Without its capabilities, root is like any other user, but can still read its Python."""
-    command = ["setpriv", "--bounding-set=-all", "--inh-caps=-all", sys.executable, "-c", _READER]
-    pipe = subprocess.PIPE
-    with subprocess.Popen([*command, path], stdin=pipe, stdout=pipe, text=True) as process:
-
-        def evaluate(expression):
-            print(expression, file=process.stdin, flush=True)
-            return process.stdout.readline().strip()
-
-        yield evaluate
+    """Of an error, it returns only the type."""
+    with program_on(path, *WITHOUT_CAPABILITIES) as evaluate:
+        yield lambda expression: evaluate(expression).partition(": ")[0]
 
 
 @pytest.mark.slow

@@ -14,13 +14,14 @@ from quorumlog.client import node_process
 from quorumlog.client.direct_calls import DirectCalls
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink, LocalConnector
-from quorumlog.client.node_process import NewProcess, ProgramEnd
+from quorumlog.client.node_process import NewProcess
 from quorumlog.errors import ProtocolError, QuorumlogError, Unavailable, UnusableDirectory
 from quorumlog.net import local_calls as calls
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.directory_address import SCHEME, DirectoryAddress
 from quorumlog.protocol.surroundings import Surroundings, Terms
 from quorumlog.runtime.logger import get_logger
+from quorumlog.runtime.program_end import is_program_ending
 from quorumlog.runtime.system import SystemDisk, lock_file
 
 _POLL_S: Final = 0.01
@@ -97,7 +98,7 @@ class _Directory:
         polls = starts = 0
         while True:
             connection = None
-            if ProgramEnd.has_come:
+            if is_program_ending():
                 pass  # a daemon thread waits here for the end of its process
             elif shared.is_served(self._path):
                 connection = await self._join(writes=writes)

@@ -3,7 +3,6 @@
 Nothing here needs an event loop, or imports the rest of the client.
 """
 
-import atexit
 import fcntl
 import os
 import signal
@@ -20,6 +19,7 @@ from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.surroundings import Surroundings, has_own_files
 from quorumlog.runtime.affinity import at_fork
 from quorumlog.runtime.interpreter import module_command, module_environment
+from quorumlog.runtime.program_end import at_program_end
 from quorumlog.runtime.system import file_in_memory
 
 _MODULE: Final = "quorumlog.local.process"
@@ -230,32 +230,8 @@ def _disown_after_fork() -> None:
     _reaped_groups.clear()
 
 
-class ProgramEnd:
-    """Leaves all directories when the program ends, so that they are at rest afterwards.
-
-    That must follow all functions of ``atexit``, which may use clients. Their order is the reverse
-    of their registration, so none can be sure to be the last. But ``atexit`` drops its references
-    after the last one, and this object has no other.
-    """
-
-    has_come = False
-    """From now on, no thread may start a node or connect to one."""
-
-    def __init__(self) -> None:
-        self._is_armed = False
-
-    def arm(self) -> None:
-        """``multiprocessing`` drops the functions in its children without running them."""
-        self._is_armed = True
-
-    def __del__(self) -> None:
-        if self._is_armed:
-            ProgramEnd.has_come = True
-            with suppress(KeyboardInterrupt):
-                _leave_directories()
-
-
 def _leave_directories() -> None:
+    """End the connections of this process, and wait for each node that ends with them."""
     own = os.getpid()
     for reference in _sockets.keyrefs():
         connection = reference()
@@ -291,4 +267,4 @@ def _visit(path: str, deadline_s: float) -> bool:
 
 
 at_fork(after_in_child=_disown_after_fork)
-atexit.register(ProgramEnd().arm)
+at_program_end(_leave_directories)

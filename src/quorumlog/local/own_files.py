@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from quorumlog.errors import UnusableDirectory
 from quorumlog.protocol import shared_directory as shared
+from quorumlog.protocol.runs import RUNS_NAME
 from quorumlog.runtime.system import SystemDisk, SystemFile, SystemLock
 
 _SOCKETS: Final = tuple(
@@ -21,6 +22,7 @@ _SOCKETS: Final = tuple(
 _BEFORE_IDENTITY: Final = {
     shared.LOCK_NAME: rb"(\d+ \d+ \S+\n *)?",
     "node.lock": rb"",
+    "node.lock.new": rb"",
     "node.lock/lock": rb"",
     "node.lock.new/lock": rb"",
     f"{shared.IDENTITY_NAME}.new": rb'(\{\n  "format".*)?',
@@ -28,7 +30,15 @@ _BEFORE_IDENTITY: Final = {
 """The files that a first start creates before the identity, and what each begins with. They exist
 without an identity while that start runs, and if it has failed."""
 _LOCK_DIRECTORIES: Final = ("node.lock", "node.lock.new")
-_AFTER_IDENTITY: Final = ("groups.list", "groups.list.new", "key-indexes")
+_AFTER_IDENTITY: Final = (
+    "groups",
+    "groups.list",
+    "groups.list.new",
+    "groups.reserve",
+    "key-indexes",
+    "node.last-run",
+    RUNS_NAME,
+)
 _BEGINNING_BYTES: Final = 100
 
 
@@ -66,7 +76,7 @@ def _check_has_no_logs(path: str) -> None:
 
 def _foreign_names(path: str) -> list[str]:
     """Return the names in a directory without an identity that no first start has left."""
-    foreign = [name for name in ("groups", *_AFTER_IDENTITY) if _kind_of(f"{path}/{name}")]
+    foreign = [name for name in _AFTER_IDENTITY if _kind_of(f"{path}/{name}")]
     directories = [name for name in _LOCK_DIRECTORIES if _kind_of(f"{path}/{name}") == stat.S_IFDIR]
     for name in directories:
         with suppress(FileNotFoundError):  # another process has just renamed it

@@ -32,7 +32,6 @@ _IOPRIO_GET: Final = {"x86_64": 252, "aarch64": 31, "riscv64": 31}
 _IO_CLASS_SHIFT: Final = 13
 _BEST_EFFORT, _IDLE = 2, 3
 _USUAL_IO_LEVEL: Final = 4
-_MAX_TEXT: Final = 1000
 
 Stamp = list[object]
 
@@ -77,7 +76,7 @@ class Surroundings(NamedTuple):
     def decode(cls, text: str) -> Self:
         """Raises ProtocolError."""
         try:
-            origin, *rank = map(int, text[:_MAX_TEXT].split())
+            origin, *rank = map(int, text.split())
         except ValueError as error:
             raise ProtocolError(f"the surroundings {text[:50]!r} are not numbers") from error
         return cls(tuple(rank), origin)

@@ -11,9 +11,17 @@ from typing import Any, Final
 from weakref import WeakSet
 
 from quorumlog.runtime.affinity import is_subinterpreter
+from quorumlog.runtime.program_end import at_program_end
 
 CLOSE_TIMEOUT_S: Final = 5.0
 """Time limit for the last coroutine of :meth:`LoopThread.end`."""
+
+_PAUSE_S: Final = 5.0
+"""Longer than the end of an interpreter takes to begin."""
+_PAUSE_TIMEOUT_S: Final = 1.0
+
+_running_loops: Final[dict[asyncio.AbstractEventLoop, int]] = {}
+"""The process in which the thread of each runs."""
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
@@ -78,7 +86,9 @@ class LoopThread:
         self.thread.join(CLOSE_TIMEOUT_S)
 
     def _run(self) -> None:
+        _running_loops[self.loop] = os.getpid()
         self.loop.run_forever()
+        del _running_loops[self.loop]
         self.loop.close()
 
     async def _end(self, last: Coroutine[Any, Any, None], timeout_s: float | None) -> None:
@@ -131,3 +141,26 @@ async def _cancel(tasks: "set[asyncio.Task[Any]]") -> None:
         task.cancel()
     if tasks:
         await asyncio.wait(tasks, timeout=CLOSE_TIMEOUT_S / 2)
+
+
+def _pause_loops() -> None:
+    """Let each thread sleep in Python while the interpreter ends. In uvloop, a timer or a socket
+    that wakes it just after that would crash the process."""
+    paused = threading.Semaphore(0)
+
+    def pause() -> None:
+        paused.release()
+        time.sleep(_PAUSE_S)
+
+    asked = 0
+    for loop, process_id in list(_running_loops.items()):
+        if process_id == os.getpid():
+            with contextlib.suppress(RuntimeError):  # it has just been closed
+                loop.call_soon_threadsafe(pause)
+                asked += 1
+    deadline_s = time.monotonic() + _PAUSE_TIMEOUT_S
+    for _ in range(asked):
+        paused.acquire(timeout=max(deadline_s - time.monotonic(), 0))
+
+
+at_program_end(_pause_loops, is_last=True)
