@@ -3,7 +3,8 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
-from typing import Final
+from functools import cached_property
+from typing import TYPE_CHECKING, Final
 
 from quorumlog.api.cluster_status import (
     EXPOSED_TAG,
@@ -24,7 +25,6 @@ from quorumlog.api.object_check import check_objects
 from quorumlog.api.usage_messages import TopicUsage, fill_node_usage
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.access.gate import Gate
-from quorumlog.broker.admin.cluster import ClusterAdmin
 from quorumlog.broker.admin.topics import TopicAdmin
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
@@ -43,6 +43,9 @@ from quorumlog.protocol.restore_info import RestoreInfo
 from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip
 from quorumlog.types import PAGE_BYTES, NodeId
+
+if TYPE_CHECKING:
+    from quorumlog.broker.admin.cluster import ClusterAdmin
 
 _TOPICS_PER_TURN: Final = 500
 """The console asks again and again for the usage of all topics."""
@@ -67,12 +70,17 @@ class AdminService:
     ) -> None:
         self._gate = gate or Gate()
         self._topics = topics
-        self._cluster = ClusterAdmin(broker)
         self._ask_problems = problems
         self._broker = broker
         self._limits = limits
 
     # ------------------------------------------------------------------------------------ topics
+
+    @cached_property
+    def _cluster(self) -> "ClusterAdmin":
+        from quorumlog.broker.admin.cluster import ClusterAdmin
+
+        return ClusterAdmin(self._broker)
 
     async def CreateTopic(
         self, request: quorumlog_pb2.CreateTopicRequest, caller: Caller

@@ -2,14 +2,13 @@
 
 from collections.abc import Iterable
 from dataclasses import asdict
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from google.protobuf.message import Message
 
 from quorumlog.broker.broker import Broker
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.model import ClusterSettings, NodeInfo, Topic
-from quorumlog.broker.reconcilers.balance import Plan
 from quorumlog.broker.reports.replacements import Replacement
 from quorumlog.broker.values import (
     At,
@@ -38,6 +37,9 @@ from quorumlog.types import (
     ExpectedVersions,
     KeySpan,
 )
+
+if TYPE_CHECKING:
+    from quorumlog.broker.reconcilers.balance import Plan
 
 
 def start_of(message: quorumlog_pb2.Start) -> Start:
@@ -181,7 +183,7 @@ def settings_message(settings: ClusterSettings) -> quorumlog_pb2.ClusterSettings
     )
 
 
-def plan_message(plan: Plan) -> quorumlog_pb2.BalancePlan:
+def plan_message(plan: "Plan") -> quorumlog_pb2.BalancePlan:
     message = quorumlog_pb2.BalancePlan(obstacle=plan.obstacle)
     for move in plan.moves:
         message.moves.add(

@@ -6,14 +6,9 @@ Importing this module loads neither gRPC, TLS nor gossip.
 from typing import Any, Protocol
 
 from quorumlog.api.admin_service import AdminService, AskProblems
-from quorumlog.api.backup_service import BACKUPS, BackupService
 from quorumlog.api.log_service import LogService
 from quorumlog.api.methods import MethodTable
-from quorumlog.api.permissions_service import PermissionsService
 from quorumlog.api.produce_request import parse_request
-from quorumlog.api.proglog_service import ProglogService
-from quorumlog.api.quotas_service import QUOTAS, QuotasService
-from quorumlog.api.records_service import RecordsService, parse_append
 from quorumlog.api.table_service import TABLES, TableService
 from quorumlog.broker.access.gate import Gate
 from quorumlog.broker.admin.topic_guard import TopicGuard
@@ -22,7 +17,7 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay, LogCalls
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.quotas.tenants import Tenants
-from quorumlog.protocol._pb import permissions_pb2, plain_pb2, proglog_pb2, quorumlog_pb2
+from quorumlog.protocol._pb.quorumlog_pb2 import DESCRIPTOR
 from quorumlog.runtime.metrics import RequestMetrics
 from quorumlog.runtime.tasks import Tasks
 
@@ -58,8 +53,10 @@ class Services(MethodTable):
         *,
         release: str,
         requests: RequestMetrics | None = None,
+        is_complete: bool = True,
     ) -> None:
-        """``name`` and ``release`` are those of this node."""
+        """``name`` and ``release`` are those of this node. Unless ``is_complete``, the caller calls
+        :meth:`add_rare_services` when it needs them."""
         tenants = Tenants(gate, broker.known_metadata)
         super().__init__(gate, requests, f"node {name} (release {release})", tenants)
         self._broker = broker
@@ -70,16 +67,30 @@ class Services(MethodTable):
         )
         topics = TopicAdmin(broker, TopicGuard(broker, relay, self.tables.prepare_deletion))
         self.add(TABLES, self.tables)
-        self.add(BACKUPS, BackupService(broker))
         self.add(
-            quorumlog_pb2.DESCRIPTOR.services_by_name["Log"],
+            DESCRIPTOR.services_by_name["Log"],
             LogService(broker, limits, requests, gate, tenants.rates),
             {"ProduceRequest": parse_request},
         )
         self.add(
-            quorumlog_pb2.DESCRIPTOR.services_by_name["Admin"],
+            DESCRIPTOR.services_by_name["Admin"],
             AdminService(broker, limits, topics, problems, gate),
         )
+        self._relay, self._calls, self._name, self._release = relay, calls, name, release
+        if is_complete:
+            self.add_rare_services()
+
+    def add_rare_services(self) -> None:
+        """Add the services that few programs use. They are imported only here."""
+        from quorumlog.api.backup_service import BACKUPS, BackupService
+        from quorumlog.api.permissions_service import PermissionsService
+        from quorumlog.api.proglog_service import ProglogService
+        from quorumlog.api.quotas_service import QUOTAS, QuotasService
+        from quorumlog.api.records_service import RecordsService, parse_append
+        from quorumlog.protocol._pb import permissions_pb2, plain_pb2, proglog_pb2
+
+        broker, relay, calls, limits = self._broker, self._relay, self._calls, self.limits
+        self.add(BACKUPS, BackupService(broker))
         self.add(
             plain_pb2.DESCRIPTOR.services_by_name["Records"],
             RecordsService(broker, relay, limits),
@@ -87,13 +98,13 @@ class Services(MethodTable):
         )
         self.add(
             permissions_pb2.DESCRIPTOR.services_by_name["Permissions"],
-            PermissionsService(broker, gate, calls.await_change, release),
+            PermissionsService(broker, self.gate, calls.await_change, self._release),
         )
         self.add(
             proglog_pb2.DESCRIPTOR.services_by_name["Log"],
-            ProglogService(broker, relay, limits, requests),
+            ProglogService(broker, relay, limits, self.requests),
         )
-        self.add(QUOTAS, QuotasService(broker, tenants, calls.call_quotas, name))
+        self.add(QUOTAS, QuotasService(broker, self.tenants, calls.call_quotas, self._name))
 
     async def run(self) -> None:
         """Run the tables, and measure stored bytes for quotas, until this is cancelled."""

@@ -6,7 +6,7 @@ import uuid
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 from itertools import islice, pairwise
-from typing import Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from quorumlog.api.call_streams import one_by_one
 from quorumlog.api.write_attempts import in_its_epoch
@@ -15,7 +15,6 @@ from quorumlog.broker.broker import Broker
 from quorumlog.broker.leader_relay import LeaderRelay
 from quorumlog.broker.limits import Limits
 from quorumlog.broker.metadata.levels import LEVEL_0_3, too_low
-from quorumlog.broker.table_deletion import pending_parts, refusal
 from quorumlog.broker.tables import NodeTables
 from quorumlog.errors import InvalidArgument, QuorumlogError, RecordTooLarge, UnknownTopic
 from quorumlog.log.records import content_size
@@ -28,7 +27,9 @@ from quorumlog.protocol.topic_id import TopicId
 from quorumlog.protocol.wire_errors import clip, metadata_of
 from quorumlog.runtime.call_groups import CallGroups
 from quorumlog.runtime.metrics import RequestMetrics
-from quorumlog.tables.server import Outcome, TableServer
+
+if TYPE_CHECKING:
+    from quorumlog.tables.server import Outcome, TableServer
 
 TABLES: Final = pb.DESCRIPTOR.services_by_name["Tables"]
 _WRITE: Final = f"/{TABLES.full_name}/Write"
@@ -73,22 +74,26 @@ class TableService:
         self._epochs = KnownEpochs()
 
     async def Get(self, request: pb.GetRequest, caller: Caller) -> pb.GetResponse:
-        return await self._serve("Get", request, TableServer.get)
+        return await self._serve("Get", request, lambda table, it: table.get(it))
 
     async def List(self, request: pb.ListRequest, caller: Caller) -> pb.ListResponse:
-        return await self._serve("List", request, TableServer.list)
+        return await self._serve("List", request, lambda table, it: table.list(it))
 
     async def History(self, request: pb.HistoryRequest, caller: Caller) -> pb.HistoryResponse:
-        return await self._serve("History", request, TableServer.history)
+        return await self._serve("History", request, lambda table, it: table.history(it))
 
     async def Watch(self, request: pb.WatchRequest, caller: Caller) -> pb.WatchResponse:
-        return await self._serve("Watch", request, TableServer.watch, request.wait_ms)
+        return await self._serve(
+            "Watch", request, lambda table, it: table.watch(it), request.wait_ms
+        )
 
     async def ReadLock(self, request: pb.ReadLockRequest, caller: Caller) -> pb.ReadLockResponse:
-        return await self._serve("ReadLock", request, TableServer.read_lock, request.wait_ms)
+        return await self._serve(
+            "ReadLock", request, lambda table, it: table.read_lock(it), request.wait_ms
+        )
 
     async def ListLocks(self, request: pb.ListLocksRequest, caller: Caller) -> pb.ListLocksResponse:
-        return await self._serve("ListLocks", request, TableServer.list_locks)
+        return await self._serve("ListLocks", request, lambda table, it: table.list_locks(it))
 
     def GetStream(
         self, requests: AsyncIterable[pb.GetRequest], caller: Caller
@@ -123,7 +128,7 @@ class TableService:
                     result.CopyFrom(_failed(unconfirmed_refusal()))
         return response
 
-    async def _write(self, server: TableServer, request: pb.WriteRequest) -> pb.WriteResponse:
+    async def _write(self, server: "TableServer", request: pb.WriteRequest) -> pb.WriteResponse:
         async def write(admission: Admission | None) -> pb.WriteResponse:
             commands = request.commands[:]
             self._broker.storage.admit_commands(request.table, commands)
@@ -137,7 +142,7 @@ class TableService:
 
         return await in_its_epoch(self._broker, request.table, 0, request, pb.WriteResponse, write)
 
-    def _result(self, outcome: Outcome) -> pb.Result:
+    def _result(self, outcome: "Outcome") -> pb.Result:
         if not isinstance(outcome, QuorumlogError):
             return outcome
         self._metrics.errors[_WRITE, outcome.reason].value += 1
@@ -185,12 +190,14 @@ class TableService:
     async def Seal(self, request: pb.SealRequest, caller: Caller) -> pb.SealResponse:
         return await self._serve("Seal", request, self._seal, doubt=Doubt())
 
-    async def _seal(self, server: TableServer, request: pb.SealRequest) -> pb.SealResponse:
+    async def _seal(self, server: "TableServer", request: pb.SealRequest) -> pb.SealResponse:
         await self._tables.seal(request.table, TopicId(request.topic_id))
         return pb.SealResponse()
 
     async def prepare_deletion(self, table: str, topic_id: TopicId) -> None:
         """Return if the table can be deleted without harm. Raises UnsafeChange otherwise."""
+        from quorumlog.broker.table_deletion import pending_parts, refusal
+
         if self._broker.metadata.has_level(LEVEL_0_3):
             sealing = pb.SealRequest(table=table, topic_id=topic_id)
             await self._serve("Seal", sealing, self._seal, doubt=Doubt())
@@ -220,7 +227,7 @@ class TableService:
         self,
         method: str,
         request: Any,
-        call: Callable[[TableServer, Any], Awaitable[R]],
+        call: "Callable[[TableServer, Any], Awaitable[R]]",
         wait_ms: int = 0,
         doubt: Doubt | None = None,
         attempt: Callable[[Callable[[], Awaitable[R]]], Awaitable[R]] = operator.call,
@@ -262,9 +269,9 @@ def _can_share(command: pb.Command) -> bool:
 
 
 async def _write_all(
-    target: tuple[TableServer, Admission | None],
+    target: "tuple[TableServer, Admission | None]",
     requests: Sequence[tuple[Sequence[pb.Command], Doubt]],
-) -> list[Sequence[Outcome]]:
+) -> "list[Sequence[Outcome]]":
     """Write the commands of several clients in one batch."""
     server, admission = target
     commands = [command for each, _ in requests for command in each]

@@ -18,7 +18,6 @@ offset  size  field         meaning
 
 import struct
 from enum import Enum
-from statistics import median_low
 from typing import Final
 
 from quorumlog._dataclasses import dataclass
@@ -134,7 +133,8 @@ class ClockOffsets:
 
     def _update(self) -> None:
         estimates = [each.ahead_ms for each in self._estimates.values()]
-        self._usual_ms = median_low(estimates) if estimates else None
+        # The low median. Importing `statistics` would add a hundredth to the time of a script.
+        self._usual_ms = sorted(estimates)[(len(estimates) - 1) // 2] if estimates else None
 
     def offsets_s(self, now_s: float, wall_ms: int) -> dict[NodeId, float]:
         """How many seconds the clock of each known peer is ahead of this node's clock."""

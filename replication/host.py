@@ -4,12 +4,10 @@ import asyncio
 import random
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import Closed, Corrupt, InvariantViolation, StorageError
-from quorumlog.log.cleaning.compaction import Compactor
-from quorumlog.log.cleaning.compaction_pass import OnRemoved
 from quorumlog.log.cleaning.compaction_plan import Compaction
 from quorumlog.log.log import LogConfig
 from quorumlog.log.state_snapshot import StateSnapshot
@@ -45,6 +43,10 @@ from quorumlog.replication.state_machine import Compacting, StateMachine
 from quorumlog.runtime.idleness import Idleness
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, GroupId, Index, NodeId
+
+if TYPE_CHECKING:
+    from quorumlog.log.cleaning.compaction import Compactor
+    from quorumlog.log.cleaning.compaction_pass import OnRemoved
 
 HARD_STATE_THREADS: Final = 4
 """Threads that save terms and votes, in addition to those of the worker for everything else."""
@@ -317,9 +319,11 @@ class GroupHost:
         self,
         replica: Replica,
         settings: Compaction,
-        on_removed: OnRemoved,
-    ) -> Compactor:
+        on_removed: "OnRemoved",
+    ) -> "Compactor":
         """A compactor for the log of ``replica``, for :meth:`Trimmer.compact`."""
+        from quorumlog.log.cleaning.compaction import Compactor
+
         config = self._specs[replica.group].log_config
         return Compactor(
             replica.log,

@@ -8,10 +8,9 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 from threading import Event
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorumlog.errors import Closed, StorageError
-from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
 from quorumlog.log.cleaning.compaction_plan import Order
 from quorumlog.log.log import Log, SegmentInfo
 from quorumlog.ports import Worker
@@ -21,6 +20,9 @@ from quorumlog.replication.saved_state import StateSaver
 from quorumlog.replication.state_machine import LogStart, StateMachine
 from quorumlog.runtime.tasks import shielded
 from quorumlog.types import Index
+
+if TYPE_CHECKING:
+    from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
 
 T = TypeVar("T")
 
@@ -130,8 +132,8 @@ class Trimmer:
         return await self._remove(start.free_index)
 
     async def compact(
-        self, compactor: Compactor, order: Order, retention: Retention, worker: Worker
-    ) -> CompactionReport | None:
+        self, compactor: "Compactor", order: Order, retention: Retention, worker: Worker
+    ) -> "CompactionReport | None":
         """Run one pass on ``worker``, because it may take hours. The other methods can be called in
         the meantime. Returns and raises as :meth:`Compactor.run`."""
         self._check_open()

@@ -26,6 +26,27 @@ def test_a_client_imports_little():
     assert not used & {"grpc", "structlog", "quorumlog.net.tls.contexts", "quorumlog.client.groups"}
 
 
+SCRIPT = """
+import sys, quorumlog
+from quorumlog.eventstore import NewEvent
+with quorumlog.connect(sys.argv[1]) as client:
+    client.event_store("e").append("s", NewEvent(type="A", data={}))
+print(*sys.modules)
+"""
+
+
+def test_a_script_imports_only_what_a_lone_node_uses(tmp_path):
+    command = [sys.executable, "-c", SCRIPT, f"file:{tmp_path}?exclusive=1"]
+    modules = set(subprocess.check_output(command, text=True, timeout=60).split())
+    assert sum(name.startswith("quorumlog") for name in modules) <= 435
+    rare = [
+        *("api.backup_service", "api.quotas_service", "broker.admin.cluster"),
+        *("broker.groups.queue_server", "broker.reconcilers.balance", "broker.reconcilers.erasure"),
+        *("eventstore.dataclass_codec", "log.cleaning.compaction", "tables.server"),
+    ]
+    assert not modules & {"decimal", "msgpack", "zoneinfo", *(f"quorumlog.{it}" for it in rare)}
+
+
 def test_an_event_store_of_a_client_does_not_import_the_storage_engine():
     program = (
         "import sys, quorumlog.projections, quorumlog.client.blocking.topic_log\n"

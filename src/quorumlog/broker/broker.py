@@ -8,11 +8,10 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import cached_property
+from typing import TYPE_CHECKING
 
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.backups.object_reading import ObjectReading
-from quorumlog.broker.backups.reading import LogReading
-from quorumlog.broker.backups.staging import Staging
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.model import PartitionInfo
 from quorumlog.broker.metadata.state import MetadataState
@@ -24,7 +23,6 @@ from quorumlog.broker.partition.scans import Scans
 from quorumlog.broker.partition.selections import SelectingReader, Selections
 from quorumlog.broker.partition.uploaded import UploadedRecords, start_of, timestamp_of
 from quorumlog.broker.quotas.storage import Storage
-from quorumlog.broker.reconcilers.balance import Plan
 from quorumlog.broker.reconcilers.retention import log_deletion
 from quorumlog.broker.reports.led_groups import LedGroups
 from quorumlog.broker.reports.replacements import Replacement
@@ -70,6 +68,13 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.turn_cache import TurnCache
 from quorumlog.types import METADATA_GROUP, CheckpointMove, ExpectedVersions, GroupId, NodeId
+
+if TYPE_CHECKING:
+    from quorumlog.broker.backups.object_reading import ObjectReading
+    from quorumlog.broker.backups.reading import LogReading
+    from quorumlog.broker.backups.staging import Staging
+    from quorumlog.broker.reconcilers.balance import Plan
+    from quorumlog.broker.reconcilers.object_check import ObjectCheck
 
 _TRANSFER_TIMEOUT_S = 5.0
 _COMMIT_TIMEOUT_S = 10.0
@@ -119,14 +124,33 @@ class Broker:
             ),
             propose=self.propose_metadata,
         )
-        log_config = controller.log_config
-        self.log_reading = LogReading(host, lambda: self.metadata, log_config, self.address_of)
-        self.object_reading = ObjectReading(host, lambda: self.metadata, controller.bucket_reader)
-        self.staging = Staging(
-            host, lambda: self.metadata, log_config, controller.bucket_reader.storage
-        )
         self.bucket = controller.bucket
-        self.object_check = controller.object_check
+
+    # Only backups and checks of the bucket need the next parts, and import them.
+
+    @cached_property
+    def log_reading(self) -> "LogReading":
+        from quorumlog.broker.backups.reading import LogReading
+
+        log_config = self._controller.log_config
+        return LogReading(self._host, lambda: self.metadata, log_config, self.address_of)
+
+    @cached_property
+    def object_reading(self) -> "ObjectReading":
+        from quorumlog.broker.backups.object_reading import ObjectReading
+
+        return ObjectReading(self._host, lambda: self.metadata, self._controller.bucket_reader)
+
+    @cached_property
+    def staging(self) -> "Staging":
+        from quorumlog.broker.backups.staging import Staging
+
+        log_config, storage = self._controller.log_config, self._controller.bucket_reader.storage
+        return Staging(self._host, lambda: self.metadata, log_config, storage)
+
+    @property
+    def object_check(self) -> "ObjectCheck":
+        return self._controller.object_check
 
     @property
     def metadata(self) -> MetadataState:
@@ -768,7 +792,7 @@ class Broker:
         """By the clocks of all nodes, if they are known."""
         return self._controller.cluster_time_ms()
 
-    async def plan_balance(self) -> Plan:
+    async def plan_balance(self) -> "Plan":
         self._controller.check_is_member()
         return await self._controller.balance.plan()
 

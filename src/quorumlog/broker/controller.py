@@ -7,8 +7,8 @@ on every node, others only at the metadata's leader.
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
-from typing import Final
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Final
 
 from quorumlog.broker._pb import metadata_pb2
 from quorumlog.broker.metadata.capacity import PartitionCapacity
@@ -22,15 +22,11 @@ from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.machine import PartitionMachine
 from quorumlog.broker.partition.producers import ProducerMemory
 from quorumlog.broker.peer_calls import PeerCalls, Unreachable
-from quorumlog.broker.reconcilers.balance import BalanceReconciler
 from quorumlog.broker.reconcilers.bucket_holders import Holders
 from quorumlog.broker.reconcilers.bucket_identity import BucketIdentity
-from quorumlog.broker.reconcilers.bucket_upkeep import BucketUpkeep
 from quorumlog.broker.reconcilers.claim_check import ClaimCheck, is_address
 from quorumlog.broker.reconcilers.compaction import CompactionReconciler
-from quorumlog.broker.reconcilers.drain import DrainReconciler
 from quorumlog.broker.reconcilers.freshness import MetadataFreshness
-from quorumlog.broker.reconcilers.growth import GrowthReconciler
 from quorumlog.broker.reconcilers.key_indexes import KeyIndexReconciler, KeyStores
 from quorumlog.broker.reconcilers.leader_balance import BalanceConfig, LeaderBalanceReconciler
 from quorumlog.broker.reconcilers.liveness import FailureDetector, LivenessReconciler
@@ -40,14 +36,12 @@ from quorumlog.broker.reconcilers.lone_clock import ClockState, LoneClock
 from quorumlog.broker.reconcilers.loop import ReconcileLoop, Reconciler
 from quorumlog.broker.reconcilers.metadata_voters import MetadataVoterReconciler
 from quorumlog.broker.reconcilers.move_room import MoveRoom
-from quorumlog.broker.reconcilers.object_check import ObjectCheck
 from quorumlog.broker.reconcilers.producer_memory import remembered_batches
 from quorumlog.broker.reconcilers.purge import PurgeReconciler
 from quorumlog.broker.reconcilers.rates import RateMeter
 from quorumlog.broker.reconcilers.reachability import Peer, Reachability
 from quorumlog.broker.reconcilers.reassignment import ReassignmentReconciler
 from quorumlog.broker.reconcilers.registration import RegistrationReconciler
-from quorumlog.broker.reconcilers.replacement import ReplacementReconciler
 from quorumlog.broker.reconcilers.retention import RetentionConfig, RetentionReconciler
 from quorumlog.broker.reconcilers.uploads import UploadReconciler
 from quorumlog.broker.reports.replacements import Replacement
@@ -70,6 +64,10 @@ from quorumlog.replication.log_trimming import LogTrimming
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import METADATA_GROUP, GroupId, NodeId
+
+if TYPE_CHECKING:
+    from quorumlog.broker.reconcilers.balance import BalanceReconciler
+    from quorumlog.broker.reconcilers.object_check import ObjectCheck
 
 _log = get_logger(__name__)
 
@@ -156,8 +154,11 @@ class Controller:
         self._create_local_replicas(capacity, key_stores, index_worker)
         self._create_bucket_duties()
         self._create_cleanup(retention, compaction_worker)
-        self._create_partition_duties(membership, balance)
-        self._create_metadata_duties(balance)
+        self._create_partition_duties()
+        self._create_metadata_duties()
+        self._calm_s = balance.calm_s
+        if not host.is_alone:
+            self._create_cluster_duties(membership, balance)
         self.metadata.on_change(self._metadata_changed)
         membership.on_change(lambda member: self._registration_loop.trigger())
 
@@ -274,7 +275,6 @@ class Controller:
             requeue=self._bucket_loop.trigger,
             on_change=self._upload_loop.trigger,
         )
-        self.object_check = ObjectCheck(host, metadata, self.bucket_reader, self.bucket)
         self._holders = Holders(host, metadata, self.gossip, storage, self.bucket.access)
 
     def _producer_memory(self, group: GroupId) -> ProducerMemory | None:
@@ -342,18 +342,8 @@ class Controller:
         )
         self._host.space.on_low(self._trimming.wake)
 
-    def _create_partition_duties(self, membership: Membership, balance: BalanceConfig) -> None:
+    def _create_partition_duties(self) -> None:
         """The reconcilers for the groups that this node leads."""
-        self._leader_balance = LeaderBalanceReconciler(
-            node_id=self.node_id,
-            host=self._host,
-            metadata=self.metadata,
-            membership=membership,
-            clock=self.clock,
-            config=balance,
-            is_unreachable=self.reachability.is_unreachable,
-            is_unfit=self._holders.is_unfit,
-        )
         self.move_room = MoveRoom(
             node_id=self.node_id,
             host=self._host,
@@ -375,6 +365,44 @@ class Controller:
             propose=self.propose,
             requeue=self._reassignment_loop.trigger,
         )
+
+    def _create_metadata_duties(self) -> None:
+        """The reconcilers that work only at the metadata's leader."""
+        self._liveness = LivenessReconciler(
+            metadata=self.metadata,
+            gossip=self.gossip,
+            replica=lambda: self.replica,
+            detector=self._failure_detector(),
+            propose=self._proposer.propose_as_leader,
+            clock=self._host.clock,
+        )
+        self._metadata_voters = MetadataVoterReconciler(
+            node_id=self.node_id,
+            metadata=self.metadata,
+            gossip=self.gossip,
+            replica=lambda: self.replica,
+            propose=self._proposer.propose_as_leader,
+            clock=self.clock,
+            is_unreachable=self.reachability.is_unreachable,
+        )
+
+    def _create_cluster_duties(self, membership: Membership, balance: BalanceConfig) -> None:
+        """The reconcilers that move replicas and leaderships between nodes. A node without a
+        network neither runs nor imports them."""
+        from quorumlog.broker.reconcilers.drain import DrainReconciler
+        from quorumlog.broker.reconcilers.growth import GrowthReconciler
+        from quorumlog.broker.reconcilers.replacement import ReplacementReconciler
+
+        self._leader_balance = LeaderBalanceReconciler(
+            node_id=self.node_id,
+            host=self._host,
+            metadata=self.metadata,
+            membership=membership,
+            clock=self.clock,
+            config=balance,
+            is_unreachable=self.reachability.is_unreachable,
+            is_unfit=self._holders.is_unfit,
+        )
         self._drain = DrainReconciler(
             node_id=self.node_id,
             host=self._host,
@@ -383,9 +411,6 @@ class Controller:
             is_unreachable=self.reachability.is_unreachable,
             is_unfit=self._holders.is_unfit,
         )
-
-    def _create_metadata_duties(self, balance: BalanceConfig) -> None:
-        """The reconcilers that work only at the metadata's leader."""
         self._replacement = ReplacementReconciler(
             node_id=self.node_id,
             metadata=self.metadata,
@@ -413,7 +438,13 @@ class Controller:
             clock=self.clock,
             bucket_access=self.bucket.access,
         )
-        self.balance = BalanceReconciler(
+
+    @cached_property
+    def balance(self) -> "BalanceReconciler":
+        """A node without a network needs it only to tell its plan."""
+        from quorumlog.broker.reconcilers.balance import BalanceReconciler
+
+        return BalanceReconciler(
             node_id=self.node_id,
             metadata=self.metadata,
             gossip=self.gossip,
@@ -423,26 +454,15 @@ class Controller:
             led_groups=self.survey.led_groups,
             propose=self._proposer.propose_as_leader,
             clock=self.clock,
-            calm_s=balance.calm_s,
+            calm_s=self._calm_s,
             bucket_access=self.bucket.access,
         )
-        self._liveness = LivenessReconciler(
-            metadata=self.metadata,
-            gossip=self.gossip,
-            replica=lambda: self.replica,
-            detector=self._failure_detector(),
-            propose=self._proposer.propose_as_leader,
-            clock=self._host.clock,
-        )
-        self._metadata_voters = MetadataVoterReconciler(
-            node_id=self.node_id,
-            metadata=self.metadata,
-            gossip=self.gossip,
-            replica=lambda: self.replica,
-            propose=self._proposer.propose_as_leader,
-            clock=self.clock,
-            is_unreachable=self.reachability.is_unreachable,
-        )
+
+    @cached_property
+    def object_check(self) -> "ObjectCheck":
+        from quorumlog.broker.reconcilers.object_check import ObjectCheck
+
+        return ObjectCheck(self._host, self.metadata, self.bucket_reader, self.bucket)
 
     async def start(
         self,
@@ -490,11 +510,13 @@ class Controller:
             propose=self.propose,
             lone_clock=self.lone_clock,
         )
+        has_peers = not self._host.is_alone
+        moving: list[Reconciler] = (
+            [self._replacement, self._growth, self.balance] if has_peers else []
+        )
         periodic: list[Reconciler] = [
             self._liveness,
-            self._replacement,
-            self._growth,
-            self.balance,
+            *moving,
             self._purge,
             self._rates,
             self.reachability,
@@ -503,6 +525,8 @@ class Controller:
             _UnknownMetadata(self._host),
         ]
         if self.has_bucket:
+            from quorumlog.broker.reconcilers.bucket_upkeep import BucketUpkeep
+
             storage, interval_s = self.bucket_reader.storage, self._retention_config.interval_s
             upkeep = BucketUpkeep(
                 self._host, self.metadata, storage, interval_s, lambda: self.bucket.is_usable
@@ -519,13 +543,13 @@ class Controller:
                 self._registration_loop.run(first),
                 self._reassignment_loop.run(self._reassignment),
                 self._room_loop.run(self.move_room),
-                self._drain_loop.run(self._drain),
+                *([self._drain_loop.run(self._drain)] if has_peers else []),
                 *(self._routine_loop(interval_s=_INTERVAL_S).run(each) for each in periodic),
                 self.retention_loop.run(self._retention),
                 self._compaction_loop.run(self._compaction),
                 self._local_compaction_loop.run(self._local_compaction),
                 self._trimming.run(),
-                self._balance_loop.run(self._leader_balance),
+                *([self._balance_loop.run(self._leader_balance)] if has_peers else []),
                 self._local_replicas.complete_group_list(
                     lambda: self.wait_applied(lambda: self.caught_up)
                 ),
@@ -706,7 +730,7 @@ class Controller:
     def replacements_here(self) -> Sequence[Replacement]:
         """The failed nodes and the state of their replacement. Empty unless this node is the
         metadata's leader."""
-        return self._replacement.found
+        return () if self._host.is_alone else self._replacement.found
 
     async def replacements(self) -> Sequence[Replacement]:
         """The failed nodes and the state of their replacement, from the metadata's leader.

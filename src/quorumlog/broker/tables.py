@@ -4,17 +4,12 @@ import asyncio
 import zlib
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from quorumlog.broker import table_deletion
-from quorumlog.broker.groups.assignor import Assignor
 from quorumlog.broker.groups.ports import Layout
-from quorumlog.broker.groups.position_check import PositionCheck
-from quorumlog.broker.groups.queue_server import QueueServer
 from quorumlog.broker.metadata.state import MetadataState
 from quorumlog.broker.partition.client_state import delivery_checkpoint
 from quorumlog.broker.partition.leader import Lead, LedPartition
-from quorumlog.broker.partition.table_log import PartitionTableLog
 from quorumlog.broker.reconcilers.loop import ReconcileLoop
 from quorumlog.broker.values import Fetch, Latest, ProduceAck, Since, Start
 from quorumlog.errors import InvalidArgument, NotFound, NotLeader, QuorumlogError, Unavailable
@@ -27,9 +22,13 @@ from quorumlog.protocol.topic_id import ANY_TOPIC, TopicId, first_group_of, topi
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.tasks import shielded
 from quorumlog.tables._pb import stored_pb2 as stored
-from quorumlog.tables.clock import Writers
-from quorumlog.tables.server import TableServer
 from quorumlog.types import Buffer, CheckpointMove, GroupId, NodeId
+
+if TYPE_CHECKING:
+    from quorumlog.broker import table_deletion
+    from quorumlog.broker.groups.queue_server import QueueServer
+    from quorumlog.broker.partition.table_log import PartitionTableLog
+    from quorumlog.tables.server import TableServer
 
 _OPEN_RETRY_S: Final = 0.2
 _CHECK_S: Final = 1.0
@@ -42,8 +41,8 @@ FindAtLeader = Callable[[str, int, Start, TopicId], Awaitable[int]]
 
 
 class _Open(NamedTuple):
-    log: PartitionTableLog
-    server: TableServer
+    log: "PartitionTableLog"
+    server: "TableServer"
     tasks: "list[asyncio.Task[None]]"
 
 
@@ -64,7 +63,7 @@ class NodeTables:
         append_moving: Callable[
             [LedPartition, Draft, CheckpointMove], "asyncio.Future[ProduceAck]"
         ],
-        propose: table_deletion.Propose,
+        propose: "table_deletion.Propose",
     ) -> None:
         """
         Args:
@@ -146,6 +145,8 @@ class NodeTables:
         return next_s
 
     def _delete_sealed(self, name: str, group: GroupId) -> None:
+        from quorumlog.broker import table_deletion
+
         if self._tasks is not None:
             self._deleting.add(group)
             deleting = table_deletion.delete_sealed(name, group, self._propose)
@@ -154,11 +155,13 @@ class NodeTables:
     async def seal(self, name: str, topic_id: TopicId) -> None:
         """Begin the deletion of a table that this node leads. Raises what :meth:`table` and
         :func:`table_deletion.seal` raise."""
+        from quorumlog.broker import table_deletion
+
         replica = self.table(name, topic_id).replica
         log = self._open[self._metadata().partition(name, 0).group].log
         await table_deletion.seal(name, replica, log)
 
-    def table(self, name: str, topic_id: TopicId) -> TableServer:
+    def table(self, name: str, topic_id: TopicId) -> "TableServer":
         """The server of this node's replica.
 
         Raises:
@@ -175,6 +178,16 @@ class NodeTables:
             raise NotLeader("this node's replica of the table is not open")
         if known is not None:
             self._close(partition.group)
+        return self._start_server(name, partition, self._tasks)
+
+    def _start_server(
+        self, name: str, partition: LedPartition, tasks: asyncio.TaskGroup
+    ) -> "TableServer":
+        # Imported here, because many programs with a directory use no table, and fewer a group.
+        from quorumlog.broker.partition.table_log import PartitionTableLog
+        from quorumlog.tables.clock import Writers
+        from quorumlog.tables.server import TableServer
+
         log = PartitionTableLog(
             partition, self._known_metadata.cluster_id, self._host.report_damage
         )
@@ -182,13 +195,18 @@ class NodeTables:
         server = TableServer(name, partition.group, log, self, self._clock, writers)
         duties = [server.run()]
         if name.startswith(GROUP_TABLE):
+            from quorumlog.broker.groups.assignor import Assignor
+            from quorumlog.broker.groups.position_check import PositionCheck
+
             duties.append(Assignor(name, server.replica, self).run())
             duties.append(PositionCheck(name, server.replica, self).run())
         elif name.startswith(QUEUE_TABLE):
+            from quorumlog.broker.groups.queue_server import QueueServer
+
             queue = QueueServer(name, server.replica, server.first_token, self, self._clock)
             self._queues[server] = queue
             duties.append(queue.run())
-        self._open[partition.group] = _Open(log, server, [*map(self._tasks.create_task, duties)])
+        self._open[partition.group] = _Open(log, server, [*map(tasks.create_task, duties)])
         return server
 
     def _reading_of(self, writer: int) -> ClockReading | None:
@@ -202,12 +220,12 @@ class NodeTables:
         for task in known.tasks:
             task.cancel()
 
-    def server_of(self, group: GroupId) -> TableServer | None:
+    def server_of(self, group: GroupId) -> "TableServer | None":
         """The server of the replica of ``group``, if that is an open table."""
         known = self._open.get(group)
         return None if known is None else known.server
 
-    def queue_of(self, table: TableServer) -> QueueServer:
+    def queue_of(self, table: "TableServer") -> "QueueServer":
         """Raises InvalidArgument."""
         if table not in self._queues:
             raise InvalidArgument(f"the name of a queue's table must begin with {QUEUE_TABLE!r}")

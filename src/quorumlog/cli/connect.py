@@ -198,7 +198,7 @@ def new_sync_client(context: CliContext) -> "Client":
 
 
 def _client_arguments(context: CliContext) -> tuple[list[str], dict[str, Any]]:
-    from quorumlog.client.client import DEFAULT_CONNECT_TIMEOUT_S
+    from quorumlog.client.defaults import DEFAULT_CONNECT_TIMEOUT_S
     from quorumlog.local.connect import client_arguments
 
     limits_s = context.timeout_s, min(DEFAULT_CONNECT_TIMEOUT_S, context.timeout_s)

@@ -21,7 +21,6 @@ from quorumlog.client.models import (
     stop_info,
     topic_info,
 )
-from quorumlog.client.problems import status_of
 from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.client.routing.nodes import FIRST_ATTEMPT_TIMEOUT_S, Nodes
 from quorumlog.client.routing.routes import Routes
@@ -380,6 +379,8 @@ class AdminClient:
         If the node that answers cannot reach a majority, other nodes are asked as well, and the
         most complete answer is returned.
         """
+        from quorumlog.client.problems import status_of
+
         request = pb.ClusterStatusRequest()
         first = await self._nodes.call(
             ADMIN_SERVICE + "Status", request, pb.ClusterStatus, self._request_timeout_s
@@ -397,6 +398,8 @@ class AdminClient:
 
     async def _status_of(self, address: str) -> ClusterInfo | None:
         """Return None if the node does not respond."""
+        from quorumlog.client.problems import status_of
+
         limit_s = min(FIRST_ATTEMPT_TIMEOUT_S, self._request_timeout_s)
         try:
             status = await self._nodes.connection(address).unary(

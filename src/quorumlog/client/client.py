@@ -15,10 +15,12 @@ from quorumlog.client.defaults import (
     DEFAULT_AUTO_COMMIT_S,
     DEFAULT_BATCH_BYTES,
     DEFAULT_BUFFER_BYTES,
+    DEFAULT_CONNECT_TIMEOUT_S,
     DEFAULT_DELIVERY_TIMEOUT_S,
     DEFAULT_FETCH_BYTES,
     DEFAULT_PREFETCH_BYTES,
     DEFAULT_REJOIN_S,
+    DEFAULT_REQUEST_TIMEOUT_S,
     DEFAULT_RETRY_TIMEOUT_S,
     DEFAULT_TTL_S,
 )
@@ -66,8 +68,6 @@ if TYPE_CHECKING:
     from quorumlog.permissions.answers import Decision, Identity
 
 DEFAULT_SERVER: Final = "127.0.0.1:7400"
-DEFAULT_REQUEST_TIMEOUT_S: Final = 30.0
-DEFAULT_CONNECT_TIMEOUT_S: Final = 5.0
 
 
 @checks_arguments

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from quorumlog.client import node_process
 from quorumlog.client.direct_calls import DirectCalls
+from quorumlog.client.early_start import dismiss_early_process, use_early_process
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink, LocalConnector
 from quorumlog.client.node_process import NewProcess
@@ -125,11 +126,11 @@ class _Directory:
 
     async def _join(self, *, writes: bool) -> socket.socket | None:
         """Connect to the node that runs, or replace it if this program can start a better one."""
+        dismiss_early_process()
         connection = node_process.dial(self._path, shared.socket_name(writes=writes))
         if connection is None or (greeting := await _greeting_on(connection)) is None:
             return None
-        if (serving := shared.signature(self._path)) is not None:
-            node_process.reap(serving.process_group)
+        self._reap()
         terms = greeting.terms
         if terms is None or not self._may_take_over:
             return connection
@@ -147,6 +148,10 @@ class _Directory:
         with suppress(ConnectionError):  # the link notices that too
             connection.send(calls.frame(calls.PREFER))
         return connection
+
+    def _reap(self) -> None:
+        if (serving := shared.signature(self._path)) is not None:
+            node_process.reap(serving.process_group)
 
     async def _take_over(self, turn: ExitStack, predecessor: socket.socket) -> socket.socket | None:
         try:
@@ -179,6 +184,10 @@ class _Directory:
     ) -> socket.socket | None:
         """Return a connection to a new node. None: another process has locked the directory first.
         ``turn`` is closed as soon as that is decided."""
+        early = use_early_process(self._store.address)
+        if early is not None and await _greeting_on(early):
+            self._reap()
+            return early
         process = NewProcess(self._path, self._store.mode, predecessor=predecessor)
         with ExitStack() as undo:
             undo.enter_context(process.connection)

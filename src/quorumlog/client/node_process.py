@@ -51,6 +51,7 @@ class NewProcess:
     Args:
         mode: as in the address.
         predecessor: a connection to the node that the new one replaces.
+        is_early: as ``client/early_start.py`` describes. It ends before it has the lock.
 
     Attributes:
         connection: to that node. It ends without a greeting if another process has the lock.
@@ -59,7 +60,14 @@ class NewProcess:
         UnusableDirectory: no process can be started.
     """
 
-    def __init__(self, path: str, mode: str, *, predecessor: socket.socket | None = None) -> None:
+    def __init__(
+        self,
+        path: str,
+        mode: str,
+        *,
+        predecessor: socket.socket | None = None,
+        is_early: bool = False,
+    ) -> None:
         self._path = path
         self._exit_code: int | None = None
         try:
@@ -71,6 +79,8 @@ class NewProcess:
             ) from error
         if predecessor is not None:
             command.append(shared.SUCCESSOR_OPTION)
+        if is_early:
+            command.append(shared.EARLY_OPTION)
         with ExitStack() as undo:
             self._output = undo.enter_context(file_in_memory("quorumlog-start"))
             self.connection, other = (_own(each, path) for each in socket.socketpair())

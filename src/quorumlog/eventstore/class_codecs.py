@@ -11,8 +11,6 @@ import msgpack
 
 from quorumlog.codec import JSON, Codec, is_verified, plain_number
 from quorumlog.errors import ConfigError
-from quorumlog.eventstore.dataclass_codec import dataclass_converter
-from quorumlog.eventstore.pydantic_input import input_converter
 
 PROTOBUF = "protobuf"
 """The name of the codec of all protobuf messages."""
@@ -70,6 +68,8 @@ def class_codec(cls: Any, name: str, codec: Codec[Any]) -> ClassCodec:
         return ClassCodec(name, codec.encode, codec.decode, _same, is_verified(codec))
     verify = is_verified(codec) or codec in (JSON, EVENT_JSON)
     if isinstance(cls, type) and is_dataclass(cls):
+        from quorumlog.eventstore.dataclass_codec import dataclass_converter
+
         to_plain, from_plain, is_exact = dataclass_converter(cls)
         return ClassCodec(
             name,
@@ -94,6 +94,8 @@ def class_codec(cls: Any, name: str, codec: Codec[Any]) -> ClassCodec:
 
 
 def _of_pydantic(cls: Any, name: str, codec: Codec[Any]) -> ClassCodec:
+    from quorumlog.eventstore.pydantic_input import input_converter
+
     to_input = input_converter(cls)
     # Since pydantic 2.11.
     has_fallback = all(

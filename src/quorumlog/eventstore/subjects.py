@@ -8,7 +8,6 @@ know the key of its newest encrypted event.
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from os import PathLike
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorumlog.errors import (
@@ -176,6 +175,8 @@ def opened_keys(
     keys: SubjectKeys | PathArgument | None, path: PathArgument | None = None
 ) -> SubjectKeys | None:
     """The store for the keys of an event store in ``path``."""
+    from pathlib import Path
+
     if keys is None:
         return None
     encryption.check_library()

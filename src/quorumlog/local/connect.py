@@ -1,21 +1,22 @@
 """One address for memory, a directory or a cluster."""
 
+import gc
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from quorumlog.client.blocking.client import Client
-from quorumlog.client.client import (
-    DEFAULT_CONNECT_TIMEOUT_S,
-    DEFAULT_REQUEST_TIMEOUT_S,
-    AsyncClient,
-)
-from quorumlog.client.transport import Connector
+from quorumlog.client.defaults import DEFAULT_CONNECT_TIMEOUT_S, DEFAULT_REQUEST_TIMEOUT_S
 from quorumlog.errors import InvalidArgument
 from quorumlog.local.addresses import Address, MemoryAddress, parse_address
 from quorumlog.protocol.directory_address import DirectoryAddress, Mode
 from quorumlog.runtime.system import PathArgument, require_posix
 
 if TYPE_CHECKING:
+    from quorumlog.client.blocking.client import Client
+    from quorumlog.client.client import AsyncClient
     from quorumlog.client.metrics import ClientMetrics
+    from quorumlog.client.transport import Connector
     from quorumlog.net.tls.settings import Tls
 
 
@@ -29,7 +30,7 @@ def connect(
     request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
     connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
     metrics: "ClientMetrics | None" = None,
-) -> Client:
+) -> "Client":
     """Return a client of the data at ``address``. Use it in a ``with`` statement.
 
     Nothing is opened before its first call, so it can be created before a fork.
@@ -51,6 +52,9 @@ def connect(
         InvalidArgument: the address has none of these forms, or an option does not apply to it.
     """
     place = place_at(parse_address(address, mode=mode, exclusive=exclusive))
+    # Only now, because the node of a directory starts during these imports.
+    from quorumlog.client.blocking.client import Client
+
     servers, more = client_arguments(place, tls, token, request_timeout_s, connect_timeout_s)
     return Client(*servers, metrics=metrics, **more)
 
@@ -65,15 +69,17 @@ def connect_async(
     request_timeout_s: float = DEFAULT_REQUEST_TIMEOUT_S,
     connect_timeout_s: float = DEFAULT_CONNECT_TIMEOUT_S,
     metrics: "ClientMetrics | None" = None,
-) -> AsyncClient:
+) -> "AsyncClient":
     """Like :func:`connect`, for asyncio. Use the client in an ``async with`` statement."""
     place = place_at(parse_address(address, mode=mode, exclusive=exclusive))
+    from quorumlog.client.client import AsyncClient
+
     servers, more = client_arguments(place, tls, token, request_timeout_s, connect_timeout_s)
     return AsyncClient(*servers, metrics=metrics, **more)
 
 
 def client_arguments(
-    place: list[str] | Connector,
+    place: "list[str] | Connector",
     tls: "Tls | None",
     token: str | None,
     request_timeout_s: float,
@@ -100,19 +106,34 @@ def one_address(*addresses: PathArgument | None) -> Address:
     return servers
 
 
-def place_at(address: Address) -> list[str] | Connector:
+def place_at(address: Address) -> "list[str] | Connector":
     """Return the servers of a cluster, or the transport to a node without a network."""
     if isinstance(address, MemoryAddress):
-        from quorumlog.local.memory import memory_connector
-
+        with _without_collections():
+            from quorumlog.local.memory import memory_connector
         return memory_connector(address.name)
     if isinstance(address, DirectoryAddress) and address.exclusive:
-        from quorumlog.local.exclusive import exclusive_connector
-
+        with _without_collections():
+            from quorumlog.local.exclusive import exclusive_connector
         return exclusive_connector(address)
     if isinstance(address, DirectoryAddress):
         require_posix("a directory after file:")
-        from quorumlog.client.directory import directory_connector
+        from quorumlog.client.early_start import early_start
 
+        with early_start(address):
+            import_module("quorumlog.client.client")
+            from quorumlog.client.directory import directory_connector
         return directory_connector(address)
     return address
+
+
+@contextmanager
+def _without_collections() -> Iterator[None]:
+    """The import of the node leaves no garbage, and would start hundreds of collections."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorumlog.api.methods import Method
+from quorumlog.api.services import Services
 from quorumlog.broker.access.callers import Caller
 from quorumlog.broker.controller import Controller
 from quorumlog.broker.metadata.model import Topic
@@ -39,12 +40,38 @@ _TOPICS_OF_CALL: Final[Mapping[str, Callable[[Any], Sequence[str]]]] = {
 _Handler = Callable[[Any, Caller], Awaitable[Any]]
 
 
-class FirstUse:
-    """Makes each of ``methods`` wait until the partitions that it needs are open."""
+class _Methods(dict[str, Method]):
+    """Calls ``complete`` once, when a path is first looked up that it lacks."""
 
-    def __init__(self, controller: Controller, methods: Iterable[Method]) -> None:
+    def __init__(self, methods: Mapping[str, Method], complete: Callable[[], None]) -> None:
+        super().__init__(methods)
+        self._complete: Callable[[], None] | None = complete
+
+    def get(self, path: str, default: Any = None) -> Any:
+        if path not in self and self._complete is not None:
+            self._complete()
+            self._complete = None
+        return super().get(path, default)
+
+
+class FirstUse:
+    """Makes each method of ``services`` wait until the partitions that it needs are open, and adds
+    the rare services when a client first asks for one."""
+
+    def __init__(self, controller: Controller, services: Services) -> None:
         self._controller = controller
+        self._services = services
         self._is_deferring = bool(controller.deferred)
+        self._guard(services.methods.values())
+        services.methods = _Methods(services.methods, self._add_rare_services)
+
+    def _add_rare_services(self) -> None:
+        methods = self._services.methods
+        before = set(methods)
+        self._services.add_rare_services()
+        self._guard(method for path, method in methods.items() if path not in before)
+
+    def _guard(self, methods: Iterable[Method]) -> None:
         for method in methods:
             if not method.is_stream and not method.path.startswith(_SERVICES_WITH_ROUTES):
                 method.handler = partial(self._open_and_call, method.path, method.handler)

@@ -168,6 +168,7 @@ class LocalNode:
             self._name,
             self._problems,
             release=quorumlog.__version__,
+            is_complete=False,
         )
         voters = Members((identity.node_id,))
         last_run = self._last_run = load_last_run(machine.disk, config.data_dir)
@@ -190,7 +191,7 @@ class LocalNode:
         if is_settled and not controller.has_bucket:
             held = controller.metadata.groups_of(controller.node_id)
             controller.deferred.update(partition.group for _, partition in held)
-        self._run(FirstUse(controller, self.services.methods.values()).open_all_later())
+        self._run(FirstUse(controller, self.services).open_all_later())
 
     def _is_settled(self) -> bool:
         """Whether the next node may open the partitions late."""

@@ -12,6 +12,7 @@ import socket
 import sys
 import time
 from contextlib import suppress
+from importlib import import_module
 from typing import Final
 
 from quorumlog.errors import QuorumlogError, UnusableDirectory
@@ -25,13 +26,19 @@ _HAND_OVER_S: Final = 20.0
 """How long a successor waits for the end of the node that it replaces."""
 _RELEASE_S: Final = 1.0
 """How long it then waits for the lock, which the keeper of that node holds a moment longer."""
+_FIRST_CALL_S: Final = 2.0
+"""How long a process that was started early waits for the first call of its program."""
 _POLL_S: Final = 0.002
 _MAX_INHERITED_DESCRIPTOR: Final = 1 << 20
 
 
-def main(path: str, mode: str, first: socket.socket, predecessor: socket.socket | None) -> None:
+def main(
+    path: str, mode: str, first: socket.socket, predecessor: socket.socket | None, *, is_early: bool
+) -> None:
     os.setsid()
     gc.disable()  # imports leave no garbage
+    if is_early and (os.fork() or not _import_and_wait(first)):
+        return
     if mode != "rwc" and not os.path.exists(f"{path}/{shared.IDENTITY_NAME}"):
         return  # it has gone since the client has looked, which reports that
     os.chdir(path)
@@ -42,7 +49,7 @@ def main(path: str, mode: str, first: socket.socket, predecessor: socket.socket 
     if writes and not _take_directory(path, predecessor):
         return
     # The program that has started this process must not have to wait for its end.
-    if os.fork():
+    if not is_early and os.fork():
         return
     _redirect_output(writes=writes)
     if writes:
@@ -67,6 +74,20 @@ def main(path: str, mode: str, first: socket.socket, predecessor: socket.socket 
         os.unlink(shared.WRITERS_SOCKET)
     shared.sign(".")
     return serve(path, first if first.fileno() >= 0 else None, files, writes=True)
+
+
+def _import_and_wait(first: socket.socket) -> bool:
+    """Import the node before the first call (``client/early_start.py``). Return whether that call
+    has come. After an error the client starts another process, which reports it."""
+    try:
+        files = stamp_of_files()
+        import_module("quorumlog.local.directory")
+        first.settimeout(_FIRST_CALL_S)
+        is_called = first.recv(len(shared.GO_ON)) == shared.GO_ON
+        first.setblocking(False)
+        return is_called and files == stamp_of_files()
+    except Exception:
+        return False
 
 
 def _take_directory(path: str, predecessor: socket.socket | None) -> bool:
@@ -200,7 +221,7 @@ def _run(path: str, mode: str = "rwc", *options: str) -> None:
     os.dup2(1, 0)
     exit_code = 1
     try:
-        main(path, mode, first, predecessor)
+        main(path, mode, first, predecessor, is_early=shared.EARLY_OPTION in options)
         exit_code = 0
     except Exception as error:
         sys.excepthook(type(error), error, error.__traceback__)

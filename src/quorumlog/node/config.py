@@ -12,7 +12,6 @@ from quorumlog.broker.metadata.levels import LEVELS
 from quorumlog.errors import ConfigError
 from quorumlog.log.pacer import MIN_BYTES_S
 from quorumlog.net.addresses import check_can_be_dialled, is_wildcard, parse_address
-from quorumlog.net.buckets.locations import resolved_location
 from quorumlog.net.tls.settings import Tls, check_mode, tls_of
 from quorumlog.protocol.releases import level_text
 from quorumlog.runtime.system import absolute_path, refuse_address
@@ -278,6 +277,8 @@ class NodeConfig:
                 object.__setattr__(self, name, absolute_path(name, getattr(self, name)))
         _within("object_cache_bytes", self.object_cache_bytes, 8 << 20, 64 << 30)
         if self.object_storage:
+            from quorumlog.net.buckets.locations import resolved_location
+
             location = resolved_location("object_storage", self.object_storage)
             object.__setattr__(self, "object_storage", location)
         check_mode(self.tls_mode, self.tls)

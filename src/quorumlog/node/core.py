@@ -18,8 +18,6 @@ from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.broker.tiering.storage import TieringConfig
 from quorumlog.errors import InvariantViolation, QuorumlogError
 from quorumlog.log.config import LogConfig
-from quorumlog.net.buckets.locations import open_bucket
-from quorumlog.net.buckets.read_only import ReadOnlyBucket
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.storage import DataDirectory, mark_bucket_used
 from quorumlog.ports import Bucket, Clock, Disk, Membership, PeerTransport, Worker
@@ -170,6 +168,9 @@ def _open_bucket(
 ) -> Bucket | None:
     if not config.object_storage:
         return None
+    from quorumlog.net.buckets.locations import open_bucket
+    from quorumlog.net.buckets.read_only import ReadOnlyBucket
+
     # A network mount that hangs must neither take the threads that flush, nor prevent a stop.
     worker = ThreadWorker(_FOLDER_THREADS)
     stack.callback(worker.abandon)

@@ -18,6 +18,9 @@ SURROUNDINGS_VARIABLE: Final = "QUORUMLOG_SURROUNDINGS"
 SUCCESSOR_OPTION: Final = "successor"
 """The process replaces the node to which ``PREDECESSOR_DESCRIPTOR`` is connected."""
 PREDECESSOR_DESCRIPTOR: Final = 3
+EARLY_OPTION: Final = "early"
+"""The process only imports the node, until its connection receives ``GO_ON``."""
+GO_ON: Final = b"g"
 
 
 def socket_name(*, writes: bool) -> str:

@@ -23,7 +23,8 @@ from faststream.specification.schema import BrokerSpec
 from faststream.specification.schema.extra import Tag, TagDict
 
 from quorumlog import AsyncClient, QuorumlogError, Tls, connect_async
-from quorumlog.client.client import DEFAULT_REQUEST_TIMEOUT_S, DEFAULT_SERVER
+from quorumlog.client.client import DEFAULT_SERVER
+from quorumlog.client.defaults import DEFAULT_REQUEST_TIMEOUT_S
 from quorumlog.client.models import RecordMetadata
 from quorumlog_faststream.config import Connection, QuorumlogConfig
 from quorumlog_faststream.producer import (

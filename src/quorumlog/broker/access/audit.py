@@ -7,7 +7,6 @@ from collections import Counter
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
 
 from quorumlog.errors import ConfigError, PermissionDenied, QuotaExceeded
@@ -67,6 +66,8 @@ class AuditLog:
         self, call: str, caller: Identity | None, address: str, request: Message, outcome: str
     ) -> None:
         """Record an administrative call. ``outcome`` is OK, or the reason of its error."""
+        from google.protobuf.json_format import MessageToDict
+
         if len(self._unwritten) >= _MAX_UNWRITTEN:
             self._omit("calls")
             return

@@ -32,7 +32,6 @@ from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.protocol.topic_config import COMPACT, SCAVENGE, UNSET, TopicConfig
 from quorumlog.protocol.topic_id import TopicId
-from quorumlog.tables.rows import decode_rows
 
 HOW_TO_FORCE: Final = "To do it nevertheless, use --force, or force=True in Python"
 _RETENTION_LIMITS: Final = ("retention_ms", "retention_bytes", "retention_records")
@@ -118,6 +117,8 @@ class TopicGuard:
     async def check_becomes_table(self, name: str, topic_id: TopicId) -> TopicId:
         """Raise InvalidArgument unless the topic has all records of a table, and no others, as
         after release 0.1 has dropped its settings. Reads the whole topic, and returns its id."""
+        from quorumlog.tables.rows import decode_rows
+
         topic_id = await self.identify(name, topic_id)
         metadata = self._broker.metadata
         if metadata.topic(name).config.table:

@@ -8,7 +8,6 @@ from typing import Any, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker._pb import metadata_pb2
-from quorumlog.broker.admin.cluster import eligible_nodes
 from quorumlog.broker.admin.metadata_commands import apply_command
 from quorumlog.broker.admin.topic_guard import TopicGuard
 from quorumlog.broker.broker import Broker
@@ -85,6 +84,8 @@ class TopicAdmin:
         force: bool = False,
     ) -> Topic:
         """``partitions`` and ``replicas`` may be 0 for no change."""
+        from quorumlog.broker.admin.cluster import eligible_nodes
+
         config = _config_of(self._broker, settings)
         if not force:
             topic_id = await self._guard.identify(name, topic_id)
@@ -204,6 +205,8 @@ class TopicAdmin:
 
     async def undelete(self, name: str, topic_id: TopicId, new_name: str) -> Topic:
         """Without a ``topic_id``, bring back the topic with this name that was deleted last."""
+        from quorumlog.broker.admin.cluster import eligible_nodes
+
         check_not_reserved(new_name)
         new_name = new_name or name
         deleted = (await self._deleted(name, topic_id))[-1]

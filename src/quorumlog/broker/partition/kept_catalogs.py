@@ -14,7 +14,6 @@ from quorumlog.broker.tiering.catalog import Catalog
 from quorumlog.broker.tiering.storage import ObjectStorage
 from quorumlog.errors import QuorumlogError
 from quorumlog.log.batch import Kind
-from quorumlog.log.following.follower import FollowedLog
 from quorumlog.log.state_snapshot import load_newest
 from quorumlog.replication.host import GroupHost
 from quorumlog.runtime.logger import get_logger
@@ -93,6 +92,8 @@ class KeptCatalogs:
 
     def _read(self, group: GroupId, kept_until_ms: int) -> KeptCatalog:
         """Blocks. The last commands may be uncommitted, but their objects were stored before."""
+        from quorumlog.log.following.follower import FollowedLog
+
         host, machine = self._host, PartitionMachine()
         directory = host.path_of(group)
         with closing(FollowedLog(host.disk, directory, host.clock, self._keys)) as followed:

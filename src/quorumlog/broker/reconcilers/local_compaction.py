@@ -7,6 +7,7 @@ segments, at its own pace. One pass runs at a time.
 from collections.abc import Mapping, Sequence
 from dataclasses import field, replace
 from functools import partial
+from typing import TYPE_CHECKING
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.partition.compaction_state import CompactionState
@@ -14,7 +15,6 @@ from quorumlog.broker.partition.key_index import PartitionKeyIndex
 from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions
 from quorumlog.broker.reconcilers.retention import BUSY_INTERVAL_S, RetentionConfig
 from quorumlog.log.batch import Batch
-from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
 from quorumlog.log.cleaning.compaction_plan import Compaction, Order
 from quorumlog.ports import Worker
 from quorumlog.protocol.retention import Retention
@@ -23,6 +23,9 @@ from quorumlog.replication.host import GroupHost
 from quorumlog.replication.replica import Replica
 from quorumlog.runtime.logger import get_logger
 from quorumlog.types import GroupId
+
+if TYPE_CHECKING:
+    from quorumlog.log.cleaning.compaction import CompactionReport, Compactor
 
 _log = get_logger(__name__)
 
@@ -44,7 +47,7 @@ class _Work:
     order: Order | None = None
     keeps_history: bool = False
     index: PartitionKeyIndex | None = None
-    compactors: dict[bool, Compactor] = field(default_factory=dict)
+    compactors: "dict[bool, Compactor]" = field(default_factory=dict)
 
 
 class LocalCompactionReconciler:
@@ -139,7 +142,7 @@ class LocalCompactionReconciler:
         work.index.advance()
         return work.index.covered_index >= order.applied_index
 
-    def _compactor(self, work: _Work, keeps_history: bool) -> Compactor:
+    def _compactor(self, work: _Work, keeps_history: bool) -> "Compactor":
         if keeps_history not in work.compactors:
             work.compactors[keeps_history] = self._host.create_compactor(
                 work.replica,
@@ -162,7 +165,7 @@ def _forget_compacted(work: _Work, changed: Sequence[tuple[Batch, Batch | None]]
         work.index.forget_compacted(changed)
 
 
-def _log_pass(partition: OpenPartition, report: CompactionReport) -> None:
+def _log_pass(partition: OpenPartition, report: "CompactionReport") -> None:
     _log.info(
         "partition_compacted",
         partition=partition.name,

@@ -10,8 +10,8 @@ Age alone seals and uploads fewer than ``min_upload_bytes`` only in the partitio
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import field, replace
-from functools import partial
-from typing import Final
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Final
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.broker.metadata.state import MetadataState
@@ -19,7 +19,6 @@ from quorumlog.broker.partition.catalog_writer import CatalogWriter
 from quorumlog.broker.partition.key_index import PartitionKeyIndex
 from quorumlog.broker.partition.uploaded import catalog_of
 from quorumlog.broker.reconcilers.bucket_holders import Holders
-from quorumlog.broker.reconcilers.erasure import ErasureContext, ErasureStatus, PartitionErasure
 from quorumlog.broker.reconcilers.open_partitions import OpenPartition, OpenPartitions
 from quorumlog.broker.reconcilers.partition_ages import PartitionAges
 from quorumlog.broker.reconcilers.retention import RetentionConfig
@@ -58,6 +57,9 @@ from quorumlog.runtime.logger import get_logger
 from quorumlog.runtime.tasks import Tasks, together
 from quorumlog.types import GroupId, Index, Offset
 
+if TYPE_CHECKING:
+    from quorumlog.broker.reconcilers.erasure import ErasureContext, ErasureStatus, PartitionErasure
+
 _log = get_logger(__name__)
 
 _LOCAL: Final = "local retention"
@@ -76,7 +78,7 @@ class _Progress:
     backoff: Backoff
     log_start: LogStart
     writer: CatalogWriter
-    erasure: PartitionErasure = field(init=False)
+    erasure: "PartitionErasure" = field(init=False)
     is_working: bool = False
     is_registered: bool = False
     seen: tuple[object, ...] = ()
@@ -128,8 +130,20 @@ class UploadReconciler:
         self._progress: dict[GroupId, _Progress] = {}
         self._slots = asyncio.Semaphore(_MAX_UPLOADS)
         self._tasks = Tasks()
-        self._erasure = ErasureContext(
-            host, metadata, partitions, indexes, reader, config, self._tasks
+        self._config = config
+
+    @cached_property
+    def _erasure(self) -> "ErasureContext":
+        from quorumlog.broker.reconcilers.erasure import ErasureContext
+
+        return ErasureContext(
+            self._host,
+            self._metadata,
+            self._partitions,
+            self._indexes,
+            self._reader,
+            self._config,
+            self._tasks,
         )
 
     async def close(self) -> None:
@@ -153,7 +167,7 @@ class UploadReconciler:
         progress = self._progress.get(group)
         return progress.erasure.unscavenged_objects if progress else ()
 
-    def erasure_status(self, group: GroupId) -> ErasureStatus | None:
+    def erasure_status(self, group: GroupId) -> "ErasureStatus | None":
         """At the leader. None: the cleanup of the partition does not concern the bucket."""
         progress = self._progress.get(group)
         catalog = catalog_of(progress.replica) if progress else None
@@ -177,6 +191,9 @@ class UploadReconciler:
                 continue
             progress = before.get(replica.group)
             if progress is None or (progress.replica is not replica and not progress.is_working):
+                # Imported here, because most nodes upload nothing.
+                from quorumlog.broker.reconcilers.erasure import PartitionErasure
+
                 backoff = Backoff(min(self._interval_s, _INTERVAL_S), self._interval_s)
                 writer = CatalogWriter(replica, machine, self._host.clock, self._max_lag_s)
                 progress = _Progress(replica, backoff, machine.log_start, writer)

@@ -13,20 +13,18 @@ from typing import TYPE_CHECKING, Any, Final, Literal, overload
 from weakref import WeakSet
 
 from quorumlog.client.admin import Config
-from quorumlog.client.client import (
-    DEFAULT_CONNECT_TIMEOUT_S,
-    DEFAULT_REQUEST_TIMEOUT_S,
-    AsyncClient,
-)
+from quorumlog.client.client import AsyncClient
 from quorumlog.client.consuming.consumed import ConsumedBatch
 from quorumlog.client.defaults import (
     DEFAULT_AUTO_COMMIT_S,
     DEFAULT_BATCH_BYTES,
     DEFAULT_BUFFER_BYTES,
+    DEFAULT_CONNECT_TIMEOUT_S,
     DEFAULT_DELIVERY_TIMEOUT_S,
     DEFAULT_FETCH_BYTES,
     DEFAULT_PREFETCH_BYTES,
     DEFAULT_REJOIN_S,
+    DEFAULT_REQUEST_TIMEOUT_S,
     DEFAULT_RETRY_TIMEOUT_S,
     DEFAULT_TTL_S,
 )

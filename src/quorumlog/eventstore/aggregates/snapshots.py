@@ -19,12 +19,8 @@ from copy import deepcopy
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-import msgpack
-
 from quorumlog.errors import ConfigError
 from quorumlog.eventstore import encryption
-from quorumlog.eventstore.aggregates.fingerprint import fingerprint
-from quorumlog.eventstore.aggregates.state_codec import StateCodec
 from quorumlog.eventstore.subjects import Subjects, UsedKey
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.types import KeySpan, VersionedRecord
@@ -101,12 +97,17 @@ class SnapshotCodec:
 
     def __init__(self, code: Sequence[object], subjects: Subjects) -> None:
         """``code`` has everything besides the events that a state depends on."""
+        from quorumlog.eventstore.aggregates.fingerprint import fingerprint
+        from quorumlog.eventstore.aggregates.state_codec import StateCodec
+
         self._digest, classes = fingerprint(code)
         self._states = StateCodec(classes)
         self._subjects = subjects
 
     def encode(self, snapshot: Snapshot) -> bytes | None:
         """None: it is outdated."""
+        import msgpack
+
         secrets = secrets_of(self._subjects, snapshot.keys)
         if secrets is None:
             return None
@@ -118,6 +119,8 @@ class SnapshotCodec:
 
     def decode(self, data: bytes) -> Snapshot | None:
         """None: it is damaged or outdated."""
+        import msgpack
+
         if data[:4] != crc32(data[4:]).to_bytes(4):
             return None
         try:

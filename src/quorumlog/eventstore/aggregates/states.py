@@ -10,7 +10,6 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from quorumlog.errors import ConfigError, InvalidArgument
 from quorumlog.eventstore.aggregates.cache import SnapshotCache
 from quorumlog.eventstore.aggregates.calls import TaskCalls, ThreadCalls
-from quorumlog.eventstore.aggregates.fingerprint import name_of
 from quorumlog.eventstore.aggregates.snapshots import (
     Anchor,
     FrozenState,
@@ -72,6 +71,8 @@ class States(Generic[S]):
         version: int,
         snapshot_every: int | None,
     ) -> None:
+        from quorumlog.eventstore.aggregates.fingerprint import name_of
+
         _check_class(cls)
         callables.check_plain(_FOLD, fold)
         self._store = store
