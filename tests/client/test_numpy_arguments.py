@@ -421,7 +421,7 @@ _MODULES = ("", ".coordination", ".discovery", ".eventstore", ".outbox", ".proje
 _RESULTS = """AsyncElection AsyncHeldLock AsyncLeadership AsyncLease AsyncLock AsyncLog
 AsyncTransaction Change Command ConsumedBatch Consumer Entry Gossip Job Listing LogFollower Member
 Progress SyncJob Transaction ClosedReplicaInfo ClusterInfo ClusterSettings CompactionReport
-CopiedLog Finding GroupInfo GroupMember GroupPartition Identity MaintenanceReport NodeBackup
+CopiedLog Finding GroupInfo GroupMember GroupPartition Identity LeftOut MaintenanceReport NodeBackup
 NodeInfo OffsetRange PartitionInfo Permissions RecordMetadata RecoveryReport ReplacementInfo
 ReplicaInfo RestoreInfo RestoredNode RunMetadata SendSummary StopInfo SubmittedRun Token TopicInfo
 MultiTopicConsumer SyncSubmittedRun Totals Aggregate BalanceInfo MoveInfo ClientsInfo

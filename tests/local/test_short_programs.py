@@ -254,3 +254,22 @@ def test_scripts_apply_retention_to_a_real_directory(tmp_path, options):
                 client.append_at("t", 0, number, [b"v"])
     with quorumlog.connect(f"file:{tmp_path}{options}") as client:
         assert client.describe_topic("t").partitions[0].log_start_offset == 10
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+def test_scripts_move_records_to_object_storage(tmp_path):
+    bucket, data = tmp_path / "bucket", tmp_path / "data"
+    bucket.mkdir()
+    data.mkdir()
+    (data / "quorumlog.toml").write_text(f'object_storage = "{bucket}"')
+    with quorumlog.connect(data, exclusive=True) as client:
+        client.create_topic("t", config={"local_retention_ms": 1})
+        client.append_at("t", 0, 0, [b"uploaded"])
+
+    def is_uploaded_by_a_script():
+        with quorumlog.connect(data, exclusive=True) as client:
+            client.table("other").get("k")
+        return any(b"uploaded" in it.read_bytes() for it in bucket.rglob("*") if it.is_file())
+
+    assert any(is_uploaded_by_a_script() for _ in range(10))

@@ -45,6 +45,7 @@ class CliContext:
         exit_timeout_s: after the command, the process waits no longer than this for its threads.
         creates_directory: the command stores something even if there is no data yet. For all other
             commands, the directory of a ``file:`` address must exist.
+        runs_user_code: the command imports modules of the user, whose objects must be finalized.
     """
 
     json: bool = False
@@ -59,6 +60,7 @@ class CliContext:
     exit_timeout_s: float | None = None
     context_name: str | None = None
     creates_directory: bool = False
+    runs_user_code: bool = False
 
 
 class Interrupted(Exception):
@@ -183,17 +185,18 @@ def _store(name: str) -> Callable[[click.Context, click.Parameter, Any], None]:
 
 def new_client(context: CliContext) -> "AsyncClient":
     """Create a client for the running event loop."""
+    servers, settings = _client_arguments(context)
+    # Only now, because the node of a directory starts during these imports.
     from quorumlog.client.client import AsyncClient
 
-    servers, settings = _client_arguments(context)
     return AsyncClient(*servers, **settings)
 
 
 def new_sync_client(context: CliContext) -> "Client":
     """Create a client whose leases are renewed while the calling thread blocks."""
+    servers, settings = _client_arguments(context)
     from quorumlog.client.blocking.client import Client
 
-    servers, settings = _client_arguments(context)
     return Client(*servers, **settings)
 
 

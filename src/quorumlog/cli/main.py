@@ -5,6 +5,7 @@ stderr that says what to do, or as a JSON object with ``--json``, but not as a t
 commands without a subcommand prints its help on stderr.
 """
 
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -108,6 +109,9 @@ def main() -> None:
     code = run(sys.argv[1:], context)
     if context.exit_timeout_s is not None:
         exit_within(context.exit_timeout_s, code)
+    if not context.runs_user_code:
+        # The end of Python would search all classes and modules for cycles, and free them.
+        gc.freeze()
     sys.exit(code)
 
 

@@ -82,6 +82,7 @@ def relay(
     from quorumlog.outbox import AsyncRelay, Outbox  # isort: skip
     from sqlalchemy.exc import SQLAlchemyError
 
+    context.runs_user_code = True
     from quorumlog.node.main import configure_logging
     from quorumlog.outbox.database import Database, describe
 

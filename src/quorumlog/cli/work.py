@@ -166,6 +166,7 @@ def work(
         sys.stdout.reconfigure(line_buffering=True)
     context.creates_directory = True
     context.exit_timeout_s = _EXIT_S
+    context.runs_user_code = True
     if settings is not None:
         handlers.set_up_django(settings)
     handler = handlers.import_handler(name)
