@@ -1,6 +1,8 @@
 """The exclusive mode of ``file:``. What it has in common with the others is in test_contract.py."""
 
 import asyncio
+import gc
+import importlib.metadata
 import os
 import shutil
 import signal
@@ -105,6 +107,22 @@ def test_the_end_of_an_event_loop_releases_the_directory(path):
 
     asyncio.run(forget_to_close())
     wait_for("the release of the lock", lambda: not is_locked(path))
+
+
+def test_a_client_that_is_dropped_releases_the_directory(path):
+    append(connect(path))
+    gc.collect()
+    wait_for("the release of the lock", lambda: not is_locked(path))
+
+
+def test_root_does_not_add_files_to_the_data_of_another_user(path):
+    if os.geteuid() != 0:
+        pytest.skip("needs root")
+    with connect(path) as client:
+        client.list_topics()
+    os.chown(path / "node.json", 54331, -1)
+    with connect(path) as client, pytest.raises(UnusableDirectory, match="user 54331"):
+        client.list_topics()
 
 
 def test_closing_a_client_ends_its_calls_and_not_those_of_another(path):
@@ -383,18 +401,32 @@ assert len(os.listdir("/proc/self/fd")) < 20
     run(program, path)
 
 
+def packages_of_other_programs():
+    used = {"quorumlog", "google", "fastcrc", "msgpack", "uvloop", "PyInstaller"}
+    installed = importlib.metadata.packages_distributions()
+    return [name for name in installed if name.isidentifier() and name not in used]
+
+
 @pytest.mark.slow
 @pytest.mark.cluster
 def test_a_program_that_pyinstaller_has_frozen_uses_a_directory(tmp_path):
     program = """
 with connect() as client, client.table("t").lock("l"):
-    client.create_topic("zipped", exist_ok=True)
-    with client.producer("zipped", compression="zstd") as producer:
+    client.create_topic("records", exist_ok=True)
+    with client.producer("records") as producer:
         producer.send(b"a")
     print(append(client))
+try:
+    quorumlog.connect("file:data").list_topics()
+except quorumlog.QuorumlogError as error:
+    assert "exclusive=1" in str(error), error
+else:
+    sys.exit("a frozen program has started a process")
 """
     (tmp_path / "program.py").write_text(PRELUDE + program)
     command = [sys.executable, "-m", "PyInstaller", "--log-level=ERROR", "program.py"]
+    # The packages of extras and of other tests would take minutes to analyze.
+    command += [f"--exclude-module={name}" for name in packages_of_other_programs()]
     environment = {**os.environ, "PYINSTALLER_CONFIG_DIR": str(tmp_path / "cache")}
     subprocess.run(command, cwd=tmp_path, env=environment, timeout=900, check=True)
     for version in ("0\n", "1\n"):

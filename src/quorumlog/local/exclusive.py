@@ -73,7 +73,7 @@ async def _start_writer(path: str, stack: AsyncExitStack) -> OpenNode:
     disk = stack.enter_context(closing(ExclusiveDisk(path)))
     disk.make_directory(path)
     check_directory_is_ours(path)
-    _check_is_owner(path)
+    _check_root_is_owner(path)
     if disk.is_locked(f"{path}/{LOCK_NAME}"):
         await _stop_moved_nodes()  # one of them may have the lock under its old path
     workers, capacity = node_thread().workers(), PartitionCapacity(descriptor_limit())
@@ -127,13 +127,14 @@ def _config_of(path: str) -> NodeConfig:
     return load_config({"data_dir": path}, {}, settings if os.path.exists(settings) else None)
 
 
-def _check_is_owner(path: str) -> None:
-    """The process of the shared mode changes its user. A library must not do that."""
+def _check_root_is_owner(path: str) -> None:
+    """Other users can only write through a group, which new files get too. But root would lock the
+    owner out. The process of the shared mode changes its user, which a library must not do."""
     try:
         owner = os.stat(f"{path}/{shared.IDENTITY_NAME}").st_uid
     except FileNotFoundError:
         return
-    if owner != os.geteuid():
+    if os.geteuid() == 0 and owner != 0:
         raise UnusableDirectory(
             f"the data in {path} belongs to user {owner}, who could not write the files that this "
             "program would add: run it as that user, or connect without exclusive=1"

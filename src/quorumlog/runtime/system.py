@@ -522,7 +522,12 @@ class ThreadWorker:
     def _start_thread(self) -> None:
         name = f"quorumlog-disk_{len(self._threads)}"
         thread = threading.Thread(target=self._work, name=name, daemon=True)
-        thread.start()
+        try:
+            thread.start()
+        except RuntimeError:  # at a limit of threads, or within `atexit` of Python 3.12
+            if not self._threads:
+                raise
+            return  # the function waits for one of the others
         if not self._threads and self._closes_at_exit:
             atexit.register(self._close_at_exit, os.getpid())
         self._threads.append(thread)
