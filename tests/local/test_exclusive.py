@@ -273,10 +273,12 @@ assert (settings(), started) == (before, [])
 @pytest.mark.cluster
 def test_a_program_that_does_not_close_leaves_a_closed_directory(path):
     program = """
-import atexit
+import atexit, threading
+atexit.register(lambda: append(client))
 client = connect()
-atexit.register(append, client)
 append(client)
+consumer = client.consumer("e")
+threading.Thread(target=list, args=[consumer], daemon=True).start()
 """
     run(program, path)
     # Only a log that was closed has no preallocated space.

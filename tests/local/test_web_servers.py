@@ -203,6 +203,12 @@ def test_a_directory_works_under_mod_wsgi(home, packages, mode):
         assert sorted(outcomes_at(port)) == list(range(12))
 
 
+def test_an_exclusive_directory_works_in_one_process_of_mod_wsgi(home, packages):
+    mode = DAEMON_MODE.replace("processes=2", "processes=1")
+    with apache(home, packages, f"file:{home}/data?exclusive=1", mode) as port:
+        assert sorted(outcomes_at(port)) == list(range(12))
+
+
 def test_a_cluster_works_under_mod_wsgi(home, packages, cluster_address):
     with apache(home, packages, cluster_address, DAEMON_MODE) as port:
         assert sorted(outcomes_at(port)) == list(range(12))

@@ -5,7 +5,6 @@ the three has the directory at a time.
 """
 
 import asyncio
-import atexit
 import concurrent.futures
 import os
 import random
@@ -30,6 +29,7 @@ from quorumlog.node.core import Machine
 from quorumlog.node.storage import LOCK_NAME
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.directory_address import DirectoryAddress, spelling_of
+from quorumlog.runtime.program_end import at_program_end, is_program_ending
 from quorumlog.runtime.system import SystemClock, SystemDisk, descriptor_limit, require_posix
 
 _EXIT_S: Final = 5.0
@@ -53,6 +53,8 @@ async def _serve(
     store: KnownStore, link: ClientLink, client_loop: asyncio.AbstractEventLoop
 ) -> None:
     address, path = store.address, store.address.path
+    if is_program_ending():
+        await asyncio.Event().wait()  # the call of a daemon thread must not open it again
     try:
         store.check()
         writes = address.mode != "ro" and shared.may_write(path)
@@ -165,11 +167,12 @@ async def _stop_directories() -> None:
     await asyncio.gather(*(node.stop() for node in directories))
 
 
-@atexit.register
 def _stop_at_exit() -> None:
-    """Close the directories of clients that were not closed. A function of ``atexit`` that runs
-    later and uses such a client opens its directory again."""
+    """Close the directories of clients that were not closed."""
     thread = started_thread()
     if thread is not None and thread.nodes:
         stopping = asyncio.run_coroutine_threadsafe(_stop_directories(), thread.loop)
         concurrent.futures.wait([stopping], _EXIT_S)
+
+
+at_program_end(_stop_at_exit)
