@@ -205,7 +205,7 @@ class SimulatedWorld:
             )
             yield
 
-    def _new_worker(self, threads: int) -> Any:
+    def _new_worker(self, threads: int, **options: Any) -> Any:
         worker = SimWorker(present_process(), self._rng, WorkerSpeed())
         return SimpleNamespace(run=worker.run, close=lambda: None, abandon=lambda: None)
 
