@@ -120,6 +120,23 @@ def test_a_long_stream_needs_its_snapshot_once(stores, requests):
     assert requests() == ["append"] * 15 + ["append snapshot"]
 
 
+@pytest.mark.parametrize(("later", "reads"), [(15, 2), (16, 3)])
+def test_a_stored_snapshot_is_continued_with_the_events_after_it(stores, requests, later, reads):
+    def count(total, event):
+        assert event.version == total
+        return total + 1
+
+    def events(number):
+        return [NewEvent(0, "counted") for _ in range(number)]
+
+    store, other = stores
+    store.aggregates(int, count).execute("a", lambda _: events(20))
+    store.append("a", *events(later))
+    requests()
+    assert other.aggregates(int, count).load("a").state == 20 + later
+    assert requests().count("read") == reads
+
+
 def test_a_stream_that_was_deleted_or_truncated_gets_back_to_one_request(stores, requests):
     store, other = stores
     histories = histories_of(store)
@@ -166,8 +183,8 @@ async def test_an_embedded_store_for_asyncio_reads_only_for_the_first_command(mo
         histories = histories_of(store)
         await asyncio.gather(*(histories.execute(s, History.count) for s in "abc"))
         with monkeypatch.context() as patch:
-            patch.setattr(log, "_oldest", None)
-            patch.setattr(log, "read_key", None)
+            for read in ("_oldest", "_tail", "read_key"):
+                patch.setattr(log, read, None)
             done = await asyncio.gather(*(histories.execute(s, History.count) for s in "abc"))
         for stream, result in zip("abc", done, strict=True):
             assert result.state.events == list(map(describe, await store.load(stream)))

@@ -27,6 +27,8 @@ from quorumlog.types import (
     Appended,
     Conditions,
     ExpectedVersions,
+    KeyStart,
+    KeyTail,
     Offset,
     Receipt,
     RecordData,
@@ -87,17 +89,16 @@ class AsyncTopicLog:
         async for record in self._keyed.records(self._topic, key, start_version, reverse, topic_id):
             yield record
 
-    async def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]:
-        topic_id = await self._open()
-        records: list[VersionedRecord] = []
-        version: int | None = 0
-        # A page has fewer records than were asked for if they are large.
-        while version is not None and len(records) < count:
-            missing = count - len(records)
-            page = await self._keyed.read(self._topic, key, version, False, missing, 0, topic_id)
-            records += page.records
-            version = page.next_version
-        return records
+    async def _oldest(self, key: bytes) -> KeyStart | None:
+        page = await self._keyed.read(self._topic, key, 0, False, 1, 0, await self._open())
+        if not page.records:
+            return None
+        oldest = page.records[0]
+        return KeyStart(oldest.version, oldest.offset, is_tombstone=oldest.value is None)
+
+    async def _tail(self, key: bytes, count: int) -> KeyTail:
+        page = await self._keyed.read(self._topic, key, None, True, count, 0, await self._open())
+        return KeyTail(list(reversed(page.records)), is_whole=page.next_version is None)
 
     async def version_at(self, key: bytes, offset: int) -> int:
         found = await self._keyed.read(self._topic, key, 0, False, 1, offset, await self._open())

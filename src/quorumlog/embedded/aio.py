@@ -56,6 +56,8 @@ from quorumlog.types import (
     Appended,
     Conditions,
     ExpectedVersions,
+    KeyStart,
+    KeyTail,
     Offset,
     Receipt,
     Record,
@@ -245,8 +247,11 @@ class AsyncLog(KeepsFormerNames, Generic[V]):
         done = await self._append(body, count, None, conditions)
         return Receipt(done.appended, records, done.timestamp_ms, ONLY_INCARNATION)
 
-    async def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]:
-        return await self._run_read(partial(self._log._oldest, key, count))
+    async def _oldest(self, key: bytes) -> KeyStart | None:
+        return await self._run_read(partial(self._log._oldest, key))
+
+    async def _tail(self, key: bytes, count: int) -> KeyTail:
+        return await self._run_read(partial(self._log._tail, key, count))
 
     async def newest(self, key: bytes | str) -> VersionedRecord[V] | None:
         """See :meth:`quorumlog.EmbeddedLog.newest`."""

@@ -26,7 +26,14 @@ from quorumlog.log.key_index.reading import earlier_versions, read_entries
 from quorumlog.log.key_index.store import DamagedIndex, KeyStore
 from quorumlog.log.log import Log
 from quorumlog.runtime.logger import get_logger
-from quorumlog.types import MAX_VERSION, Appended, ExpectedVersions, Offset, VersionedRecord
+from quorumlog.types import (
+    MAX_VERSION,
+    Appended,
+    ExpectedVersions,
+    KeyStart,
+    Offset,
+    VersionedRecord,
+)
 
 T = TypeVar("T")
 
@@ -271,6 +278,11 @@ class KeyedLog:
     def newest(self, key: bytes) -> VersionedRecord | None:
         """The newest record of ``key``."""
         return next(self.read(key, MAX_VERSION, reverse=True, page=1), None)
+
+    def oldest(self, key: bytes) -> KeyStart | None:
+        """Reads only the index."""
+        entries = self._query(partial(self._index.entries, key, 0, 1))
+        return KeyStart(*entries[0]) if entries else None
 
     def read(
         self, key: bytes, version: int, *, reverse: bool, page: int = _FIRST_PAGE

@@ -48,6 +48,8 @@ from quorumlog.types import (
     Appended,
     Conditions,
     ExpectedVersions,
+    KeyStart,
+    KeyTail,
     Offset,
     Receipt,
     Record,
@@ -340,8 +342,13 @@ class EmbeddedLog(KeepsFormerNames, Generic[V]):
             raise
         return Receipt(done.appended, records, done.timestamp_ms, ONLY_INCARNATION)
 
-    def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]:
-        return list(islice(self._require_keyed().read(key, 0, reverse=False, page=count), count))
+    def _oldest(self, key: bytes) -> KeyStart | None:
+        return self._require_keyed().oldest(key)
+
+    def _tail(self, key: bytes, count: int) -> KeyTail:
+        newest_first = self._require_keyed().read(key, MAX_VERSION, reverse=True, page=count)
+        records = list(islice(newest_first, count))
+        return KeyTail(records[::-1], is_whole=len(records) < count)
 
     def newest(self, key: bytes | str) -> VersionedRecord[V] | None:
         """The newest record of ``key``, or None. Needs ``key_index``."""

@@ -13,6 +13,8 @@ from quorumlog.types import (
     Appended,
     Conditions,
     ExpectedVersions,
+    KeyStart,
+    KeyTail,
     Offset,
     Receipt,
     RecordData,
@@ -77,8 +79,12 @@ class EventLog(Protocol):
         """As ``append_keyed``, with ``conditions`` that are valid already."""
         ...
 
-    def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]:
-        """The oldest ``count`` records of ``key``. Fewer only if it has no more."""
+    def _oldest(self, key: bytes) -> KeyStart | None:
+        """None: ``key`` has no records."""
+        ...
+
+    def _tail(self, key: bytes, count: int) -> KeyTail:
+        """At most ``count`` records, which are found at one moment."""
         ...
 
     def read_key(
@@ -142,7 +148,9 @@ class AsyncEventLog(Protocol):
         self, records: Sequence[RecordData], conditions: ExpectedVersions
     ) -> Receipt: ...
 
-    async def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]: ...
+    async def _oldest(self, key: bytes) -> KeyStart | None: ...
+
+    async def _tail(self, key: bytes, count: int) -> KeyTail: ...
 
     async def newest(self, key: bytes) -> VersionedRecord | None: ...
 

@@ -16,6 +16,8 @@ from quorumlog.types import (
     Appended,
     Conditions,
     ExpectedVersions,
+    KeyStart,
+    KeyTail,
     Offset,
     Receipt,
     RecordData,
@@ -51,8 +53,11 @@ class TopicLog(Handle):
     ) -> Receipt:
         return self._background.run_direct(self._log._append_events(records, conditions))
 
-    def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]:
-        return self._background.run_direct(self._log._oldest(key, count))
+    def _oldest(self, key: bytes) -> KeyStart | None:
+        return self._background.run_direct(self._log._oldest(key))
+
+    def _tail(self, key: bytes, count: int) -> KeyTail:
+        return self._background.run_direct(self._log._tail(key, count))
 
     # tools/blocking.py writes the rest of this class: run `make pages`.
 

@@ -29,7 +29,7 @@ S = TypeVar("S")
 
 _FOLD: Final = "the fold of an aggregate"
 
-_MAX_SHORT_STREAM: Final = 100
+_MAX_TAIL_RECORDS: Final = 100
 """The most records that are read before a stored snapshot is looked for."""
 
 
@@ -103,12 +103,7 @@ class States(Generic[S]):
         """The state after all events of a stream. If the one in memory is still that, the result
         has the same ``state`` object."""
         cached = self.cached(key)
-        if cached is None:
-            return await self._keep(key, await self._loaded(key))
-        oldest = await self._oldest(key, 1)
-        if not oldest:
-            return await self._keep(key, None)
-        current = await self._continued(key, cached, oldest[0])
+        current = None if cached is None else await self._continued(key, cached)
         return await self._keep(key, current or await self._loaded(key))
 
     async def after_append(
@@ -151,47 +146,49 @@ class States(Generic[S]):
 
     # -- reading -------------------------------------------------------------------------------
 
-    async def _oldest(self, key: bytes, count: int) -> list[VersionedRecord]:
-        return await self._calls.result(self._store._log._oldest(key, count))
-
     async def _loaded(self, key: bytes) -> Snapshot | None:
-        """The state, without a snapshot in memory. For a stream that is too short to have a stored
-        one, this is one request."""
+        """The state, without a snapshot in memory.
+
+        The newest records are read first. They are all of a stream that is too short for a stored
+        snapshot. Of a longer one, they are usually all that follow the snapshot.
+        """
         log = self._store._log
-        if self._stored is None:
-            records = log.read_key(key)
-            return await self._advanced(None, await self._calls.page(records), records)
-        count = min(self._every, _MAX_SHORT_STREAM)
-        oldest = await self._oldest(key, count)
-        if len(oldest) < count:
-            return await self._advanced(None, oldest)
-        if stored := await self._read_stored(key):
-            stored = stored._replace(oldest_position=oldest[0].offset)
-            if current := await self._continued(key, stored, oldest[0]):
+        if self._stored is not None:
+            count = min(self._every, _MAX_TAIL_RECORDS)
+            tail = await self._calls.result(log._tail(key, count))
+            if tail.is_whole and len(tail.records) < count:
+                return await self._advanced(None, tail.records)
+            stored = await self._read_stored(key)
+            if stored and (current := await self._continued(key, stored, tail.records)):
                 return current
-        return await self._advanced(None, oldest, log.read_key(key, oldest[-1].version + 1))
+        records = log.read_key(key)
+        return await self._advanced(None, await self._calls.page(records), records)
 
     async def _continued(
-        self, key: bytes, base: Snapshot, oldest: VersionedRecord
+        self, key: bytes, base: Snapshot, tail: Sequence[VersionedRecord] = ()
     ) -> Snapshot | None:
         """``base`` with the events after it. None: it is not valid.
 
         Args:
-            oldest: the oldest record that the stream has now.
+            tail: the newest records of the stream, if they were just read.
         """
-        is_deletion = oldest.value is None
-        if oldest.version + is_deletion != base.first:
+        log = self._store._log
+        oldest = await self._calls.result(log._oldest(key))
+        if oldest is None or oldest.version + oldest.is_tombstone != base.first:
             return None
         if base.keys and not await self._has_same_keys(base):
             return None
-        records = self._store._log.read_key(key, base.last.version)
-        page = await self._calls.page(records)
+        if tail and tail[0].version <= base.last.version <= tail[-1].version:
+            page, rest = [each for each in tail if each.version >= base.last.version], None
+        else:
+            rest = log.read_key(key, base.last.version)
+            page = await self._calls.page(rest)
         if not page or Anchor.of(page[0]) != base.last:
             return None
         if base.oldest_position < oldest.offset:
-            # The deletion before the first event was removed.
+            # The snapshot was stored, or the deletion before its first event was removed since.
             base = base._replace(oldest_position=oldest.offset)
-        return await self._advanced(base, page[1:], records)
+        return await self._advanced(base, page[1:], rest)
 
     async def _has_same_keys(self, snapshot: Snapshot) -> bool:
         secrets = await self._calls.blocking(secrets_of, self._store._subjects, snapshot.keys)
