@@ -110,7 +110,5 @@ def test_a_second_user_with_another_umask_and_group_locks_the_owner_out_of_nothi
             assert second(f"bool({append})") == "True"
             assert access_of_files(path) == {("-rw-rw-r--", OWNER), ("drwxrwxr-x", OWNER)}
         assert {each.stat().st_uid for each in path.rglob("*")} == {0, OWNER}
-        # The second user is root, which has replaced node.json. Root's node runs as its owner.
-        os.chown(path / "node.json", OWNER, OWNER)
         with quorumlog.connect(path) as client:
             client.event_store("invoices").append("s", NewEvent({}, "x"), expected=0)

@@ -37,6 +37,11 @@ def in_the_node(directory, code):
         ("sys.modules['quorumlog.errors'] = None", "exit code 1: ModuleNotFoundError"),
         ("sys.modules['quorumlog.local.node'] = None", "import of quorumlog.local.node halted"),
         ("import signal; signal.raise_signal(signal.SIGUSR1)", f"signal {signal.SIGUSR1:d}"),
+        (
+            "sys.addaudithook(lambda event, _: event == 'open' "
+            "and str(_[0]).endswith('node.json.new') and os.abort())",
+            "crashed at its start: Aborted, File",
+        ),
     ],
 )
 def test_a_process_that_does_not_start_is_reported_with_its_reason(tmp_path, code, reason):

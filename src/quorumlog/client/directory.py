@@ -189,15 +189,17 @@ class _Directory:
             self._reap()
             return early
         process = NewProcess(self._path, self._store.mode, predecessor=predecessor)
-        with ExitStack() as undo:
+        with closing(process), ExitStack() as undo:
             undo.enter_context(process.connection)
-            with closing(process):
-                while not process.has_ended():  # noqa: ASYNC110  # no descriptor shows that
-                    await asyncio.sleep(_POLL_S)
-                process.check()
+            while not process.has_ended():  # noqa: ASYNC110  # no descriptor shows that
+                await asyncio.sleep(_POLL_S)
+            process.check()
             turn.close()
+            if await _greeting_on(process.connection) is None:
+                process.check_for_crash()
+                return None
             undo.pop_all()
-        return process.connection if await _greeting_on(process.connection) else None
+        return process.connection
 
     async def _keep_awake(self, link: ClientLink) -> None:
         """An idle client has no timer. Otherwise a server that forks without Python's hooks could

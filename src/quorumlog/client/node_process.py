@@ -24,7 +24,8 @@ from quorumlog.runtime.system import file_in_memory
 
 _MODULE: Final = "quorumlog.local.process"
 _MAX_SOCKET_PATH: Final = 100
-_LAST_OUTPUT_BYTES: Final = 500
+_LAST_OUTPUT_BYTES: Final = 65_536
+_MAX_REASON: Final = 500
 _EXIT_S: Final = 10.0
 """How long the end of a program waits for its directories to come to rest."""
 _EXIT_POLL_S: Final = 0.002
@@ -122,10 +123,7 @@ class NewProcess:
                 f"this program cannot start the process that serves {self._path}, because its "
                 "installation of quorumlog was removed: restart the program"
             )
-        size_bytes = os.fstat(self._output.fileno()).st_size
-        start = max(size_bytes - _LAST_OUTPUT_BYTES, 0)
-        output = os.pread(self._output.fileno(), _LAST_OUTPUT_BYTES, start).decode(errors="replace")
-        reason = output.strip().rpartition("\n")[2]
+        reason = self._read_output().strip().rpartition("\n")[2]
         if self._exit_code > 0:
             ending = f"exit code {self._exit_code}"
         elif reason or -self._exit_code not in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
@@ -134,8 +132,24 @@ class NewProcess:
             return
         raise UnusableDirectory(
             f"the process that serves {self._path} has ended at its start with {ending}"
-            + (f": {reason}" if reason else "")
+            + (f": {reason[:_MAX_REASON]}" if reason else "")
         )
+
+    def check_for_crash(self) -> None:
+        """Raise UnusableDirectory if the node that the process has left behind has crashed."""
+        _, _, report = self._read_output().partition("Fatal Python error: ")
+        if report:
+            cause, *lines = report.splitlines()
+            frames = [line.strip() for line in lines if line.startswith("  File ")]
+            raise UnusableDirectory(
+                f"the process that serves {self._path} has crashed at its start: "
+                + ", ".join([cause, *frames[:1]])
+            )
+
+    def _read_output(self) -> str:
+        size_bytes = os.fstat(self._output.fileno()).st_size
+        start = max(size_bytes - _LAST_OUTPUT_BYTES, 0)
+        return os.pread(self._output.fileno(), _LAST_OUTPUT_BYTES, start).decode(errors="replace")
 
     def close(self) -> None:
         """End the process if it still runs. The connection stays open."""

@@ -1,6 +1,7 @@
 """Serves a directory to the processes that use it, and returns when the last one has left."""
 
 import asyncio
+import faulthandler
 import gc
 import logging
 import os
@@ -105,6 +106,7 @@ async def _serve_all(config: NodeConfig, first: socket.socket | None, files: Sta
     sys.meta_path.insert(0, _ImportGuard(clients, files))
     use_huge_pages_when_busy()
     await _start(node, first)
+    faulthandler.enable()  # from now on, a crash is reported in the messages
     clients.watch = DirectoryWatch(path, disk)
     loop = asyncio.get_running_loop()
     with ExitStack() as listening:

@@ -5,6 +5,7 @@ connection as its input. It takes the lock before it imports the node, so a proc
 second ends quickly.
 """
 
+import faulthandler
 import gc
 import os
 import signal
@@ -133,7 +134,9 @@ def _relieve(path: str, predecessor: socket.socket) -> bool:
 
 
 def _redirect_output(*, writes: bool) -> None:
-    """Until now, errors have gone to the program that has started this process."""
+    """Until now, errors have gone to the program that has started this process. A crash is
+    reported there until the node is ready."""
+    faulthandler.enable(os.dup(2), all_threads=False)
     os.dup2(1, 2)
     if writes:
         with suppress(OSError):  # a full disk needs a node, which frees space
