@@ -17,6 +17,8 @@ _HUNG_S: Final = 0.05
 slow now and then, the node would lose its leaderships each time."""
 _PAUSE_FACTOR: Final = 100.0
 """After a flush that hung, the event loop does none for this many times its duration."""
+_PAUSE_FACTOR_ALONE: Final = 10.0
+"""The same on a node without peers. It has no leadership to lose, and only delays its readers."""
 _MAX_PAUSE_S: Final = 60.0
 
 
@@ -26,10 +28,11 @@ class FlushPlace:
     The first flush runs on the worker, because the speed of the disk is not known yet.
     """
 
-    def __init__(self, limit_s: float) -> None:
+    def __init__(self, limit_s: float, *, is_alone: bool = False) -> None:
         """``limit_s``: small flushes run in the event loop while they take less than this on
-        average."""
+        average. ``is_alone``: the node has no network."""
         self._limit_s = limit_s
+        self._pause_factor = _PAUSE_FACTOR_ALONE if is_alone else _PAUSE_FACTOR
         self._mean_s: float | None = None
         self._on_worker = 0
         self._paused_until_s = 0.0
@@ -74,7 +77,7 @@ class FlushPlace:
 
     def _note(self, took_s: float, ended_s: float) -> None:
         if took_s > _HUNG_S:
-            self._paused_until_s = ended_s + min(_PAUSE_FACTOR * took_s, _MAX_PAUSE_S)
+            self._paused_until_s = ended_s + min(self._pause_factor * took_s, _MAX_PAUSE_S)
         counted_s = min(took_s, _OUTLIER_FACTOR * self._limit_s)
         mean_s = counted_s if self._mean_s is None else self._mean_s
         self._mean_s = mean_s + _WEIGHT * (counted_s - mean_s)

@@ -76,7 +76,7 @@ class Opener:
         self._rng = rng
         self._config = config
         self._pacer = pacer
-        self._place = FlushPlace(config.loop_flush_s)
+        self._place = FlushPlace(config.loop_flush_s, is_alone=config.is_alone)
         self._last_contact_at = last_contact_at
         self._timeout_slack_s = timeout_slack_s
         self._disk_monitor = disk_monitor

@@ -83,11 +83,14 @@ def test_a_log_without_other_members_may_follow_its_own_flush_at_once() -> None:
     assert not place.allows_loop(1.0005)
 
 
-def test_a_log_without_other_members_leaves_the_loop_after_a_flush_that_hung() -> None:
-    place, log = place_of_a_quick_disk(), object()
+@pytest.mark.parametrize(("is_alone", "pause_s"), [(False, 10.0), (True, 1.0)])
+def test_a_log_without_other_members_leaves_the_loop_after_a_flush_that_hung(
+    is_alone: bool, pause_s: float
+) -> None:
+    place, log = FlushPlace(LIMIT_S, is_alone=is_alone), object()
     place.done_in_loop(1.0, 1.1, log)
     for _ in range(50):
         place.given_to_worker()
         place.done_on_worker(QUICK_S, 1.2)
-    assert not place.allows_loop(2.0, unreplicated_log=log)
-    assert place.allows_loop(12.0, unreplicated_log=log)
+    assert not place.allows_loop(1.0 + pause_s, unreplicated_log=log)
+    assert place.allows_loop(1.2 + pause_s, unreplicated_log=log)

@@ -101,7 +101,7 @@ async def _serve_all(config: NodeConfig, first: socket.socket | None, files: Sta
 
     disk = _CheckedDisk(path, check_directory)
     key_stores = SqliteKeyStores(f"{path}/{KEY_INDEXES}", disk.prepare_database)
-    node = LocalNode(config, _machine(disk, key_stores))
+    node = LocalNode(config, _machine(disk, key_stores), owns_loop=True)
     clients = _Clients(node, check_directory, terms=partial(_terms_of, config, files))
     sys.meta_path.insert(0, _ImportGuard(clients, files))
     use_huge_pages_when_busy()

@@ -26,6 +26,7 @@ from quorumlog.node.identity import Seat
 from quorumlog.node.storage import DataDirectory, unusable
 from quorumlog.ports import Member, MemberState
 from quorumlog.protocol.releases import Level
+from quorumlog.replication.config import ReplicationConfig
 from quorumlog.replication.core.members import Members
 from quorumlog.runtime.system import ThreadWorker
 from quorumlog.types import NodeId
@@ -34,6 +35,9 @@ if TYPE_CHECKING:
     from quorumlog.node.metrics.node_metrics import NodeMetrics
     from quorumlog.node.metrics.problems import Reports
 
+_OWN_LOOP_FLUSH_S: Final = 0.004
+"""Without peers, a flush in the event loop delays no heartbeat. And while the programs keep all
+cores busy, even a flush to a fast disk takes more than the usual limit (decision 0080)."""
 _SCRUB_AFTER_S: Final = 60.0
 _PARTITIONS_S: Final = 0.5
 _FIRST_SETTINGS: Final = metadata_pb2.SetCluster(balance=True)
@@ -44,6 +48,7 @@ class LocalNode:
     """
     Args:
         is_read_only: append nothing to the logs but the empty batches of elections.
+        owns_loop: no other node runs in this event loop.
         on_sleep: called when the node has been idle for some seconds.
 
     Attributes:
@@ -56,12 +61,14 @@ class LocalNode:
         machine: Machine,
         *,
         is_read_only: bool = False,
+        owns_loop: bool = False,
         on_sleep: Callable[[], None] = lambda: None,
     ) -> None:
         self.failure: asyncio.Future[QuorumlogError] = asyncio.get_running_loop().create_future()
         self._config = config
         self._machine = machine
         self._is_read_only = is_read_only
+        self._owns_loop = owns_loop
         self._on_sleep = on_sleep
         self._stack = AsyncExitStack()
         self._tasks: list[asyncio.Task[Any]] = []
@@ -144,9 +151,7 @@ class LocalNode:
             machine,
             data,
             keys=keys,
-            replication=replace(
-                replication_config(config), is_alone=True, is_read_only=self._is_read_only
-            ),
+            replication=self._replication_config(),
             transport=peers,
             membership=peers,
             calls=peers,
@@ -207,6 +212,12 @@ class LocalNode:
             index = controller.replica.log.last_index if is_settled else 0
             run = LastRun(controller.lone_clock.state(), index)
             save_last_run(self._machine.disk, self._config.data_dir, run)
+
+    def _replication_config(self) -> ReplicationConfig:
+        config = replication_config(self._config)
+        if self._owns_loop:
+            config = replace(config, loop_flush_s=_OWN_LOOP_FLUSH_S)
+        return replace(config, is_alone=True, is_read_only=self._is_read_only)
 
     def _form_cluster(self) -> None:
         identity = self._data.identity
