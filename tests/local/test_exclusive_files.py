@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
+import quorumlog
 from quorumlog.errors import StorageError
 from quorumlog.local import exclusive_files
 from quorumlog.local.exclusive_files import ExclusiveDisk, ExclusiveKeyStores
@@ -95,3 +96,22 @@ def test_nothing_reaches_a_copy_that_has_taken_the_path(disk, tmp_path):
             change()
     assert (tmp_path / "data/file").read_bytes() == b"a"
     assert os.listdir(f"{disk.path}/key-indexes") == ["1.sqlite"]
+
+
+def test_a_node_deletes_and_compacts_while_it_has_one_descriptor_for_its_files(tmp_path):
+    def values_of(client, topic):
+        with client.consumer(topic, follow=False) as consumer:
+            return [int(record.value) for record in consumer]
+
+    lags = {"min_compaction_lag_ms": 0}
+    with patch.object(exclusive_files, "descriptor_limit", lambda: 4):
+        with quorumlog.connect(tmp_path, exclusive=True) as client:
+            client.create_topic("limited", segment_bytes=65536, retention_records=2)
+            client.create_topic("compacted", segment_bytes=65536, cleanup="compact", config=lags)
+            for topic in ("limited", "compacted"):
+                with client.producer(topic) as producer:
+                    for number in range(6):
+                        producer.send(b"%60000d" % number, key=b"key")
+        with quorumlog.connect(tmp_path, exclusive=True) as client:
+            assert values_of(client, "limited") == [4, 5]
+            assert values_of(client, "compacted") == [4, 5]
