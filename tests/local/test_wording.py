@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import quorumlog
+from cli.runner import invoke
 from quorumlog.ports import Space
 from quorumlog.protocol.local_wording import REPLACEMENTS, reworded
 from quorumlog.runtime.system import SystemDisk
@@ -43,6 +44,7 @@ _WITHOUT_A_NETWORK = [
     "broker/tiering/storage.py",
     "client/routing/retry.py",
     "errors.py",
+    "log/cipher.py",
     "log/hard_state.py",
     "log/ownership.py",
     "node/core.py",
@@ -94,6 +96,7 @@ def texts_in(tree):
 @cache
 def messages():
     files = [file for pattern in _WITHOUT_A_NETWORK for file in _SOURCE.glob(pattern)]
+    assert all(any(_SOURCE.glob(pattern)) for pattern in _WITHOUT_A_NETWORK)
     texts = [text for file in files for text in texts_in(ast.parse(file.read_text()))]
     return [text for text in texts if text.count(" ") > 2]
 
@@ -166,6 +169,11 @@ _TROUBLE = {
     "no metadata": (lambda it: shutil.rmtree(it / "groups/0"), read, "from a backup"),
     "damaged metadata": (lambda it: zero(next(it.glob("groups/0/*.log"))), read, "damaged"),
     "damaged state": (lambda it: zero(it / "groups/0/hard-state"), read, "from a backup"),
+    "other store": (
+        unchanged,
+        lambda it: it.fetch("t", 0, 0, topic_id="1234abcd-1"),
+        "another store",
+    ),
     "no key file": (settings('keys = "/nonexistent/keys"'), read, "/nonexistent/keys"),
 }
 
@@ -188,6 +196,20 @@ def test_errors_that_users_meet(path, name):
     prepare(path)
     with quorumlog.connect(path, exclusive=True) as client:
         assert_plain(call, client, text)
+
+
+def test_the_advice_for_a_missing_key_works(tmp_path):
+    keys, path = tmp_path / "keys", tmp_path / "data"
+    assert invoke(None, "log", "new-key", str(keys), "first").code == 0
+    path.mkdir()
+    settings(f'keys = "{keys}"')(path)
+    with quorumlog.connect(path, exclusive=True) as client:
+        client.create_topic("t")
+    settings("")(path)
+    with quorumlog.connect(path, exclusive=True) as client:
+        assert_plain(read, client, "set keys in the quorumlog.toml")
+        settings(f'keys = "{keys}"')(path)
+        read(client)
 
 
 @pytest.mark.slow

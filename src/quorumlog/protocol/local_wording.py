@@ -6,9 +6,11 @@ messages that lack a replacement here, and replacements that no message needs.
 """
 
 import re
-from typing import Final
+from typing import Final, TypeVar
 
 from quorumlog.errors import QuorumlogError
+
+Error = TypeVar("Error", bound=QuorumlogError)
 
 _SLOW_DISK: Final = "check whether the disk is slow or full"
 _SETTINGS: Final = "the quorumlog.toml of the directory"
@@ -56,6 +58,7 @@ REPLACEMENTS: Final = (
         r"but the cluster has (\S+): upgrade every node",
         r"but the data has \1: upgrade all programs",
     ),
+    (r"open it with the key file (that .*)", rf"set keys in {_SETTINGS} to the key file \1"),
     (r"upgrade this node", "upgrade quorumlog"),
     (r"needs a newer release on this node", "needs a newer release in all programs"),
     (r"restore the whole cluster", "restore the whole directory"),
@@ -91,13 +94,13 @@ REPLACEMENTS: Final = (
 )
 """Patterns and what replaces them, in the order in which they apply."""
 
-_CLUSTER_WORD: Final = "node|leader|replica|cluster|majority|--data-dir"
+_IN_ANY_PATTERN: Final = "node|leader|replica|cluster|majority|--data-dir|key file"
 _QUOTED: Final = r"((?<![\w'])b?'[^']*')"
 
 
 def reworded(message: str) -> str:
     """Return ``message`` without the terms of a cluster. Quoted names and keys stay as they are."""
-    if not re.search(_CLUSTER_WORD, message):
+    if not re.search(_IN_ANY_PATTERN, message):
         return message  # without compiling the patterns, which takes longer than most calls
     names = [name for name in re.findall(_QUOTED, message) if " " in name]
     # Only a name with a space can match a pattern.
@@ -110,7 +113,7 @@ def reworded(message: str) -> str:
     return message
 
 
-def reword(error: QuorumlogError) -> QuorumlogError:
+def reword(error: Error) -> Error:
     """Change the message of ``error`` with :func:`reworded`, and return the error."""
     error.args = (reworded(str(error)),)
     return error

@@ -24,7 +24,7 @@ from quorumlog.errors import (
 )
 from quorumlog.net.addresses import parse_address
 from quorumlog.protocol.doubt import Doubt
-from quorumlog.protocol.local_wording import reword
+from quorumlog.protocol.local_wording import Error, reword
 from quorumlog.runtime.affinity import Affinity
 from quorumlog.runtime.backoff import Backoff
 from quorumlog.runtime.calling_thread import enter_loop
@@ -242,7 +242,7 @@ class Nodes:
         ever responded."""
         return timeout_s if self._answered else min(timeout_s, self._connect_timeout_s)
 
-    def worded(self, error: QuorumlogError) -> QuorumlogError:
+    def worded(self, error: Error) -> Error:
         """Return ``error`` in words that fit the address of this client. Its transport does that
         for the errors of calls, but not for those within responses."""
         return reword(error) if isinstance(self._connector, AddressedConnector) else error

@@ -247,7 +247,7 @@ class Routes:
 
     def changed_id(self, topic: str, topic_id: TopicId, current: TopicId) -> TopicRecreated:
         """Return the error for ``topic_id``, if the cluster has reported the id ``current``."""
-        return changed_id(topic, topic_id, current, self._backup_ms)
+        return self._nodes.worded(changed_id(topic, topic_id, current, self._backup_ms))
 
     def recreated(self, error: TopicRecreated) -> None:
         """Note that a node knows another topic than the requested one."""
