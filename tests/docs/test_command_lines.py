@@ -8,7 +8,7 @@ from docs.texts import files, texts_of
 
 NOT_OURS = {
     "docs/guides/http.md": ["--data-binary"],  # curl
-    "docs/guides/processes.md": ["--preload"],  # gunicorn
+    "docs/guides/processes.md": ["--preload", "--enable-threads", "--lazy-apps"],  # web servers
     "docs/internals/testing.md": ["--no-skips"],  # pytest
     "docs/operations/deployment.md": ["--set"],  # Helm
     "docs/operations/encryption.md": ["segment v1"],  # a label in the derivation of keys
