@@ -306,13 +306,12 @@ class Leadership:
     def holds_lease(self, now: float) -> bool:
         """Whether no other member can have been elected yet
         (:mod:`~quorumlog.replication.core.reads`)."""
-        peers = self._peers
-        if not peers:
-            return not self._lease_ended
-        confirmed_at = agreed(
-            self._members,
-            lambda voter: now if voter == self._node_id else peers[voter].confirmed_at,
-        )
+        peers, confirmed_at = self._peers, now
+        if peers:
+            confirmed_at = agreed(
+                self._members,
+                lambda voter: now if voter == self._node_id else peers[voter].confirmed_at,
+            )
         lease_s = self._config.lease_fraction * self._config.election_timeout_s
         return not self._lease_ended and now < confirmed_at + lease_s
 
