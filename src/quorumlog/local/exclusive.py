@@ -19,9 +19,9 @@ from quorumlog.client.local_transport import ClientLink, LocalConnector
 from quorumlog.errors import LogLocked, UnusableDirectory
 from quorumlog.local.exclusive_files import ExclusiveDisk, ExclusiveKeyStores
 from quorumlog.local.file_systems import check_file_system, check_lock
-from quorumlog.local.in_process import OpenNode, in_node_thread, serve_shared
+from quorumlog.local.in_process import OpenNode
 from quorumlog.local.node import LocalNode
-from quorumlog.local.node_thread import node_thread, started_thread
+from quorumlog.local.node_thread import in_node_thread, node_thread, serve_shared, started_thread
 from quorumlog.local.own_files import check_directory_is_ours
 from quorumlog.local.watch import DirectoryWatch
 from quorumlog.node.config import NodeConfig, load_config

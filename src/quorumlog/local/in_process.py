@@ -4,7 +4,7 @@
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from typing import Any
 
@@ -13,7 +13,6 @@ from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink
 from quorumlog.errors import QuorumlogError
 from quorumlog.local.node import LocalNode
-from quorumlog.local.node_thread import node_thread
 from quorumlog.local.sessions import Session
 from quorumlog.local.watch import DirectoryWatch
 from quorumlog.net.local_calls import Link
@@ -166,37 +165,6 @@ class InProcessNode:
         except (QuorumlogError, OSError) as error:
             # All that was acknowledged is stored, and the next start recovers as after a crash.
             _log.warning("node_not_closed_cleanly", error=str(error))
-
-
-async def serve_shared(
-    key: object,
-    start: Callable[[AsyncExitStack], Awaitable[OpenNode]],
-    link: ClientLink,
-    client_loop: asyncio.AbstractEventLoop,
-    *,
-    may_write: bool = True,
-    store: KnownStore | None = None,
-) -> None:
-    """As :meth:`InProcessNode.serve`, with the one node that this process has for ``key``. Runs in
-    the thread of the nodes."""
-    nodes = node_thread().nodes
-    if key not in nodes:
-        nodes[key] = InProcessNode(start)
-    node = nodes[key]
-    try:
-        await node.serve(link, client_loop, may_write=may_write, store=store)
-    finally:
-        if not node.clients:
-            del nodes[key]
-
-
-async def in_node_thread(work: Coroutine[Any, Any, None]) -> None:
-    """Await ``work`` in the thread of the nodes, from any event loop."""
-    loop = node_thread().loop
-    if loop is asyncio.get_running_loop():
-        await work
-    else:
-        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))
 
 
 async def serve_link(session: Session, link: ClientLink) -> None:

@@ -10,9 +10,9 @@ from typing import Any, Final, TypeVar
 from weakref import WeakSet, WeakValueDictionary
 
 from quorumlog.client.local_transport import ClientLink, LocalConnector
-from quorumlog.local.in_process import InProcessNode, OpenNode, in_node_thread, serve_shared
+from quorumlog.local.in_process import InProcessNode, OpenNode
 from quorumlog.local.node import LocalNode
-from quorumlog.local.node_thread import node_thread
+from quorumlog.local.node_thread import in_node_thread, node_thread, serve_shared
 from quorumlog.log.key_index.store import MemoryKeyStore
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Machine, Workers

@@ -19,7 +19,7 @@ from quorumlog.local.due_work import do_due_work, partitions_to_visit
 from quorumlog.local.first_use import FirstUse
 from quorumlog.local.idle import Sleeper
 from quorumlog.local.last_run import LastRun, load_last_run, save_last_run
-from quorumlog.local.node_thread import WorkerShare
+from quorumlog.local.worker_share import WorkerShare
 from quorumlog.node.config import NodeConfig
 from quorumlog.node.core import Machine, NodeCore, failure_of, load_keys, replication_config
 from quorumlog.node.identity import Seat

@@ -7,21 +7,18 @@ never a thread of the program, so Ctrl-C cannot interrupt a node in the middle o
 import asyncio
 import atexit
 import threading
-from collections.abc import Awaitable, Callable
-from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AsyncExitStack
+from typing import Any, Final
 
-from quorumlog.errors import Closed
+from quorumlog.client.known_store import KnownStore
+from quorumlog.client.local_transport import ClientLink
+from quorumlog.local.in_process import InProcessNode, OpenNode
+from quorumlog.local.worker_share import WorkerShare
 from quorumlog.node.core import Workers, new_threads
 from quorumlog.runtime.affinity import at_fork, check_threads, is_subinterpreter
 from quorumlog.runtime.background_loop import close_in_subinterpreter
 from quorumlog.runtime.loop_thread import LoopThread
-from quorumlog.runtime.system import ThreadWorker
-
-if TYPE_CHECKING:
-    from quorumlog.local.in_process import InProcessNode
-
-T = TypeVar("T")
 
 
 class NodeThread(LoopThread):
@@ -54,37 +51,6 @@ class NodeThread(LoopThread):
         await asyncio.gather(*(node.stop() for node in self.nodes.values()))
 
 
-class WorkerShare:
-    """The use that one node makes of a worker which serves many nodes."""
-
-    def __init__(self, worker: ThreadWorker) -> None:
-        self._worker = worker
-        self._changed = threading.Condition()
-        self._running = 0
-        self._is_closed = False
-
-    def run(self, function: Callable[[], T]) -> Awaitable[T]:
-        return self._worker.run(partial(self._perform, function))
-
-    def close(self) -> None:
-        """Wait for the functions of this node that have begun. No other one begins after this."""
-        with self._changed:
-            self._is_closed = True
-            self._changed.wait_for(lambda: not self._running)
-
-    def _perform(self, function: Callable[[], T]) -> T:
-        with self._changed:
-            if self._is_closed:
-                raise Closed("this node has stopped")
-            self._running += 1
-        try:
-            return function()
-        finally:
-            with self._changed:
-                self._running -= 1
-                self._changed.notify_all()
-
-
 class _OnePerProcess:
     def __init__(self) -> None:
         self.reset()
@@ -111,6 +77,37 @@ def node_thread() -> NodeThread:
 def started_thread() -> NodeThread | None:
     """Like :func:`node_thread`, but it starts none."""
     return _process.thread
+
+
+async def serve_shared(
+    key: object,
+    start: Callable[[AsyncExitStack], Awaitable[OpenNode]],
+    link: ClientLink,
+    client_loop: asyncio.AbstractEventLoop,
+    *,
+    may_write: bool = True,
+    store: KnownStore | None = None,
+) -> None:
+    """As :meth:`InProcessNode.serve`, with the one node that this process has for ``key``. Runs in
+    the thread of the nodes."""
+    nodes = node_thread().nodes
+    if key not in nodes:
+        nodes[key] = InProcessNode(start)
+    node = nodes[key]
+    try:
+        await node.serve(link, client_loop, may_write=may_write, store=store)
+    finally:
+        if not node.clients:
+            del nodes[key]
+
+
+async def in_node_thread(work: Coroutine[Any, Any, None]) -> None:
+    """Await ``work`` in the thread of the nodes, from any event loop."""
+    loop = node_thread().loop
+    if loop is asyncio.get_running_loop():
+        await work
+    else:
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))
 
 
 @atexit.register
