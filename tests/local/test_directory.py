@@ -184,6 +184,7 @@ def test_a_partition_that_does_not_open_names_where_its_cause_is(tmp_path):
     next((tmp_path / "groups" / "1").glob("*.log")).unlink()
     with quorumlog.connect(tmp_path) as client:
         client.create_topic("other")
+        client.list_topics()  # the node tries to open all partitions
         with (
             quorumlog.connect(tmp_path, request_timeout_s=3) as hasty,
             pytest.raises(quorumlog.Unavailable, match=r"messages\.txt"),
