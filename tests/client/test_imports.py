@@ -47,6 +47,12 @@ def test_a_script_imports_only_what_a_lone_node_uses(tmp_path):
     assert not modules & {"decimal", "msgpack", "zoneinfo", *(f"quorumlog.{it}" for it in rare)}
 
 
+def test_the_process_of_a_directory_imports_neither_the_client_nor_the_event_store():
+    program = "import sys, quorumlog.local.directory; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60)
+    assert not {"quorumlog.client.client", "quorumlog.eventstore"}.intersection(modules.split())
+
+
 def test_an_event_store_of_a_client_does_not_import_the_storage_engine():
     program = (
         "import sys, quorumlog.projections, quorumlog.client.blocking.topic_log\n"

@@ -27,7 +27,6 @@ from quorumlog.errors import (
     Unavailable,
     UnsafeChange,
 )
-from quorumlog.eventstore.translation import is_of_a_store
 from quorumlog.log.batch import Kind, iterate_batches
 from quorumlog.log.key_index.reading import decode_versioned
 from quorumlog.protocol.topic_config import COMPACT, SCAVENGE, UNSET, TopicConfig
@@ -178,6 +177,8 @@ class TopicGuard:
         return None if start == end else False
 
     async def _has_events_from(self, name: str, topic_id: TopicId, offset: int, end: int) -> bool:
+        from quorumlog.eventstore.translation import is_of_a_store
+
         for _ in range(_SAMPLE_READS):
             if offset >= end:
                 break
