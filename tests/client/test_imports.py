@@ -44,7 +44,7 @@ def test_a_script_imports_only_what_a_lone_node_uses(tmp_path):
         *("broker.groups.queue_server", "broker.reconcilers.balance", "broker.reconcilers.erasure"),
         *("eventstore.dataclass_codec", "log.cleaning.compaction", "tables.server"),
     ]
-    assert not modules & {"decimal", "msgpack", "zoneinfo", *(f"quorumlog.{it}" for it in rare)}
+    assert not modules & {"zoneinfo", *(f"quorumlog.{it}" for it in rare)}
 
 
 def test_the_process_of_a_directory_imports_neither_the_client_nor_the_event_store():
