@@ -2,7 +2,10 @@
 
 A command deposits an amount in an account, whose events are a stream. It appends one event of about
 100 bytes of JSON with a new id and an expected version, and returns when the event is durable. Each
-process has its own accounts, and visits them in turn until each has 20 events.
+process has its own accounts, and visits them in turn until each has 20 events. Several
+processes repeat this with new accounts, so that each runs as many commands as a single one does.
+SQLite's writers sleep for up to 100 ms while they wait. In a shorter round, the pauses after each
+process has finished would lower its rate.
 
 ===============  ===================================  =============================================
 work             quorumlog                            SQLite
@@ -15,7 +18,8 @@ load and append  `load`, the fold, `append`           one SELECT, decoding, the 
 ===============  ===================================  =============================================
 
 SQLite has WAL and ``synchronous=FULL``, a connection that stays open, prepared statements and no
-explicit transaction. Connecting and a first account are not measured on either side.
+explicit transaction. Its WAL file stays between the rounds, as the node does. Connecting and a
+first account are not measured on either side.
 """
 
 import json
@@ -168,7 +172,7 @@ class Round:
 
     Attributes:
         start: has a party for each process, and can be sent to them.
-        accounts: of each process.
+        accounts: those that each process visits in turn.
         node: the id of the node's process. None for SQLite.
     """
 
@@ -187,19 +191,26 @@ class Round:
         node_s = max(each.node_cpu_s for each in afters) - min(each.node_cpu_s for each in befores)
         programs_s = sum(each.program_cpu_s for each in afters)
         programs_s -= sum(each.program_cpu_s for each in befores)
-        commands = processes * self.accounts * EVENTS_OF_ACCOUNT
+        commands = processes * self._passes * self.accounts * EVENTS_OF_ACCOUNT
         return Cost(commands / elapsed_s, programs_s / commands, node_s / commands)
+
+    @property
+    def _passes(self) -> int:
+        """How often each process takes new accounts."""
+        return self.start.parties
 
     def _run_in_process(self) -> tuple[_Reading, _Reading]:
         """Return the clocks before and after the commands."""
-        streams = [uuid4().hex for _ in range(self.accounts)]
+        visits: list[str] = []
+        for _ in range(self._passes):
+            visits += [uuid4().hex for _ in range(self.accounts)] * EVENTS_OF_ACCOUNT
         with self.opener(self.path, self.work) as command:
             first = uuid4().hex
             for _ in range(EVENTS_OF_ACCOUNT):
                 command(first)
             self.start.wait(_WAIT_S)
             before = _Reading.now(self.node)
-            for stream in streams * EVENTS_OF_ACCOUNT:
+            for stream in visits:
                 command(stream)
             after = _Reading.now(self.node)
             # Closing costs CPU time, which a process that still works would lack.

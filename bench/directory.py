@@ -36,7 +36,7 @@ from quorumlog.eventstore import Event, NewEvent
 from quorumlog.protocol.shared_directory import Signature, signature
 
 _ACCOUNTS: Final = 100
-"""Of all processes together, in each round."""
+"""Those that all processes together visit in turn."""
 _DATA: Final = {"amount": 100, "note": "x" * 64}
 _SPAWN: Final = multiprocessing.get_context("spawn")
 
@@ -92,10 +92,12 @@ def _commands(work: Work, processes: int, goal: str, path: Path, scale: Scale) -
     create_database(database)
     with (
         quorumlog.connect(path) as client,
+        on_sqlite(database, work) as command,
         _SPAWN.Manager() as manager,
         ProcessPoolExecutor(processes, _SPAWN) as pool,
     ):
         client.list_topics()  # starts the node, which then serves all rounds
+        command("open")  # otherwise the last connection of each round would delete the WAL file
         start = manager.Barrier(processes)
         on_node = Round(on_directory, path, work, start, accounts, _serving(path).process)
         on_file = Round(on_sqlite, database, work, start, accounts)
