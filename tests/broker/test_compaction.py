@@ -6,6 +6,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import wraps
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -16,6 +17,7 @@ from quorumlog.broker.reconcilers.reassignment import MAX_CATCHING_UP
 from quorumlog.broker.reconcilers.retention import RetentionConfig
 from quorumlog.errors import ConditionFailed, InvalidArgument, WrongExpectedOffset
 from quorumlog.log.batch import Draft, Kind
+from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.log.key_index.versions import RECORD_ID
 from quorumlog.log.records import decode_records
 from quorumlog.replication.replica import Replica
@@ -386,4 +388,29 @@ async def test_a_repeated_read_of_a_key_omits_what_was_compacted_meanwhile(topic
     assert await values() == [b"a1", b"a2"]
     await topic.configure(**AT_ONCE)
     await topic.until_stored((b"a", b"a2"))
+    assert await values() == [b"a2"]
+
+
+@with_topic
+async def test_a_read_finds_a_key_that_begins_again_while_its_tombstone_is_being_removed(
+    topic: Topic,
+) -> None:
+    async def values() -> list[bytes | None]:
+        return [record.value async for record in topic.client.read_key(TOPIC, b"a")]
+
+    def forget_without_counting(index: KeyIndex, changed: Any) -> None:
+        """The thread of compaction has changed the store, and has not got further yet."""
+        deletions = index.deletions
+        forget_compacted(index, changed)
+        index.deletions = deletions
+
+    await topic.configure(key_index=True)
+    await topic.client.append_keyed(TOPIC, [(b"a", b"a1"), (b"a", None), (b"b", b"b1")])
+    for _ in range(2):
+        assert await values() == [None]
+    forget_compacted = KeyIndex.forget_compacted
+    with patch.object(KeyIndex, "forget_compacted", forget_without_counting):
+        await topic.configure(**AT_ONCE)
+        await topic.until_stored((b"b", b"b1"))
+    await topic.client.append_keyed(TOPIC, [(b"a", b"a2")])
     assert await values() == [b"a2"]

@@ -7,7 +7,13 @@ from typing import Any
 
 import pytest
 
-from quorumlog.broker.partition.key_pages import MAX_BYTES, MAX_PAGE_BYTES, KeyPages, KnownPage
+from quorumlog.broker.partition.key_pages import (
+    KEPT_S,
+    MAX_BYTES,
+    MAX_PAGE_BYTES,
+    KeyPages,
+    KnownPage,
+)
 from quorumlog.log.batch import Batch, Draft
 from quorumlog.log.readable import ReadableLog
 from quorumlog.log.records import encode_body
@@ -46,22 +52,53 @@ async def stream_that_was_read() -> AsyncIterator[Stream]:
         yield stream
 
 
-def test_only_new_records_are_read_from_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    offsets, batch_at = [], ReadableLog.batch_at
+@pytest.fixture
+def offsets(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The offsets whose batches were read from a log."""
+    read, batch_at = [], ReadableLog.batch_at
 
     def noted(log: ReadableLog, offset: int) -> Batch:
-        offsets.append(offset)
+        read.append(offset)
         return batch_at(log, offset)
 
+    monkeypatch.setattr(ReadableLog, "batch_at", noted)
+    return read
+
+
+def test_only_new_records_are_read_from_the_log(offsets: list[int]) -> None:
     async def scenario() -> None:
         async with stream_that_was_read() as stream:
-            monkeypatch.setattr(ReadableLog, "batch_at", noted)
+            offsets.clear()
             await stream.append()
             assert await stream.versions() == [0, 1, 2, 3]
             await stream.append()
             await asyncio.sleep(INDEXED_S)
             assert await stream.versions() == [0, 1, 2, 3, 4]
             assert offsets == [3, 4]
+
+    simulated(scenario)()
+
+
+def test_a_read_of_later_versions_does_not_read_the_earlier_ones(offsets: list[int]) -> None:
+    async def scenario() -> None:
+        async with stream_that_was_read() as stream:
+            for _ in range(3):
+                await stream.append()
+            offsets.clear()
+            assert await stream.versions(5) == [5]
+            assert offsets == [5]
+
+    simulated(scenario)()
+
+
+def test_an_idle_node_keeps_no_records(offsets: list[int]) -> None:
+    async def scenario() -> None:
+        async with stream_that_was_read() as stream:
+            for _ in range(2):
+                await asyncio.sleep(KEPT_S + 1)
+                offsets.clear()
+                assert await stream.versions() == [0, 1, 2]
+                assert offsets == [0, 1, 2]
 
     simulated(scenario)()
 
@@ -102,10 +139,11 @@ async def test_a_read_with_other_arguments_gets_its_own_result() -> None:
 
 
 def page_of(size_bytes: int) -> KnownPage:
-    return KnownPage.empty("basis", b"key").extended([(bytes(size_bytes), 0, 0, 0)])
+    return KnownPage.empty(b"key", "start", "deleted").extended([(bytes(size_bytes), 0, 0, 0)])
 
 
-def test_the_pages_that_were_stored_first_are_dropped() -> None:
+@simulated
+async def test_the_pages_that_were_stored_first_are_dropped() -> None:
     pages, page = KeyPages(), page_of(MAX_PAGE_BYTES // 2)
     for name in range(100):
         pages.put(name, page)
@@ -114,7 +152,8 @@ def test_the_pages_that_were_stored_first_are_dropped() -> None:
     assert (pages.get(0), pages.get(99), pages.get("often")) == (None, page, page)
 
 
-def test_a_page_that_becomes_too_large_is_dropped() -> None:
+@simulated
+async def test_a_page_that_becomes_too_large_is_dropped() -> None:
     pages = KeyPages()
     pages.put("key", page_of(1))
     pages.put("key", page_of(MAX_PAGE_BYTES))

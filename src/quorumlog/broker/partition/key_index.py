@@ -1,7 +1,7 @@
 """The key index of one partition on this node."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from functools import partial
 from itertools import takewhile
 from typing import Final, TypeVar
@@ -175,24 +175,35 @@ class PartitionKeyIndex:
         """
         if reverse:
             return await self._read(key, version, limit, reverse, min_offset)
-        index, name = self._index, (self._owner_of_pages, key)
+        name, start = (self._owner_of_pages, key), (version, min_offset)
         page = self._pages.get(name)
-        newer: list[EncodedRecord] = []
-        has_more = False
-        if page is not None and len(page.records) < limit:
+        if page is not None and page.start == start and len(page.records) < limit:
             _, _, _, last_version = page.records[-1]
             rest = limit - len(page.records)
             newer, has_more = await self._read(key, last_version + 1, rest, False, min_offset)
-        # Compared after that read, because it may wait for the index to apply a deletion.
-        basis = (version, min_offset, index.deletions, index.start_offset)
-        if page is None or page.basis != basis or len(page.records) >= limit:
-            page = KnownPage.empty(basis, key)
-            newer, has_more = await self._read(key, version, limit, False, min_offset)
-        if newer:
-            page = page.extended(newer)
-            if not has_more:
-                self._pages.put(name, page)
-        return page.records, has_more
+            # Compared after that read, because it may wait for the index to apply a deletion.
+            if page.deleted == self._deleted():
+                return self._extend(name, page, newer, has_more), has_more
+        page = KnownPage.empty(key, start, self._deleted())
+        records, has_more = await self._read(key, version, limit, False, min_offset)
+        return self._extend(name, page, records, has_more), has_more
+
+    def _deleted(self) -> tuple[int, int]:
+        """A value that changes whenever records are deleted."""
+        return self._index.deletions, self._index.start_offset
+
+    def _extend(
+        self, name: Hashable, page: KnownPage, newer: list[EncodedRecord], has_more: bool
+    ) -> list[EncodedRecord]:
+        """Return the records of ``page`` and ``newer``, and keep them for the next read."""
+        if not newer:
+            return page.records
+        page = page.extended(newer)
+        # A single record may be a tombstone. When compaction removes it, the versions of its key
+        # begin again, and the index counts that deletion only a moment later.
+        if not has_more and len(page.records) > 1:
+            self._pages.put(name, page)
+        return page.records
 
     async def _read(
         self, key: bytes, version: int, limit: int, reverse: bool, min_offset: int

@@ -4,6 +4,7 @@ A program loads a stream before each append, and each of its records is usually 
 With the result of the last read, the node has to find and parse only the records after it.
 """
 
+import asyncio
 from collections import OrderedDict
 from collections.abc import Hashable
 from typing import Final
@@ -15,6 +16,9 @@ MAX_BYTES: Final = 4 * 1024 * 1024
 """Of all pages of a node. Beyond it, those that were stored first are dropped."""
 MAX_PAGE_BYTES: Final = 128 * 1024
 """A larger page is not kept, because it would replace many others."""
+KEPT_S: Final = 10.0
+"""All pages are dropped this long after the first was stored. So a program can keep many idle
+directories open, and deleted records do not stay in memory."""
 
 _OVERHEAD_BYTES: Final = 200
 """What Python needs for a record or a key, in addition to its bytes."""
@@ -25,24 +29,26 @@ class KnownPage:
     """All records that a read of a key has found, oldest first.
 
     Attributes:
-        basis: the arguments of the read, and what the index had deleted before it. Another read
-            with an equal basis begins with the same records.
+        start: where the read began.
+        deleted: what the index had deleted before the read. While that stays the same, another
+            read from ``start`` begins with the same records.
         size_bytes: the memory that the page takes.
     """
 
-    basis: Hashable
+    start: Hashable
+    deleted: Hashable
     records: list[EncodedRecord]
     size_bytes: int
 
     @staticmethod
-    def empty(basis: Hashable, key: bytes) -> "KnownPage":
-        return KnownPage(basis, [], len(key) + 2 * _OVERHEAD_BYTES)
+    def empty(key: bytes, start: Hashable, deleted: Hashable) -> "KnownPage":
+        return KnownPage(start, deleted, [], len(key) + 2 * _OVERHEAD_BYTES)
 
     def extended(self, newer: list[EncodedRecord]) -> "KnownPage":
         size_bytes = self.size_bytes
         for encoded, _, _, _ in newer:
             size_bytes += len(encoded) + _OVERHEAD_BYTES
-        return KnownPage(self.basis, self.records + newer, size_bytes)
+        return KnownPage(self.start, self.deleted, self.records + newer, size_bytes)
 
 
 class KeyPages:
@@ -52,6 +58,7 @@ class KeyPages:
         self.size_bytes = 0
         self._pages: OrderedDict[Hashable, KnownPage] = OrderedDict()
         self.get = self._pages.get
+        self._clearing: asyncio.TimerHandle | None = None
 
     def put(self, name: Hashable, page: KnownPage) -> None:
         """Keep ``page`` in place of the one with this name, unless it is too large."""
@@ -60,8 +67,17 @@ class KeyPages:
             self.size_bytes -= replaced.size_bytes
         if page.size_bytes > MAX_PAGE_BYTES:
             return
+        if self._clearing is None:
+            self._clearing = asyncio.get_running_loop().call_later(KEPT_S, self.clear)
         self._pages[name] = page
         self.size_bytes += page.size_bytes
         while self.size_bytes > MAX_BYTES:
             _, oldest = self._pages.popitem(last=False)
             self.size_bytes -= oldest.size_bytes
+
+    def clear(self) -> None:
+        """Drop all pages."""
+        if self._clearing is not None:
+            self._clearing.cancel()
+        self._pages.clear()
+        self.size_bytes, self._clearing = 0, None

@@ -154,6 +154,7 @@ class KeyIndexReconciler:
         while self.indexes:
             _, index = self.indexes.popitem()
             await index.close()
+        self._pages.clear()
 
     async def _open(self, group: GroupId, replica: Replica) -> None:
         try:
