@@ -11,6 +11,7 @@ import pytest
 import quorumlog
 from examples.local_cluster import free_address
 from quorumlog.client.keyed import KeyedCalls
+from quorumlog.client.routing.leader_calls import LeaderCalls
 from quorumlog.eventstore import AsyncEventStore, EventStore, NewEvent, SqliteSubjectKeys
 
 
@@ -289,6 +290,52 @@ def test_a_command_id_that_another_process_has_used_appends_nothing(pair):
         first.state,
         first.appended._replace(is_duplicate=True),
     )
+
+
+@pytest.mark.parametrize(
+    ("was_sent", "raised"), [(False, quorumlog.Unavailable), (True, quorumlog.OutcomeUnknown)]
+)
+async def test_the_outcome_is_unknown_only_if_a_node_may_have_the_append(
+    monkeypatch, was_sent, raised
+):
+    async def fail(*arguments, doubt, **named):
+        error = quorumlog.Unavailable("no node answers")
+        error.is_definite = not was_sent
+        doubt.note(error)
+        raise error
+
+    async with quorumlog.connect_async("memory:") as client:
+        histories = histories_of(client.event_store("s"))
+        await histories.execute("a", History.count)
+        monkeypatch.setattr(LeaderCalls, "call", fail)
+        with pytest.raises(raised):
+            await histories.execute("a", History.count)
+
+
+@pytest.mark.parametrize("command_id", [None, "x"])
+def test_a_command_that_was_sent_twice_is_no_failure_if_the_next_read_fails(
+    stores, monkeypatch, command_id
+):
+    async def append_twice(*arguments):
+        """As after a lost response."""
+        await append(*arguments)
+        monkeypatch.setattr(KeyedCalls, "read", fail)
+        return await append(*arguments)
+
+    async def fail(*arguments):
+        raise quorumlog.Unavailable("no node answers")
+
+    histories, append = histories_of(stores[0]), KeyedCalls.append
+    histories.execute("a", History.count)
+    monkeypatch.setattr(KeyedCalls, "append", append_twice)
+    if command_id is None:
+        done = histories.execute("a", History.count)
+    else:
+        with pytest.raises(quorumlog.OutcomeUnknown, match="repeat the command"):
+            histories.execute("a", History.count, command_id=command_id)
+        monkeypatch.undo()
+        done = histories.execute("a", History.count, command_id=command_id)
+    assert (done.state.numbers, done.version) == ([0, 1], 1)
 
 
 # -- changes that leave the version as it is ---------------------------------------------------

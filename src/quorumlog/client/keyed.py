@@ -157,7 +157,10 @@ class KeyedCalls:
             with doubt:
                 return await self._decided(place[:3], request, doubt, has_id=bool(record_id))
         except Unavailable as error:
-            # Also without doubt: programs expect this type when no leader answers in time.
+            # No attempt has had an effect, or the doubt would have replaced this error.
+            if any(each.HasField("span") for each in request.conditions):
+                raise  # as the read would, whose place this append takes in a command
+            # For other appends, programs expect this type when no leader answers in time.
             raise OutcomeUnknown(
                 f"the records may or may not have been appended: {error}"
             ) from error

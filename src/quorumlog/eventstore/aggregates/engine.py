@@ -9,7 +9,13 @@ from typing import Any, Final, Generic
 from uuid import UUID
 
 from quorumlog._dataclasses import dataclass
-from quorumlog.errors import InvalidArgument, RecordIdReused, WrongExpectedVersion
+from quorumlog.errors import (
+    InvalidArgument,
+    OutcomeUnknown,
+    RecordIdReused,
+    Unavailable,
+    WrongExpectedVersion,
+)
 from quorumlog.eventstore.aggregates.snapshots import Anchor, Snapshot
 from quorumlog.eventstore.aggregates.states import S, States, Store
 from quorumlog.eventstore.event_ids import is_made_between
@@ -226,18 +232,35 @@ class Engine(Generic[S]):
     ) -> Aggregate[S]:
         """The result of a command whose events the log has accepted."""
         appended = AppendedEvents(*receipt.appended)
-        if appended.is_duplicate:
-            repeated = await self._repeated(key, command)
-            return repeated or self._aggregate(await self._states.current(key), appended)
+        # Otherwise a duplicate is from an attempt of this call whose response was lost.
+        may_be_repeated = command.id is not None or decision.has_chosen_ids
+        if appended.is_duplicate and may_be_repeated:
+            return await self._result_of_duplicate(key, command, appended)
         try:
-            after = await self._states.after_append(
-                key, decision.base, receipt, is_only_writer=is_only_writer
-            )
+            if appended.is_duplicate:
+                after = await self._states.current(key)
+            else:
+                after = await self._states.after_append(
+                    key, decision.base, receipt, is_only_writer=is_only_writer
+                )
             return self._aggregate(after, appended)
         except Exception as error:
             # The command has succeeded. After an error, the program might send it again.
             self._store._cache.tolerate("command_not_read_back", error)
             return Aggregate(decision.state, appended.version, appended)
+
+    async def _result_of_duplicate(
+        self, key: bytes, command: Command, appended: AppendedEvents
+    ) -> Aggregate[S]:
+        """The log has the events already: from an earlier call, or an attempt of this one."""
+        try:
+            repeated = await self._repeated(key, command)
+            return repeated or self._aggregate(await self._states.current(key), appended)
+        except Unavailable as error:
+            raise OutcomeUnknown(
+                f"the events are stored, but the state after them cannot be read ({error}): repeat "
+                "the command with the same ids"
+            ) from error
 
     async def _append(
         self, key: bytes, records: list[RecordData], expected: Expectation
