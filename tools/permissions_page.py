@@ -11,7 +11,7 @@ from google.protobuf import descriptor_pool
 from google.protobuf.json_format import ParseDict
 from google.protobuf.message_factory import GetMessageClass
 
-import quorumlog.node.server  # noqa: F401  (it imports the descriptors of all services)
+import quorumlog.node.server  # noqa: F401  (it imports the descriptors of the other services)
 from quorumlog.broker.access.call_rules import (
     MISSING_TOPIC,
     RULES,
@@ -22,6 +22,13 @@ from quorumlog.broker.access.call_rules import (
 )
 from quorumlog.broker.access.needs import permission_of
 from quorumlog.http.routes import ROUTES
+from quorumlog.protocol._pb import (  # noqa: F401  (a node imports these descriptors on demand)
+    backup_pb2,
+    permissions_pb2,
+    plain_pb2,
+    proglog_pb2,
+    quotas_pb2,
+)
 from quorumlog.protocol.names import QUEUE_TABLE
 
 PAGE: Final = Path(__file__).parent.parent / "docs" / "reference" / "permissions.md"
