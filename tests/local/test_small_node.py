@@ -22,10 +22,12 @@ from support.virtual_time import simulated
 
 MIB = 1024 * 1024
 RESERVE = "/data/groups.reserve"
+RETRIES_S = 2
+"""A client repeats a batch that a full disk has refused for this time."""
 
 
 @asynccontextmanager
-async def node_and_client(disk=None, **settings):
+async def node_and_client(disk=None, timeout_s=30, **settings):
     rng, clock, worker = random.Random(1), SimClock(asyncio.get_running_loop()), InlineWorker()
     workers = Workers(worker, worker, worker, worker)
     machine = Machine(disk or SimDisk(rng), clock, workers, MemoryKeyStores(), rng)
@@ -39,7 +41,9 @@ async def node_and_client(disk=None, **settings):
     try:
         await node.start()
         connector = LocalConnector("file:/data", attach)
-        async with AsyncClient(connector=connector, rng=rng, clock=clock) as client:
+        async with AsyncClient(
+            connector=connector, request_timeout_s=timeout_s, rng=rng, clock=clock
+        ) as client:
             yield node, client
         assert not node.failure.done()
     finally:
@@ -150,10 +154,14 @@ async def test_an_idle_node_purges_a_deleted_topic_when_it_is_due():
         assert not node.core.controller.metadata.deleted_topics()
 
 
-def fill(disk):
+def reserve_bytes(disk):
+    return len(disk.content(RESERVE))
+
+
+def fill(disk, except_bytes=0):
     """Let other programs take all free space."""
     others = disk.open("/others", create=True)
-    others.allocate(others.size_bytes() + disk.free_bytes())
+    others.allocate(others.size_bytes() + disk.free_bytes() - except_bytes)
 
 
 @simulated
@@ -161,18 +169,18 @@ async def test_the_reserve_grows_with_the_data_up_to_its_setting():
     disk = SimDisk(random.Random(1), 256 * MIB)
     async with node_and_client(disk, disk_reserve_bytes=2 * MIB) as (_, client):
         await client.create_topic("t")
-        assert len(disk.content(RESERVE)) < MIB // 2
+        assert reserve_bytes(disk) < MIB // 2
         for offset in range(12):
             await client.append_at("t", 0, offset, [bytes(100_000)])
-            assert len(disk.content(RESERVE)) >= min(200_000 * (offset + 1), 2 * MIB)
-        assert len(disk.content(RESERVE)) == 2 * MIB
+            assert reserve_bytes(disk) >= min(200_000 * (offset + 1), 2 * MIB)
+        assert reserve_bytes(disk) == 2 * MIB
 
 
 @pytest.mark.parametrize("size_bytes", [10_000, 900_000])
 @simulated
 async def test_on_a_full_disk_a_small_directory_refuses_records_and_still_deletes(size_bytes):
     disk = SimDisk(random.Random(1), 32 * MIB)
-    async with node_and_client(disk) as (_, client):
+    async with node_and_client(disk, RETRIES_S) as (_, client):
         await client.create_topic("t")
         await client.append_at("t", 0, 0, [b"first"])
         fill(disk)
@@ -183,7 +191,38 @@ async def test_on_a_full_disk_a_small_directory_refuses_records_and_still_delete
                 end += 1
         assert len(await values_of(client, "t")) == end
         await client.delete_before("t", 0, end)
-    async with node_and_client(disk) as (_, client):
+    async with node_and_client(disk, RETRIES_S) as (_, client):
         assert await values_of(client, "t") == []
         disk.remove("/others")
         await client.append_at("t", 0, end, [bytes(size_bytes)])
+
+
+@simulated
+async def test_a_batch_that_is_too_large_for_the_disk_leaves_the_space_to_smaller_ones():
+    disk = SimDisk(random.Random(1), 256 * MIB)
+    async with node_and_client(disk, RETRIES_S) as (_, client):
+        await client.create_topic("t")
+        await client.append_at("t", 0, 0, [b"first"])
+        size_bytes = reserve_bytes(disk)
+        fill(disk, except_bytes=2 * MIB + MIB // 2)
+        with pytest.raises(DiskFull):
+            await client.append_at("t", 0, 1, [bytes(1_000_000)])
+        assert reserve_bytes(disk) == size_bytes
+        await client.append_at("t", 0, 1, [b"small"])
+
+
+@simulated
+async def test_a_start_on_a_nearly_full_disk_keeps_the_reserve_for_all_partitions():
+    disk = SimDisk(random.Random(1), 256 * MIB)
+    async with node_and_client(disk, RETRIES_S) as (_, client):
+        await client.create_topic("t")
+        await client.create_topic("large")
+        await client.append_at("large", 0, 0, [bytes(1_000_000)] * 2)
+    size_bytes = reserve_bytes(disk)
+    fill(disk, except_bytes=MIB)
+    async with node_and_client(disk, RETRIES_S) as (_, client):
+        with pytest.raises(DiskFull):  # noqa: PT012
+            for offset in range(100):
+                await client.append_at("t", 0, offset, [bytes(20_000)])
+                fill(disk)
+        assert reserve_bytes(disk) >= size_bytes // 2
