@@ -103,25 +103,31 @@ class SpaceReserve:
                     raise
 
     def add_group(self, stored_bytes: int) -> None:
-        """Grow for a group that has been opened. Blocks."""
-        self._grow(_BYTES_PER_GROUP + _BYTES_PER_DATA_BYTE * stored_bytes)
+        """Grow for a group that has been opened. If the disk has no space for that, ``is_low`` is
+        true until it has. Blocks."""
+        self._needed_bytes += _BYTES_PER_GROUP + _BYTES_PER_DATA_BYTE * stored_bytes
+        if self._needed_bytes > self._size_bytes:
+            self._grow_for(self._needed_bytes)
 
     def add_data(self, size_bytes: int) -> None:
         """Grow for a batch, before it is accepted. If the disk has no space for that, ``is_low``
         is true afterwards. Blocks only when the file grows, about 20 times in all."""
-        self._grow(_BYTES_PER_DATA_BYTE * size_bytes)
+        before_bytes = self._size_bytes
+        needed_bytes = self._needed_bytes + _BYTES_PER_DATA_BYTE * size_bytes
+        if needed_bytes <= before_bytes or self._grow_for(needed_bytes):
+            self._needed_bytes = needed_bytes
+        else:
+            # The batch is refused. Smaller ones must not have to wait for its space.
+            self._give_up(to_bytes=before_bytes)
+            self._set_size(before_bytes)
 
-    def _grow(self, more_bytes: int) -> None:
-        needed_bytes = self._needed_bytes + more_bytes
-        if needed_bytes > self._size_bytes:
-            before_bytes = self._size_bytes
-            self._size_bytes = min(needed_bytes + needed_bytes // _STEP, self._limit_bytes)
-            if not self.restore():
-                # The batch is refused. Smaller ones must not have to wait for its space.
-                self._size_bytes = before_bytes
-                return
-            self.is_growing = self._size_bytes < self._limit_bytes
-        self._needed_bytes = needed_bytes
+    def _grow_for(self, needed_bytes: int) -> bool:
+        self._set_size(needed_bytes + needed_bytes // _STEP)
+        return self.restore()
+
+    def _set_size(self, size_bytes: int) -> None:
+        self._size_bytes = min(size_bytes, self._limit_bytes)
+        self.is_growing = self._size_bytes < self._limit_bytes
 
     def note_low(self) -> None:
         """The disk is nearly full."""
@@ -159,6 +165,10 @@ class SpaceReserve:
         Blocks. Does not raise errors of the disk. The next call tries again.
         """
         with self._lock:
+            if self.is_growing:
+                # An earlier run has grown the file for groups that this one may not have opened.
+                with suppress(OSError):
+                    self._set_size(max(self._size_bytes, self._file_bytes()))
             is_complete = self._is_restored(self._size_now())
             if is_complete:
                 self.is_low = False
@@ -172,12 +182,15 @@ class SpaceReserve:
         size_bytes, space = self._size_now(), self._disk.space(self._directory)
         if space is None:
             return 0
+        lacking_bytes = max(size_bytes - self._file_bytes(), 0)
+        return max(lacking_bytes + size_bytes - space.free_bytes, 0)
+
+    def _file_bytes(self) -> int:
         try:
             with closing(self._disk.open(self._path)) as file:
-                lacking_bytes = max(size_bytes - file.size_bytes(), 0)
+                return file.size_bytes()
         except FileNotFoundError:
-            lacking_bytes = size_bytes
-        return max(lacking_bytes + size_bytes - space.free_bytes, 0)
+            return 0
 
     def _is_restored(self, size_bytes: int) -> bool:
         if not size_bytes:

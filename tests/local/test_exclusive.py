@@ -8,7 +8,9 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 
 import pytest
 
@@ -21,8 +23,11 @@ from quorumlog.errors import (
     WrongExpectedVersion,
 )
 from quorumlog.eventstore import NewEvent
+from quorumlog.local.worker_share import OrderedShare
+from quorumlog.log.cleaning.compaction import Compactor
+from quorumlog.log.key_index.index import KeyIndex
 from quorumlog.node.storage import LOCK_NAME
-from quorumlog.runtime.system import SystemDisk
+from quorumlog.runtime.system import SystemDisk, ThreadWorker
 from support.shared_directories import released_afterwards
 from support.waiting import wait_for
 
@@ -399,6 +404,96 @@ assert threading.active_count() < 25
 for client in clients:
     client.close()
 assert len(os.listdir("/proc/self/fd")) < 20
+"""
+    run(program, path)
+
+
+@contextmanager
+def held_once(monkeypatch, kind, name):
+    """Keep the next call of a method from returning. Yields an event that is set in that call."""
+    method, has_begun, may_end = getattr(kind, name), threading.Event(), threading.Event()
+
+    def held(*arguments, **named):
+        monkeypatch.setattr(kind, name, method)
+        has_begun.set()
+        may_end.wait()
+        return method(*arguments, **named)
+
+    monkeypatch.setattr(kind, name, held)
+    try:
+        yield has_begun
+    finally:
+        may_end.set()
+
+
+def write_twice(client):
+    """Make work for the key index and for compaction."""
+    config = {"key_index": True, "min_compaction_lag_ms": 0, "max_compaction_lag_ms": 1000}
+    client.create_topic("t", cleanup="compact", config=config)
+    for value in (b"old", b"new"):
+        client.append_keyed("t", [("key", value)])
+
+
+def values(client):
+    with client.consumer("t", follow=False) as consumer:
+        return [record.value for record in consumer]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "name"), [(KeyIndex, "advance"), (Compactor, "run")])
+def test_long_work_of_one_directory_does_not_hold_up_another(tmp_path, monkeypatch, kind, name):
+    for tenant in ("busy", "other"):
+        (tmp_path / tenant).mkdir()
+        (tmp_path / tenant / "quorumlog.toml").write_text("retention_interval_ms = 100")
+    with connect(tmp_path / "busy") as busy, held_once(monkeypatch, kind, name) as has_begun:
+        write_twice(busy)
+        assert has_begun.wait(60)
+        with connect(tmp_path / "other") as other:
+            write_twice(other)
+            wait_for("compaction", lambda: values(other) == [b"new"])
+        assert not is_locked(tmp_path / "other")
+
+
+async def test_a_node_runs_its_functions_in_order_in_a_worker_with_many_threads():
+    pool, done, may_end = ThreadWorker(4), [], threading.Event()
+    share, other = OrderedShare(pool), OrderedShare(pool)
+
+    def first():
+        may_end.wait(60)
+        done.append("first")
+
+    with closing(pool):
+        running = share.run(first)
+        waiting = share.run(lambda: done.append("cancelled"))
+        failing = share.run(lambda: int("no number"))
+        last = share.run(lambda: done.append("last"))
+        await other.run(lambda: done.append("other"))
+        waiting.cancel()
+        may_end.set()
+        await last
+    assert done == ["other", "first", "last"]
+    assert running.done()
+    assert isinstance(failing.exception(), ValueError)
+
+
+def test_a_callback_that_exits_does_not_end_the_thread_of_the_nodes(path):
+    program = """
+import logging, threading
+logged, has_run = [], threading.Event()
+logging.getLogger("asyncio").addFilter(lambda record: logged.append(record.exc_info[0]))
+
+def give_up(future):
+    if threading.current_thread() is not threading.main_thread():  # else it was done already
+        has_run.set()
+        sys.exit("the record is lost")
+
+with connect("north") as north, connect("south") as south:
+    north.create_topic("t")
+    with north.producer("t") as producer:
+        while not has_run.is_set():
+            producer.submit(b"a").add_done_callback(give_up)
+    assert append(south) == 0
+assert set(logged) == {SystemExit}
 """
     run(program, path)
 

@@ -14,11 +14,15 @@ from typing import Any, Final
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink
 from quorumlog.local.in_process import InProcessNode, OpenNode
-from quorumlog.local.worker_share import WorkerShare
+from quorumlog.local.worker_share import OrderedShare, WorkerShare
 from quorumlog.node.core import Workers, new_threads
 from quorumlog.runtime.affinity import at_fork, check_threads, is_subinterpreter
 from quorumlog.runtime.background_loop import close_in_subinterpreter
 from quorumlog.runtime.loop_thread import LoopThread
+
+_BUSY_NODES: Final = 8
+"""So many nodes can build a key index at once, or compact, before another one has to wait. Both can
+take hours, and a node can neither open nor close without these workers."""
 
 
 class NodeThread(LoopThread):
@@ -34,12 +38,18 @@ class NodeThread(LoopThread):
     def __init__(self) -> None:
         self.nodes: dict[object, InProcessNode] = {}
         # They must outlast the functions of `atexit`, which may use a client or close it.
-        self._workers = new_threads(closes_at_exit=False)
+        self._workers = new_threads(nodes=_BUSY_NODES, closes_at_exit=False)
         super().__init__(shares_clock=False, name="quorumlog-node")
 
     def workers(self) -> Workers:
         """Return the workers of one node, which closes them."""
-        return Workers(*map(WorkerShare, self._workers))
+        disk, hard_state, key_index, compaction = self._workers
+        return Workers(
+            WorkerShare(disk),
+            WorkerShare(hard_state),
+            OrderedShare(key_index),
+            OrderedShare(compaction),
+        )
 
     def close(self) -> None:
         """Stop all nodes, and end all threads."""

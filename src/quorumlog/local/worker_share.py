@@ -1,9 +1,11 @@
 """Lets a node wait for its own functions in a worker that other nodes use too."""
 
+import asyncio
 import threading
+from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from quorumlog.errors import Closed
 from quorumlog.runtime.system import ThreadWorker
@@ -40,3 +42,43 @@ class WorkerShare:
             with self._changed:
                 self._running -= 1
                 self._changed.notify_all()
+
+
+class _Job(NamedTuple):
+    function: Callable[[], object]
+    outcome: "asyncio.Future[Any]"
+
+
+class OrderedShare(WorkerShare):
+    """Runs one function after the other, as a worker with one thread does. So the node takes at
+    most one thread of the worker, and leaves the others to the other nodes."""
+
+    def __init__(self, worker: ThreadWorker) -> None:
+        super().__init__(worker)
+        self._jobs: deque[_Job] = deque()
+        """The first one is with the worker, also after its outcome was cancelled."""
+
+    def run(self, function: Callable[[], T]) -> Awaitable[T]:
+        outcome: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        job = _Job(function, outcome)
+        if not self._jobs:
+            self._start(job)
+        self._jobs.append(job)
+        return outcome
+
+    def _start(self, job: _Job) -> None:
+        running = asyncio.ensure_future(super().run(job.function))
+        running.add_done_callback(self._end_first)
+
+    def _end_first(self, running: "asyncio.Future[object]") -> None:
+        outcome, error = self._jobs.popleft().outcome, running.exception()
+        if outcome.cancelled():
+            pass
+        elif error is None:
+            outcome.set_result(running.result())
+        else:
+            outcome.set_exception(error)
+        while self._jobs and self._jobs[0].outcome.cancelled():
+            self._jobs.popleft()
+        if self._jobs:
+            self._start(self._jobs[0])

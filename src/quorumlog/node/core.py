@@ -51,9 +51,10 @@ class Workers(NamedTuple):
     compaction: Worker
 
 
-def new_threads(*, closes_at_exit: bool = True) -> list[ThreadWorker]:
-    """One for each of :class:`Workers`."""
-    counts = (_DISK_THREADS, HARD_STATE_THREADS, 1, 1)
+def new_threads(*, nodes: int = 1, closes_at_exit: bool = True) -> list[ThreadWorker]:
+    """One for each of :class:`Workers`. Key indexes and compaction get a thread for each of the
+    ``nodes`` that may use them at once."""
+    counts = (_DISK_THREADS, HARD_STATE_THREADS, nodes, nodes)
     return [ThreadWorker(threads, closes_at_exit=closes_at_exit) for threads in counts]
 
 

@@ -87,9 +87,21 @@ class LoopThread:
 
     def _run(self) -> None:
         _running_loops[self.loop] = os.getpid()
-        self.loop.run_forever()
+        while not self._run_until_stopped():
+            pass
         del _running_loops[self.loop]
         self.loop.close()
+
+    def _run_until_stopped(self) -> bool:
+        """Return False if a callback of the program has left the loop, as ``sys.exit`` does. That
+        cannot end the program from this thread, and all calls would wait for ever without it."""
+        try:
+            self.loop.run_forever()
+        except (SystemExit, KeyboardInterrupt) as error:
+            message = f"a callback has tried to end the program in the thread {self.thread.name}"
+            self.loop.call_exception_handler({"message": message, "exception": error})
+            return False
+        return True
 
     async def _end(self, last: Coroutine[Any, Any, None], timeout_s: float | None) -> None:
         try:
