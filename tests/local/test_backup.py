@@ -2,6 +2,8 @@
 
 import asyncio
 import os
+import subprocess
+import sys
 from datetime import date
 from itertools import count
 
@@ -21,6 +23,12 @@ SLOW = pytest.mark.slow
 
 def opened(path):
     return quorumlog.connect_async(f"file:{path}?mode=rw&exclusive=1")
+
+
+def with_setting(path, name, value):
+    path.mkdir()
+    (path / "quorumlog.toml").write_text(f"{name} = '{value}'")
+    return quorumlog.connect_async(path, exclusive=True)
 
 
 async def check_backup_during_transactions(client, path):
@@ -73,10 +81,27 @@ async def test_a_backup_is_consistent_while_others_write(tmp_path, address):
     assert "archive" not in os.listdir(tmp_path / "copy")
 
 
+async def test_the_client_of_a_cluster_names_the_command(tmp_path):
+    async with quorumlog.connect_async("quorumlog://127.0.0.1:1") as client:
+        with pytest.raises(quorumlog.ConfigError, match="quorumlog cluster backup"):
+            await client.backup(tmp_path / "copy")
+    assert not os.listdir(tmp_path)
+
+
 @SLOW
-async def test_a_cluster_is_copied_too(tmp_path):
-    async with client_of(tmp_path / "node") as client:
-        await check_backup_during_transactions(client, tmp_path / "copy")
+def test_the_child_of_a_fork_makes_a_backup(tmp_path):
+    program = """
+import os, quorumlog
+with quorumlog.connect("file:data") as client:
+    client.table("t").put("k", b"v")
+    if not os.fork():
+        client.backup("copy")
+        os._exit(0)
+    os.wait()
+"""
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True, timeout=120)
+    with quorumlog.connect(tmp_path / "copy", mode="rw", exclusive=True) as copy:
+        assert copy.table("t").get("k").value == b"v"
 
 
 @SLOW
@@ -116,7 +141,7 @@ async def test_a_backup_that_fails_leaves_nothing_and_replaces_nothing(tmp_path,
 async def test_encrypted_data_is_copied_only_with_a_key(tmp_path):
     keys = tmp_path / 'my "keys"'
     write_new_key(keys, None, date(2026, 1, 1))
-    async with client_of(tmp_path / "node", keys=str(keys)) as client:
+    async with with_setting(tmp_path / "data", "keys", keys) as client:
         await client.table("t").put("k", b"confidential")
         with pytest.raises(quorumlog.ConfigError, match="as `keys`"):
             await client.backup(tmp_path / "copy")
@@ -130,7 +155,7 @@ async def test_encrypted_data_is_copied_only_with_a_key(tmp_path):
 @SLOW
 async def test_records_in_object_storage_need_the_backup_of_a_cluster(tmp_path):
     (tmp_path / "bucket").mkdir()
-    async with client_of(tmp_path / "node", object_storage=str(tmp_path / "bucket")) as client:
+    async with with_setting(tmp_path / "data", "object_storage", tmp_path / "bucket") as client:
         await client.create_topic("t", config={"local_retention_ms": 1000})
         with pytest.raises(quorumlog.ConfigError, match="quorumlog cluster backup"):
             await client.backup(tmp_path / "copy")

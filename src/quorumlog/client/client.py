@@ -32,7 +32,7 @@ from quorumlog.client.routing.nodes import Nodes, server_address
 from quorumlog.client.transport import AddressedConnector, Connector
 from quorumlog.codec import Codec
 from quorumlog.coordination.coordinator import AsyncCoordinator
-from quorumlog.errors import InvalidArgument, QuorumlogError
+from quorumlog.errors import ConfigError, InvalidArgument, QuorumlogError
 from quorumlog.log.compression import DEFAULT_LEVEL
 from quorumlog.ports import Clock
 from quorumlog.runtime import checks
@@ -189,23 +189,28 @@ class AsyncClient(ClientParts, AsyncCoordinator):
         await self.close()
 
     async def backup(self, path: PathArgument, *, keys: PathArgument | None = None) -> None:
-        """Copy all data into the new directory ``path``, which ``file:`` opens.
+        """Copy the data of ``file:`` or ``memory:`` into the new directory ``path``.
 
-        The copy has everything that was acknowledged before the call, and each transaction
-        completely or not at all. Other clients can write meanwhile. The directory appears when it
-        is complete and durable. This process writes it, and needs twice its space for a moment.
+        ``file:`` opens the copy. It has everything that was acknowledged before the call, and each
+        transaction completely or not at all. Other clients can write meanwhile. The directory
+        appears when it is complete and durable. This process writes it, and needs twice its space
+        for a moment.
 
         Args:
             keys: the path of a key file, with which the copy is encrypted. Required if the data is.
 
         Raises:
             UnusableDirectory: ``path`` is not empty, or this process cannot create it.
-            ConfigError: ``keys`` is missing, or a topic has records in object storage.
+            ConfigError: ``keys`` is missing. Or this is a cluster, or a topic has records in object
+                storage: those need ``quorumlog cluster backup``.
         """
-        # Here, because only a backup needs the storage engine.
-        from quorumlog.node.backup.cluster.to_directory import back_up_to_directory
-
-        await back_up_to_directory(self, path, keys, self._request_timeout_s)
+        connector = self._connector
+        if not isinstance(connector, AddressedConnector) or connector.back_up is None:
+            raise ConfigError(
+                "`backup` copies only file: and memory:. For a cluster, run "
+                "`quorumlog cluster backup LOCATION --server HOST:PORT`"
+            )
+        await connector.back_up(self, path, keys)
 
     def _release_connector(self) -> None:
         if isinstance(self._connector, AddressedConnector):

@@ -16,6 +16,7 @@ from quorumlog.client.early_start import dismiss_early_process, use_early_proces
 from quorumlog.client.known_store import KnownStore
 from quorumlog.client.local_transport import ClientLink, LocalConnector
 from quorumlog.client.node_process import NewProcess
+from quorumlog.client.transport import BackUp
 from quorumlog.errors import ProtocolError, QuorumlogError, Unavailable, UnusableDirectory
 from quorumlog.net import local_calls as calls
 from quorumlog.protocol import shared_directory as shared
@@ -40,17 +41,17 @@ class _Greeting(NamedTuple):
     terms: Terms | None
 
 
-def directory_connector(address: DirectoryAddress) -> LocalConnector:
+def directory_connector(address: DirectoryAddress, back_up: BackUp | None = None) -> LocalConnector:
     """Nothing is opened before the first call."""
-    return connector_of(KnownStore(address))
+    return connector_of(KnownStore(address), back_up)
 
 
-def connector_of(store: KnownStore) -> LocalConnector:
+def connector_of(store: KnownStore, back_up: BackUp | None = None) -> LocalConnector:
     """Return a connector that refuses any other store, once one has been seen."""
 
     def reopen() -> LocalConnector:
         store.note_progress()  # of the parent, whose connection this process does not have
-        return connector_of(store)
+        return connector_of(store, back_up)
 
     path = store.address.path
     directory = _Directory(store)
@@ -58,6 +59,7 @@ def connector_of(store: KnownStore) -> LocalConnector:
     connector.messages = f"{path}/{shared.LOG_NAME}"
     connector.reopen = reopen
     connector.store = store
+    connector.back_up = back_up
     return connector
 
 

@@ -7,14 +7,15 @@ All errors are those of ``quorumlog.errors``. ``Unavailable`` itself, not a subc
 connection failed: the node may have received the request.
 """
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from google.protobuf.message import Message
 
 if TYPE_CHECKING:
     from quorumlog.client.known_store import KnownStore
     from quorumlog.runtime.loop_thread import LoopThread
+    from quorumlog.runtime.system import PathArgument
 
 MessageT = TypeVar("MessageT", bound=Message)
 ResponseT_co = TypeVar("ResponseT_co", bound=Message, covariant=True)
@@ -82,6 +83,10 @@ class Connector(Protocol):
         ...
 
 
+BackUp = Callable[[Any, "PathArgument", "PathArgument | None"], Awaitable[None]]
+"""Takes an ``AsyncClient``, the path of the copy, and the path of its key file."""
+
+
 class AddressedConnector:
     """The base of connectors that lead to one node, whose ``address`` is not ``host:port``."""
 
@@ -98,6 +103,8 @@ class AddressedConnector:
     reach the node."""
     store: "KnownStore | None" = None
     """What the client has seen in its directory. None: it has no directory."""
+    back_up: "BackUp | None" = None
+    """Implements ``client.backup``. That needs the code of a node, which no client imports."""
 
     def release(self) -> None:
         """The client is closing, whether it has connected or not. Any thread may call this."""

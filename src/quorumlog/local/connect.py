@@ -15,6 +15,7 @@ from quorumlog.runtime.system import PathArgument, require_posix
 if TYPE_CHECKING:
     from quorumlog.client.blocking.client import Client
     from quorumlog.client.client import AsyncClient
+    from quorumlog.client.local_transport import LocalConnector
     from quorumlog.client.metrics import ClientMetrics
     from quorumlog.client.transport import Connector
     from quorumlog.net.tls.settings import Tls
@@ -111,11 +112,11 @@ def place_at(address: Address) -> "list[str] | Connector":
     if isinstance(address, MemoryAddress):
         with _without_collections():
             from quorumlog.local.memory import memory_connector
-        return memory_connector(address.name)
+        return _with_backup(memory_connector(address.name))
     if isinstance(address, DirectoryAddress) and address.exclusive:
         with _without_collections():
             from quorumlog.local.exclusive import exclusive_connector
-        return exclusive_connector(address)
+        return _with_backup(exclusive_connector(address))
     if isinstance(address, DirectoryAddress):
         require_posix("a directory after file:")
         from quorumlog.client.early_start import early_start
@@ -123,8 +124,20 @@ def place_at(address: Address) -> "list[str] | Connector":
         with early_start(address):
             import_module("quorumlog.client.client")
             from quorumlog.client.directory import directory_connector
-        return directory_connector(address)
+        return directory_connector(address, _back_up)
     return address
+
+
+def _with_backup(connector: "LocalConnector") -> "LocalConnector":
+    connector.back_up = _back_up
+    return connector
+
+
+async def _back_up(client: "AsyncClient", path: PathArgument, keys: PathArgument | None) -> None:
+    # Here, because the client of a shared directory needs the storage engine only for this.
+    from quorumlog.node.backup.cluster.to_directory import back_up_to_directory
+
+    await back_up_to_directory(client, path, keys)
 
 
 @contextmanager

@@ -566,18 +566,20 @@ class Client(Coordinator):
         return self._background.run(self._client.list_clients(principal=principal, limit=limit))
 
     def backup(self, path: PathArgument, *, keys: PathArgument | None = None) -> None:
-        """Copy all data into the new directory ``path``, which ``file:`` opens.
+        """Copy the data of ``file:`` or ``memory:`` into the new directory ``path``.
 
-        The copy has everything that was acknowledged before the call, and each transaction
-        completely or not at all. Other clients can write meanwhile. The directory appears when it
-        is complete and durable. This process writes it, and needs twice its space for a moment.
+        ``file:`` opens the copy. It has everything that was acknowledged before the call, and each
+        transaction completely or not at all. Other clients can write meanwhile. The directory
+        appears when it is complete and durable. This process writes it, and needs twice its space
+        for a moment.
 
         Args:
             keys: the path of a key file, with which the copy is encrypted. Required if the data is.
 
         Raises:
             UnusableDirectory: ``path`` is not empty, or this process cannot create it.
-            ConfigError: ``keys`` is missing, or a topic has records in object storage.
+            ConfigError: ``keys`` is missing. Or this is a cluster, or a topic has records in object
+                storage: those need ``quorumlog cluster backup``.
         """
         self._background.run(self._client.backup(path, keys=keys))
 

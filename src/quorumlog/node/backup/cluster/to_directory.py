@@ -36,12 +36,12 @@ _THREADS: Final = 5
 
 
 async def back_up_to_directory(
-    client: AsyncClient, target: PathArgument, keys: PathArgument | None, timeout_s: float
+    client: AsyncClient, target: PathArgument, keys: PathArgument | None
 ) -> None:
     """Implement :meth:`AsyncClient.backup`."""
     path = real_path("path", target)
     key_path = None if keys is None else real_path("keys", keys)
-    calls = ClusterCalls(client, timeout_s)
+    calls = ClusterCalls(client, client._request_timeout_s)
     await calls.describe()
     with closing(ThreadWorker(_THREADS)) as worker, typed_errors(path):
         ring = await worker.run(partial(key_files, key_path))
