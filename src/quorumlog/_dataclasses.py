@@ -5,6 +5,7 @@ which a short program imported this package, although it calls few of them (deci
 classes are ordinary dataclasses.
 """
 
+import sys
 from dataclasses import MISSING, FrozenInstanceError, InitVar, fields, is_dataclass
 from dataclasses import dataclass as _standard_dataclass
 from typing import TYPE_CHECKING, Any, Final
@@ -96,7 +97,9 @@ class _Factory:
 def _init_of(kind: type[Any]) -> Any:
     """A program needs this method of about a hundred classes, and :func:`_standard_method` takes
     four times as long."""
-    names: dict[str, Any] = {"_set": object.__setattr__, "_FACTORY": _Factory()}
+    # `typing.get_type_hints` looks for the types of quoted annotations among these names.
+    names = vars(sys.modules[kind.__module__]) | {"_set": object.__setattr__}
+    names["_FACTORY"] = _Factory()
     positional, keyword_only, body = ["self"], list[str](), []
     for field in fields(kind):
         name, default = field.name, f"_default_{field.name}"

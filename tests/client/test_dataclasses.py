@@ -4,7 +4,7 @@ import copy
 import dataclasses
 import inspect
 import pickle
-from typing import ClassVar
+from typing import ClassVar, get_type_hints
 
 import pytest
 
@@ -31,7 +31,7 @@ def define(dataclass, options):
         items: tuple[str, ...] = dataclasses.field(default_factory=tuple)
         secret: str = dataclasses.field(default="", repr=False, compare=False)
         state: str = dataclasses.field(default="new", init=False)
-        note: str = dataclasses.field(default="", kw_only=True)
+        note: "str | TopicConfig" = dataclasses.field(default="", kw_only=True)
 
         def __post_init__(self):
             if self.number < 0:
@@ -50,6 +50,7 @@ def subclass_of(kind):
 
 USES = {
     "signature": lambda kind: str(inspect.signature(kind)),
+    "types": lambda kind: get_type_hints(kind.__init__),
     "repr": lambda kind: repr(kind(number=1, secret="s")),
     "positions": lambda kind: (repr(kind(1, ("a",))), kind.__match_args__),
     "missing argument": lambda kind: kind(),
