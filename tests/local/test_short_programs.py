@@ -135,14 +135,23 @@ async def test_a_wall_clock_that_is_wrong_for_some_hours_deletes_nothing(directo
 
 
 @in_virtual_time
+async def test_further_steps_of_a_wrong_clock_do_not_confirm_the_first(directory):
+    await directory.fill("t", [b"old"], retention_ms=7 * DAY_MS)
+    for _ in range(4):
+        directory.clock.skew_ms += 365 * DAY_MS
+        await directory.run_unrelated_program()
+    assert await directory.values("t") == [b"old"]
+
+
+@in_virtual_time
 async def test_records_expire_on_a_machine_that_is_off_most_of_the_time(directory):
     await directory.fill("t", [b"old"], retention_ms=3 * DAY_MS)
     found = []
-    for _ in range(5):
+    for _ in range(8):
         directory.reboot(off_ms=DAY_MS + 1000)
         await directory.run_unrelated_program()
         found.append(len(await directory.values("t")))
-    assert found == [1, 1, 1, 0, 0]
+    assert found == [1, 1, 1, 1, 1, 1, 0, 0]
 
 
 @in_virtual_time

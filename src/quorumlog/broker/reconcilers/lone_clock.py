@@ -14,6 +14,10 @@ from quorumlog.ports import Clock
 DOUBT_MS: Final = 24 * 3600 * 1000
 """A gap does not count until the wall clock has continued from its end for this time."""
 
+_LATER_GAP_MS: Final = 5 * 3600 * 1000
+"""A later gap adds at most this much to that time. So a second step of a wrong clock does not
+confirm the first, and yet records expire on a machine that is off most of the time."""
+
 MAX_GAPS: Final = 16
 """Further gaps are joined with the newest one. Records are then kept longer."""
 
@@ -63,7 +67,14 @@ class LoneClock:
         return now_ms - sum(gap.end_ms - gap.start_ms for gap in self._doubted(now_ms))
 
     def _doubted(self, now_ms: int) -> tuple[Gap, ...]:
-        return tuple(gap for gap in self._gaps if now_ms - gap.end_ms < DOUBT_MS)
+        doubted: list[Gap] = []
+        ignored_ms = 0  # of the gaps after the one at hand
+        for gap in reversed(self._gaps):
+            if now_ms - gap.end_ms - ignored_ms >= DOUBT_MS:
+                break
+            doubted.append(gap)
+            ignored_ms += max(gap.end_ms - gap.start_ms - _LATER_GAP_MS, 0)
+        return tuple(reversed(doubted))
 
     def _monotonic_ms(self) -> int:
         return int(self._clock.monotonic_s() * 1000)
