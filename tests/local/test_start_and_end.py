@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 import quorumlog
-from quorumlog.protocol.shared_directory import signature
+from quorumlog.protocol.shared_directory import LOG_NAME, signature
+from quorumlog.protocol.surroundings import is_installed
 from quorumlog.runtime.interpreter import module_command, module_environment
 from quorumlog.runtime.system import SystemDisk
 from support.shared_directories import directory_of, is_served, program_on, released_afterwards
@@ -84,6 +85,40 @@ def test_a_start_that_hangs_ends_with_its_client(tmp_path):
             wait_for("the start", (path / "hangs").exists, 60)
         finally:
             client.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("settings", ["no_such_setting = 1", 'keys = "/no/such/file"'])
+def test_a_first_start_that_fails_leaves_no_file(tmp_path, settings):
+    (tmp_path / "quorumlog.toml").write_text(settings)
+    with quorumlog.connect(tmp_path) as client:
+        with pytest.raises(quorumlog.QuorumlogError, match=r"no.such"):
+            client.list_topics()
+        assert os.listdir(tmp_path) == ["quorumlog.toml"]
+        (tmp_path / "quorumlog.toml").unlink()
+        assert client.list_topics() == []
+
+
+_NO_IMPORTS_AS_OWNER = (
+    "sys.meta_path.insert(0, type('Closed', (), {'find_spec': lambda name, *_: "
+    "print('imports', name, file=sys.stderr, flush=True) if os.getuid() else None}))"
+)
+
+
+@pytest.mark.slow
+def test_root_uses_the_directory_of_a_user_who_cannot_read_its_packages(tmp_path):
+    shutil.copytree(Path(quorumlog.__file__).parent, tmp_path / "quorumlog")
+    (tmp_path / "quorumlog").chmod(0o700)
+    with directory_of(OWNER) as path, released_afterwards(path):
+        with program_on(path, **in_the_node(tmp_path, _NO_IMPORTS_AS_OWNER)) as root:
+            assert root("table.put('k', b'', ttl_s=9) > 0") == "True"
+            assert root("len(client.cluster_status().nodes)") == "1"
+            assert root("client.producer('t2', compression='zstd').close()") == "None"
+            assert root("client.lock('l').acquire().release()") == "None"
+        assert {each.stat().st_uid for each in path.rglob("*")} == {OWNER}
+        # Libraries look for optional modules again and again.
+        imported = [line.split()[-1] for line in (path / LOG_NAME).read_text().splitlines()]
+        assert [name for name in imported if "quorumlog" in name or is_installed(name)] == []
 
 
 @pytest.mark.slow

@@ -12,13 +12,15 @@ import signal
 import socket
 import sys
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from typing import Final
 
 from quorumlog.errors import QuorumlogError, UnusableDirectory
 from quorumlog.local.file_systems import check_file_system, check_lock
 from quorumlog.local.own_files import InheritingDisk, access_of, check_directory_is_ours
+from quorumlog.local.owner import become_owner
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.surroundings import raise_limits, stamp_of_files
 from quorumlog.runtime.system import descriptor_limit, raise_descriptor_limit
@@ -47,8 +49,16 @@ def main(
     raise_descriptor_limit()
     writes = mode != "ro" and shared.may_write(path)
     check_file_system(path)
-    if writes and not _take_directory(path, predecessor):
-        return
+    if not writes:
+        _detach_and_serve(path, first, writes=False, is_early=is_early)
+    elif _take_directory(path, predecessor):
+        with _without_traces_of_a_failure():
+            check_lock(path, shared.LOCK_NAME)
+            shared.sign(".")
+            _detach_and_serve(path, first, writes=True, is_early=is_early)
+
+
+def _detach_and_serve(path: str, first: socket.socket, *, writes: bool, is_early: bool) -> None:
     # The program that has started this process must not have to wait for its end.
     if not is_early and os.fork():
         return
@@ -94,7 +104,7 @@ def _import_and_wait(first: socket.socket) -> bool:
 def _take_directory(path: str, predecessor: socket.socket | None) -> bool:
     """Lock the directory until this process ends. False: another process has it."""
     check_directory_is_ours(path)
-    _become_owner(path)
+    become_owner(path)
     access = access_of(path)
     if access is not None:
         os.umask(0o777 & ~access.directory_mode)
@@ -103,15 +113,31 @@ def _take_directory(path: str, predecessor: socket.socket | None) -> bool:
         deadline_s = time.monotonic() + _RELEASE_S
     while True:
         try:
-            InheritingDisk(path).lock(shared.LOCK_NAME)
+            lock = InheritingDisk(path).lock(shared.LOCK_NAME)
         except BlockingIOError:
             if time.monotonic() >= deadline_s:
                 return False
             time.sleep(_POLL_S)
         else:
-            check_lock(path, shared.LOCK_NAME)
-            shared.sign(".")
-            return True
+            if lock.status().st_nlink:
+                return True
+            lock.release()  # a first start that has failed has just removed this file
+
+
+@contextmanager
+def _without_traces_of_a_failure() -> Iterator[None]:
+    """If the block fails before there is a store, remove the files of this process. It must have
+    the lock. The client gets the reason."""
+    created = [] if os.path.lexists(shared.LOG_NAME) else [shared.LOG_NAME]
+    try:
+        yield
+    except Exception:
+        if not os.path.exists(shared.IDENTITY_NAME):
+            # The lock is last, because the next process may start as soon as it has gone.
+            for name in (*created, shared.LOCK_NAME):
+                with suppress(OSError):
+                    os.unlink(name)
+        raise
 
 
 def _relieve(path: str, predecessor: socket.socket) -> bool:
@@ -145,51 +171,6 @@ def _redirect_output(*, writes: bool) -> None:
             os.dup2(messages, 2)
             os.close(messages)
             InheritingDisk(".").pass_on_access(shared.LOG_NAME)
-
-
-def _become_owner(path: str) -> None:
-    """A command under sudo must not leave files that the service cannot write."""
-    owner = os.stat(shared.IDENTITY_NAME if os.path.exists(shared.IDENTITY_NAME) else ".")
-    if os.geteuid() != 0 or owner.st_uid == 0:
-        return
-    _hold_import_paths()
-    with suppress(OSError):  # root of a container may not be able to change its user
-        os.setgroups([])
-        os.setgid(owner.st_gid)
-        os.seteuid(owner.st_uid)
-        can_use = os.access(path, os.W_OK, effective_ids=True)
-        os.seteuid(0)
-        if can_use:
-            os.setuid(owner.st_uid)
-    if not os.access(f"{sys.modules['quorumlog'].__path__[0]}/errors.py", os.R_OK):
-        raise UnusableDirectory(
-            f"{path} is served as its owner, user {owner.st_uid}, who cannot read the packages of "
-            f"this program in {sys.prefix}: make them readable with `chmod -R a+rX`"
-        )
-
-
-def _hold_import_paths() -> None:
-    """Import through descriptors from now on, where Linux offers that. The Python of root may be
-    below a directory that no other user can enter, such as /root."""
-    if not os.path.isdir("/proc/self/fd"):
-        return
-    held: dict[str, str] = {}
-    # The longest first, because site-packages may be inside the directory of the library.
-    for path in sorted(set(sys.path), key=len, reverse=True):
-        with suppress(OSError):
-            held[path] = f"/proc/self/fd/{os.open(path, os.O_RDONLY | os.O_DIRECTORY)}"
-
-    def through_descriptor(path: str) -> str:
-        for directory, replacement in held.items():
-            if f"{path}/".startswith(f"{directory}/"):
-                return replacement + path.removeprefix(directory)
-        return path
-
-    sys.path[:] = map(through_descriptor, sys.path)
-    for module in list(sys.modules.values()):
-        paths = getattr(module, "__dict__", {}).get("__path__")
-        if isinstance(paths, list):
-            paths[:] = map(through_descriptor, paths)
 
 
 def _close_inherited(lowest: int) -> None:
