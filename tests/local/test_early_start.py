@@ -84,3 +84,19 @@ assert spawned == [False, True]
 client.close()
 """
     run(directory, program)
+
+
+@pytest.mark.parametrize("forks", [True, False])
+def test_a_daemon_that_closes_all_descriptors_keeps_the_files_that_get_their_numbers(
+    directory, forks
+):
+    program = f"""
+if {forks} and os.fork():
+    os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
+os.closerange(3, 100)
+own = [os.open("/dev/zero", os.O_RDONLY) for _ in range(20)]
+assert client.table("t").get("k").value == b"v"
+client.close()
+assert all(os.path.samestat(os.fstat(each), os.stat("/dev/zero")) for each in own)
+"""
+    run(directory, program)

@@ -30,10 +30,12 @@ class _Waiting(NamedTuple):
 
     Attributes:
         turn: keeps other programs from starting such a process, until it is closed.
+        socket_file: the status of ``connection``, which tells it from a file with the same number.
     """
 
     connection: socket.socket
     turn: ExitStack
+    socket_file: os.stat_result
     address: DirectoryAddress
     program: int
     surroundings: Surroundings
@@ -63,8 +65,9 @@ def early_start(address: DirectoryAddress) -> Iterator[None]:
             while not process.has_ended() and time.monotonic() < deadline_s:
                 time.sleep(_POLL_S)
             undo.pop_all()
-        here = Surroundings.here()
-        _waiting.append(_Waiting(process.connection, turn.pop_all(), address, os.getpid(), here))
+        connection, here = process.connection, Surroundings.here()
+        status = os.fstat(connection.fileno())
+        _waiting.append(_Waiting(connection, turn.pop_all(), status, address, os.getpid(), here))
 
 
 def _is_worthwhile(address: DirectoryAddress) -> bool:
@@ -86,9 +89,8 @@ def _take_turn(path: str, turn: ExitStack) -> None:
 def use_early_process(address: DirectoryAddress) -> socket.socket | None:
     """Tell the process to lock the directory, and return the connection to it. None: there is no
     such process, or the program has forked or changed its user since it was started."""
-    try:
-        waiting = _waiting.pop()
-    except IndexError:
+    waiting = _take_waiting()
+    if waiting is None:
         return None
     with waiting.turn, suppress(OSError):
         started_for = waiting.address, waiting.program, waiting.surroundings
@@ -101,7 +103,20 @@ def use_early_process(address: DirectoryAddress) -> socket.socket | None:
 
 def dismiss_early_process() -> None:
     """Another node serves the directory."""
-    with suppress(IndexError):
-        waiting = _waiting.pop()
+    if (waiting := _take_waiting()) is not None:
         waiting.turn.close()
         waiting.connection.close()
+
+
+def _take_waiting() -> _Waiting | None:
+    """None also if the program has closed all descriptors, as a daemon does. Their numbers may be
+    those of its own files now."""
+    try:
+        waiting = _waiting.pop()
+    except IndexError:
+        return None
+    with suppress(OSError):
+        if os.path.samestat(waiting.socket_file, os.fstat(waiting.connection.fileno())):
+            return waiting
+    waiting.connection.detach()
+    return None
