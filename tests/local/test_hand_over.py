@@ -15,7 +15,7 @@ import pytest
 import quorumlog
 from quorumlog.eventstore import NewEvent
 from quorumlog.protocol.shared_directory import signature
-from quorumlog.protocol.surroundings import WORST, Surroundings, Terms
+from quorumlog.protocol.surroundings import CLOUD_LIBRARY, WORST, Surroundings, Terms
 from support.shared_directories import is_served, program_on, released_afterwards
 from support.waiting import wait_for
 from upgrade.release import RELEASE_0_3, environment_of
@@ -24,6 +24,7 @@ pytestmark = pytest.mark.cluster
 
 _PRINT = "from quorumlog.protocol.surroundings import *; print(Surroundings.here().encode())"
 _USE = "table.put('k', b'') > 0"
+_LATER_RELEASE = "setattr(quorumlog, '__version__', '99.0.0')"
 
 
 @pytest.fixture
@@ -146,10 +147,49 @@ def test_a_program_whose_node_does_not_start_uses_the_one_that_runs(path, tmp_pa
 
 
 @pytest.mark.slow
-def test_no_call_fails_or_is_doubled_while_the_directory_changes_hands(path, monkeypatch):
+def test_a_program_whose_nodes_are_killed_uses_the_one_that_runs(path, tmp_path):
+    (tmp_path / "sitecustomize.py").write_text(
+        "import os, sys\nif 'quorumlog.local.process' in sys.orig_argv: os.kill(os.getpid(), 9)"
+    )
+    with program_on(path) as first, program_on(path, PYTHONPATH=str(tmp_path)) as second:
+        assert first(_USE) == "True"
+        second(_LATER_RELEASE)
+        assert second(_USE) == "True"
+
+
+@pytest.fixture
+def no_credentials(monkeypatch):
     for name in list(os.environ):
         if name.startswith(("AWS_", "AZURE_", "GOOGLE_")):
             monkeypatch.delenv(name)
+
+
+def test_credentials_count_only_for_a_node_with_a_bucket(no_credentials, monkeypatch):
+    none = Surroundings.here()
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "made-up")
+    some = Surroundings.here()
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "also-made-up")
+    others = Surroundings.here()
+    with_bucket, plain = Terms(WORST, (CLOUD_LIBRARY,)), Terms(WORST)
+    assert with_bucket.relevant(some).outranks(with_bucket.relevant(none))
+    assert not with_bucket.relevant(some).can_stand_in_for(with_bucket.relevant(others))
+    assert plain.relevant(none) == plain.relevant(some) == plain.relevant(others)
+
+
+@pytest.mark.slow
+def test_credentials_that_no_node_needs_do_not_make_up_for_a_lower_priority(path, no_credentials):
+    with (
+        quorumlog.connect(path) as client,
+        program_on(path, "nice", "-n", "19", GOOGLE_API_KEY="made-up") as other,
+    ):
+        client.list_topics()
+        node = node_of(path)
+        assert other(_USE) == "True"
+        assert node_of(path) == node
+
+
+@pytest.mark.slow
+def test_no_call_fails_or_is_doubled_while_the_directory_changes_hands(path):
     done = Event()
 
     def append(client, stream):
@@ -173,8 +213,8 @@ def test_no_call_fails_or_is_doubled_while_the_directory_changes_hands(path, mon
         work.append(pool.submit(create_and_delete, client))
         for _ in range(2):
             before = node_of(path)
-            # Credentials for object storage raise the rank. No node uses them here.
-            with program_on(path, AWS_ACCESS_KEY_ID="made-up") as visitor:
+            with program_on(path) as visitor:
+                visitor(_LATER_RELEASE)
                 assert visitor(_USE) == "True"
                 visiting = node_of(path)
                 assert visiting != before

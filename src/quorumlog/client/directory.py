@@ -68,7 +68,7 @@ class _Directory:
         self._store = store
         self._path = store.address.path
         self._disk = SystemDisk()
-        self._may_take_over = True
+        self._take_overs_left = _STARTS
 
     def direct_calls(self) -> DirectCalls:
         return DirectCalls(self._connect, partial(node_process.wake, self._path), self._describe)
@@ -134,14 +134,14 @@ class _Directory:
             return None
         self._reap()
         terms = greeting.terms
-        if terms is None or not self._may_take_over:
+        if terms is None or not self._take_overs_left:
             return connection
-        own = Surroundings.here()
-        if terms.surroundings.can_stand_in_for(own):
+        own, running = terms.relevant(Surroundings.here()), terms.relevant(terms.surroundings)
+        if running.can_stand_in_for(own):
             return connection
         if not (node_process.can_start() and terms.are_met()):
             return connection
-        if own.outranks(terms.surroundings):
+        if own.outranks(running):
             with ExitStack() as turn:
                 # Otherwise another client is replacing the node, and this one will connect again.
                 if self._take_turn(turn):
@@ -156,13 +156,16 @@ class _Directory:
             node_process.reap(serving.process_group)
 
     async def _take_over(self, turn: ExitStack, predecessor: socket.socket) -> socket.socket | None:
+        """A worse node is better than none, and endless attempts would disturb the other clients.
+        So they end after an error, and after several processes that have not got the directory."""
         try:
-            return await self._start(turn, predecessor)
+            connection = await self._start(turn, predecessor)
         except QuorumlogError as error:
-            # A worse node is better than none, and more attempts would disturb the other clients.
-            self._may_take_over = False
+            self._take_overs_left = 0
             _log.warning("node_not_replaced", directory=self._path, error=str(error))
             return None
+        self._take_overs_left = _STARTS if connection else max(self._take_overs_left - 1, 0)
+        return connection
 
     def _check_readable(self) -> None:
         try:

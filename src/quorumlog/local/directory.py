@@ -33,6 +33,7 @@ from quorumlog.node.storage import LOCK_NAME
 from quorumlog.ports import Disk
 from quorumlog.protocol import shared_directory as shared
 from quorumlog.protocol.surroundings import (
+    CLOUD_LIBRARY,
     WORST,
     Stamp,
     Surroundings,
@@ -171,7 +172,7 @@ def _terms_of(config: NodeConfig, files: Stamp) -> Terms:
     if config.object_storage:
         from quorumlog.net.buckets.locations import is_cloud
 
-        modules += ["obstore"] if is_cloud(config.object_storage) else []
+        modules += [CLOUD_LIBRARY] if is_cloud(config.object_storage) else []
     surroundings = WORST
     # A program of release 0.3 that runs on after an upgrade sets no such variable.
     if stamp_of_files() == files and shared.SURROUNDINGS_VARIABLE in os.environ:

@@ -26,12 +26,17 @@ _ENOUGH: Final = {
 _ENOUGH_PROCESSORS: Final = 2
 _CREDENTIALS: Final = ("AWS_", "AZURE_", "GOOGLE_")
 """The beginnings of the variables that object storage reads."""
+_CREDENTIALS_ASPECT: Final = 3
+"""The position in a rank."""
 _PACKAGE_DIRECTORIES: Final = ("site-packages", "dist-packages")
 _IOPRIO_GET: Final = {"x86_64": 252, "aarch64": 31, "riscv64": 31}
 """The number of this system call of Linux, for which Python has no function."""
 _IO_CLASS_SHIFT: Final = 13
 _BEST_EFFORT, _IDLE = 2, 3
 _USUAL_IO_LEVEL: Final = 4
+
+CLOUD_LIBRARY: Final = "obstore"
+"""Only a node that needs this module uses credentials."""
 
 Stamp = list[object]
 
@@ -43,11 +48,13 @@ class Surroundings(NamedTuple):
         rank: how well a node works in them, the most important aspect first. Greater is better.
             It begins with the release, so other releases may add aspects.
         origin: a checksum of what is neither better nor worse: the installed files, the user, the
-            container, the control group and the credentials for object storage.
+            container and the control group.
+        credentials: a checksum of those for object storage. 0: there are none.
     """
 
     rank: tuple[int, ...]
     origin: int
+    credentials: int = 0
 
     @classmethod
     def here(cls) -> Self:
@@ -57,8 +64,12 @@ class Surroundings(NamedTuple):
         )
         release = release_of(_PACKAGE.__version__)
         rank = (*release, int(_has_zstd()), int(bool(credentials)), *_limits(), *_priorities())
-        origin = (stamp_of_files(), os.geteuid(), _container(), credentials)
-        return cls(rank, crc32(ascii(origin).encode()))
+        origin = (stamp_of_files(), os.geteuid(), _container())
+        return cls(rank, _checksum(origin), _checksum(credentials) if credentials else 0)
+
+    def without_credentials(self) -> "Surroundings":
+        rank = (0 if at == _CREDENTIALS_ASPECT else each for at, each in enumerate(self.rank))
+        return Surroundings(tuple(rank), self.origin)
 
     def outranks(self, other: "Surroundings") -> bool:
         """This order is total, so no two programs take a directory from each other in turns."""
@@ -67,19 +78,20 @@ class Surroundings(NamedTuple):
     def can_stand_in_for(self, other: "Surroundings") -> bool:
         """Whether a node in these surroundings is in every aspect as good as one in ``other``."""
         aspects = zip(self.rank, other.rank, strict=False)
-        return self.origin == other.origin and all(own >= others for own, others in aspects)
+        is_alike = self.origin == other.origin and self.credentials == other.credentials
+        return is_alike and all(own >= others for own, others in aspects)
 
     def encode(self) -> str:
-        return " ".join(map(str, (self.origin, *self.rank)))
+        return " ".join(map(str, (self.origin, self.credentials, *self.rank)))
 
     @classmethod
     def decode(cls, text: str) -> Self:
         """Raises ProtocolError."""
         try:
-            origin, *rank = map(int, text.split())
+            origin, credentials, *rank = map(int, text.split())
         except ValueError as error:
             raise ProtocolError(f"the surroundings {text[:50]!r} are not numbers") from error
-        return cls(tuple(rank), origin)
+        return cls(tuple(rank), origin, credentials)
 
 
 WORST: Final = Surroundings((), 0)
@@ -97,6 +109,11 @@ class Terms(NamedTuple):
     surroundings: Surroundings
     modules: tuple[str, ...] = ()
     files: tuple[str, ...] = ()
+
+    def relevant(self, surroundings: Surroundings) -> Surroundings:
+        """Return what matters of ``surroundings`` in this directory. Many programs have variables
+        such as ``GOOGLE_API_KEY`` for purposes of their own."""
+        return surroundings if CLOUD_LIBRARY in self.modules else surroundings.without_credentials()
 
     def are_met(self) -> bool:
         """Whether a node of this program would have the modules and the files."""
@@ -155,6 +172,10 @@ def raise_limits() -> None:
         _, hard = resource.getrlimit(kind)
         with suppress(OSError, ValueError):
             resource.setrlimit(kind, (hard, hard))
+
+
+def _checksum(value: object) -> int:
+    return crc32(ascii(value).encode())
 
 
 def _has_zstd() -> bool:
