@@ -75,7 +75,7 @@ REPLACEMENTS: Final = (
     (r"this node does not lead the metadata group", "its metadata is not open"),
     (r"this node (is not the leader|does not lead the partition)", "the partition is not open"),
     (r"this node has no replica of the partition", "the partition is not open"),
-    (r"\S+ has no replica of (\S+); its replicas are on .*", r"partition \1 is not open"),
+    (r".+ has no replica of (\S+); its replicas are on .*", r"partition \1 has only one copy"),
     (r"has no replica of group", "has no group"),
     (r"check that those have leaders", _SLOW_DISK),
     (r"has no leader\b", "is not open"),
