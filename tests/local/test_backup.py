@@ -137,6 +137,17 @@ async def test_a_backup_that_fails_leaves_nothing_and_replaces_nothing(tmp_path,
     assert [path.name for path in tmp_path.rglob("*")] == ["used", "file"]
 
 
+async def test_an_earlier_backup_and_an_address_are_refused_as_the_path(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    async with quorumlog.connect_async("memory:") as client:
+        await client.backup("copy")
+        with pytest.raises(quorumlog.UnusableDirectory, match="choose a new directory"):
+            await client.backup("copy")
+        with pytest.raises(quorumlog.ConfigError, match="not the address"):
+            await client.backup("file:other")
+    assert os.listdir() == ["copy"]
+
+
 @SLOW
 async def test_encrypted_data_is_copied_only_with_a_key(tmp_path):
     keys = tmp_path / 'my "keys"'

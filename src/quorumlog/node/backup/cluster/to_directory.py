@@ -15,7 +15,7 @@ from typing import Final
 from quorumlog.client.client import AsyncClient
 from quorumlog.embedded.directory import typed_errors
 from quorumlog.embedded.options import key_files
-from quorumlog.errors import ConfigError, Unavailable
+from quorumlog.errors import ConfigError, OwnedByNode, Unavailable, UnusableDirectory
 from quorumlog.log.backup.destination import Destination
 from quorumlog.log.backup.key_files import KeyFiles
 from quorumlog.net.buckets.folder import FolderBucket
@@ -31,6 +31,7 @@ from quorumlog.runtime.cancellation import finish
 from quorumlog.runtime.system import PathArgument, SystemClock, SystemDisk, ThreadWorker, real_path
 
 _ARCHIVE: Final = "archive"
+_SCHEMES: Final = ("file:", "memory:", "quorumlog://")
 _THREADS: Final = 5
 """Four for the temporary folder, and one for the restore."""
 
@@ -39,6 +40,10 @@ async def back_up_to_directory(
     client: AsyncClient, target: PathArgument, keys: PathArgument | None
 ) -> None:
     """Implement :meth:`AsyncClient.backup`."""
+    if isinstance(target, str) and target.startswith(_SCHEMES):
+        raise ConfigError(
+            f"path must be the path of a new directory, such as 'copy/', not the address {target!r}"
+        )
     path = real_path("path", target)
     key_path = None if keys is None else real_path("keys", keys)
     calls = ClusterCalls(client, client._request_timeout_s)
@@ -86,7 +91,12 @@ class _Copy:
         self._disk = SystemDisk()
         self._key_path = key_path
         self._keys = keys
-        self._destination = Destination(self._disk, path, replaces=False)
+        try:
+            self._destination = Destination(self._disk, path, replaces=False)
+        except OwnedByNode as error:
+            raise UnusableDirectory(
+                f"{path} belongs to a store, such as an earlier backup: choose a new directory"
+            ) from error
         self._draft = self._destination.path
         folder = f"{self._draft}/{_ARCHIVE}"
         # A local disk that fails is not worth waiting for.
