@@ -43,6 +43,7 @@ from quorumlog.log.paths import parent_of
 from quorumlog.net.http_server.messages import HttpLimits
 from quorumlog.net.tcp_streams.listener import StreamListener
 from quorumlog.net.tls.certificates import NodeCertificates, outgoing
+from quorumlog.node import all_parts  # noqa: F401
 from quorumlog.node.access import Access
 from quorumlog.node.announcement import announce, check_own_address, loss_tags
 from quorumlog.node.bootstrap import LEVEL_TAG, Bootstrap

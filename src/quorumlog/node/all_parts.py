@@ -1,0 +1,34 @@
+"""Imports the parts of a node that the node of a directory imports only at their first use.
+
+A node with a network loads them at its start. A new release is installed before the node is
+restarted, and a later import would mix the code of two releases. It could also fail for lack of a
+file descriptor, and would delay heartbeats.
+"""
+
+# ruff: noqa: F401
+import google.protobuf.json_format
+
+import quorumlog.api.backup_service
+import quorumlog.api.proglog_service
+import quorumlog.api.records_service
+import quorumlog.broker.admin.cluster
+import quorumlog.broker.backups.object_reading
+import quorumlog.broker.backups.reading
+import quorumlog.broker.backups.staging
+import quorumlog.broker.groups.assignor
+import quorumlog.broker.groups.position_check
+import quorumlog.broker.groups.queue_server
+import quorumlog.broker.partition.table_log
+import quorumlog.broker.reconcilers.balance
+import quorumlog.broker.reconcilers.bucket_upkeep
+import quorumlog.broker.reconcilers.drain
+import quorumlog.broker.reconcilers.erasure
+import quorumlog.broker.reconcilers.growth
+import quorumlog.broker.reconcilers.object_check
+import quorumlog.broker.reconcilers.replacement
+import quorumlog.broker.table_deletion
+import quorumlog.eventstore.translation
+import quorumlog.log.cleaning.compaction
+import quorumlog.log.filtering.scanner
+import quorumlog.log.following.follower
+import quorumlog.node.scrubbing
