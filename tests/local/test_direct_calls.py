@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import os
+import select
 import signal
 import socket
 import sys
@@ -10,6 +11,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from functools import partial
 from itertools import count
 from traceback import walk_stack
 from uuid import uuid4
@@ -145,6 +147,17 @@ async def test_a_thread_with_a_running_event_loop_can_use_the_client(client):
     table.put("notebook", b"1")
     assert table.get("notebook").value == b"1"
     assert asyncio.all_tasks() == {asyncio.current_task()}
+
+
+def test_calls_use_the_event_loop_if_a_library_has_replaced_poll(path, monkeypatch):
+    monkeypatch.setattr(select, "poll", partial(select.poll))
+    dials = counted(monkeypatch, DirectCalls, "_connect")
+    with quorumlog.connect(path) as client:
+        table = client.table("t")
+        for value in (b"1", b"2", b"3"):
+            table.put("patched", value)
+            assert table.get("patched").value == value
+    assert not dials
 
 
 def test_threads_get_their_own_responses(client):

@@ -9,6 +9,7 @@ import select
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from types import BuiltinFunctionType
 from typing import Final
 
 from quorumlog.errors import OutcomeUnknown, ProtocolError, QuorumlogError, Unavailable
@@ -65,6 +66,9 @@ class DirectCalls:
 
     def prepare(self) -> None:
         """In the event loop: begin to open a connection for later calls."""
+        # The `poll` of gevent works only in the thread that has created it, and eventlet has none.
+        if not isinstance(getattr(select, "poll", None), BuiltinFunctionType):
+            return
         if self._dialing is None or self._dialing.done():
             self._dialing = asyncio.create_task(self._connect(), name="connection for direct calls")
 
