@@ -98,6 +98,7 @@ class SpaceMonitor:
             grows=grows,
         )
         self._has_reserve = reserve_bytes > 0
+        self._grows = grows
         self._retry_s = retry_s
         self._clock = clock
         self._worker = worker
@@ -142,6 +143,9 @@ class SpaceMonitor:
             self._timer.cancel()
         if self._restoring is not None:
             await asyncio.wait([self._restoring])
+        if self._grows and self.is_low:
+            # A short program ends before the next check. Others would take what it has released.
+            await self._restore()
 
     def _on_low_space(self) -> None:
         if self._closed:

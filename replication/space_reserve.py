@@ -108,6 +108,8 @@ class SpaceReserve:
         self._needed_bytes += _BYTES_PER_GROUP + _BYTES_PER_DATA_BYTE * stored_bytes
         if self._needed_bytes > self._size_bytes:
             self._grow_for(self._needed_bytes)
+        elif self.is_low:
+            self.restore()  # the opening may have released the file, and needed little of it
 
     def add_data(self, size_bytes: int) -> None:
         """Grow for a batch, before it is accepted. If the disk has no space for that, ``is_low``

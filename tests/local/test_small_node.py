@@ -226,3 +226,16 @@ async def test_a_start_on_a_nearly_full_disk_keeps_the_reserve_for_all_partition
                 await client.append_at("t", 0, offset, [bytes(20_000)])
                 fill(disk)
         assert reserve_bytes(disk) >= size_bytes // 2
+
+
+@simulated
+async def test_a_short_program_does_not_leave_the_reserve_to_other_programs():
+    disk = SimDisk(random.Random(1), 32 * MIB)
+    async with node_and_client(disk, RETRIES_S) as (_, client):
+        await client.create_topic("t")
+        await client.append_at("t", 0, 0, [b"a", b"b", b"c"])
+    for offset in (1, 2, 3):
+        fill(disk)
+        async with node_and_client(disk, RETRIES_S) as (_, client):
+            await client.delete_before("t", 0, offset)
+        assert reserve_bytes(disk) > 0
