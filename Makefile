@@ -7,6 +7,7 @@ STAMP := $(VENV)/.installed
 PYTEST := $(BIN)/python -m pytest $(PYTEST_FLAGS)
 ONE_SHARE := $(if $(SHARE),--share=$(SHARE))
 JOBS ?= 2
+MARKERS ?= not slow and not long
 SEEDS ?= 1000
 START ?= 0
 MINUTES ?= inf
@@ -58,10 +59,11 @@ bytecode: setup
 .PHONY: pytest
 pytest: setup ## The tests of `test` alone. With another Python: PYTHON=python3.15 VENV=.venv-3.15
 	@# One worker more than cores: the one with the tests that start nodes mostly waits.
-	$(PYTEST) -n $$(($(JOBS) + 1)) --dist worksteal -q -m "not slow" $(ONE_SHARE)
+	$(PYTEST) -n $$(($(JOBS) + 1)) --dist worksteal -q -m "$(MARKERS)" $(ONE_SHARE)
 
 .PHONY: thorough
 thorough: setup ## What `test` leaves out: the slowest tests, and more seeds and points of failure. A part of it: SHARE=1/4
+	@$(MAKE) --no-print-directory pytest MARKERS="long and not slow" SHARE=
 	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 600 -m slow $(ONE_SHARE) \
 		--ignore tests/kafka_comparison
 	THOROUGH=1 $(PYTEST) -n $(JOBS) --dist worksteal -q --timeout 600 -m "not slow" $(ONE_SHARE) \

@@ -161,6 +161,7 @@ async def test_a_response_that_cannot_be_decoded_is_a_protocol_error() -> None:
         await calls.close()
 
 
+@pytest.mark.long
 async def test_a_command_to_an_unreachable_leader_is_unavailable() -> None:
     calls = GrpcPeerCalls(lambda node: "127.0.0.1:1")
     with pytest.raises(Unavailable, match="cannot be reached"):

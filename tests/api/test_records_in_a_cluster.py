@@ -86,6 +86,7 @@ class PlainClient:
 
 
 # If nodes forwarded batches without producer ids, seed 10 would duplicate a record.
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [0, 10])
 def test_each_record_is_appended_once_if_nodes_fail(seed: int) -> None:
     async def scenario(cluster: MovingCluster) -> None:

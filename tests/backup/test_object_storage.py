@@ -330,6 +330,7 @@ async def test_an_erased_stream_leaves_the_next_backup(site):
 # -- points in time ----------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_earlier", [True, pytest.param(False, marks=pytest.mark.slow)])
 @with_bucket
 async def test_a_point_in_time_may_lie_inside_any_object(site, has_earlier):

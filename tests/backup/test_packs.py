@@ -26,6 +26,7 @@ async def write_to_all(site, partitions, value):
             await producer.send(value, partition=partition)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("partitions", [1, 20])
 @at_a_site
 async def test_a_backup_of_little_data_makes_the_same_requests_for_any_partitions(site, partitions):

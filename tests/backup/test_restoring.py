@@ -55,6 +55,7 @@ async def test_each_time_has_the_records_and_topics_from_before_it(site):
         assert (restored.topics, restored.notes) == (1 + count, ())
 
 
+@pytest.mark.long
 @at_a_site
 async def test_a_time_after_a_backup_has_all_of_it_also_if_a_clock_was_ahead(site):
     await site.client.create_topic("orders")

@@ -11,6 +11,7 @@ from quorumlog.net.channels import open_channel
 _RANGE = "/etcdserverpb.KV/Range"
 
 
+@pytest.mark.long
 async def test_a_put_is_in_etcd_when_it_returns(tmp_path: Path) -> None:
     if shutil.which("etcd") is None:
         pytest.skip("etcd is not installed")

@@ -3,6 +3,8 @@ the metadata records about them."""
 
 import asyncio
 
+import pytest
+
 from quorumlog.broker._pb import metadata_pb2 as pb
 from quorumlog.broker.metadata.model import Liveness, NodeInfo
 from quorumlog.broker.reconcilers.liveness import FAILED_AFTER_S
@@ -66,6 +68,7 @@ def test_the_record_of_a_node_that_left_survives_a_change_of_leader() -> None:
     MovingCluster(5).run(scenario)
 
 
+@pytest.mark.long
 def test_a_new_address_is_registered_only_if_the_node_answers_there() -> None:
     async def scenario(cluster: MovingCluster) -> None:
         await cluster.start("n1", "n2", "n3")
@@ -92,6 +95,7 @@ def test_a_new_address_is_registered_only_if_the_node_answers_there() -> None:
     MovingCluster(5).run(scenario)
 
 
+@pytest.mark.long
 def test_a_failed_node_is_replaced_although_leaders_change_often() -> None:
     """Each leader measures the silence again. Only the recorded absence is shared."""
 

@@ -137,6 +137,7 @@ async def test_retention_applies_together_with_compaction(topic: Topic) -> None:
     await topic.until_stored()
 
 
+@pytest.mark.long
 @with_topic
 async def test_updates_of_other_keys_do_not_keep_a_record_from_expiring(topic: Topic) -> None:
     await topic.configure(**AT_ONCE, retention_ms=5000)
@@ -147,6 +148,7 @@ async def test_updates_of_other_keys_do_not_keep_a_record_from_expiring(topic: T
     assert {key for key, _ in topic.stored("n1")} == {b"hot"}
 
 
+@pytest.mark.long
 @with_topic
 async def test_a_tombstone_waits_for_its_time_and_for_checkpoints_up_to_a_limit(
     topic: Topic,
@@ -262,6 +264,7 @@ def test_nodes_that_do_not_empty_their_logs_block_no_other_reassignment() -> Non
     MovingCluster(5).run(scenario)
 
 
+@pytest.mark.long
 @with_topic
 async def test_the_log_of_a_key_does_not_grow_with_its_updates_and_commits(topic: Topic) -> None:
     await topic.configure(**AT_ONCE)

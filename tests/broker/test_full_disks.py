@@ -91,6 +91,7 @@ async def settled(small: Small) -> None:
             await asyncio.sleep(0.1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [0, 1, 2])
 @simulated
 async def test_a_node_with_a_smaller_disk_keeps_up_and_delays_no_other_node(number: int) -> None:
@@ -103,6 +104,7 @@ async def test_a_node_with_a_smaller_disk_keeps_up_and_delays_no_other_node(numb
     await small.stop()
 
 
+@pytest.mark.long
 @simulated
 async def test_a_follower_with_a_full_disk_deletes_what_its_leader_has_deleted() -> None:
     small = Small(3, 32 * DISK_BYTES)

@@ -55,6 +55,7 @@ def has_grown(cluster: MovingCluster) -> bool:
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 8))]
 )

@@ -340,6 +340,7 @@ def true_report(state: MetadataState) -> pb.Command:
     return pb.Command(replicas_moved=pb.ReplicasMoved(moved=moved))
 
 
+@pytest.mark.long
 @given(st.lists(commands, max_size=40), st.integers(0, 40))
 def test_no_sequence_of_commands_releases_a_possible_member(
     script: list[pb.Command | str], cut: int

@@ -199,6 +199,7 @@ def test_a_reassignment_completes_if_a_node_fails_at_any_step(strike: Strike) ->
     strike_at_each_step(move, strike, is_moved, first=STRIKES.index(strike))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("strike", STRIKES[:2])
 def test_a_drain_completes_if_a_leader_fails_at_any_step(strike: Strike) -> None:
     strike_at_each_step(drain, strike, is_drained, first=STRIKES.index(strike))
@@ -240,10 +241,12 @@ def test_a_drain_undone_at_any_step_leaves_a_complete_group() -> None:
     strike_at_each_step(drain, give(undo_drain), is_undone, first=2)
 
 
+@pytest.mark.long
 def test_another_reassignment_at_any_step_is_carried_out() -> None:
     strike_at_each_step(move, give(move_elsewhere), is_elsewhere, first=1)
 
 
+@pytest.mark.long
 def test_a_failed_target_can_be_replaced_at_any_step() -> None:
     async def mend(cluster: MovingCluster) -> None:
         target = cluster.nodes[NodeId("n4")]

@@ -88,6 +88,7 @@ def test_a_node_that_returns_in_time_keeps_its_replicas() -> None:
     MovingCluster(5).run(scenario)
 
 
+@pytest.mark.long
 def test_no_node_is_replaced_until_a_second_failed_node_returns() -> None:
     async def scenario(cluster: MovingCluster) -> None:
         await cluster.start("n1", "n2", "n3")

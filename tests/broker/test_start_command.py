@@ -237,6 +237,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.long
 @given(
     steps,
     st.sampled_from([2, 3, 100]),

@@ -95,6 +95,7 @@ def test_many_leases_neither_delay_a_new_leader_nor_change_their_time() -> None:
     MovingCluster(3).run(scenario)
 
 
+@pytest.mark.long
 def test_the_remaining_time_survives_a_restart_of_all_nodes() -> None:
     async def scenario(cluster: MovingCluster) -> None:
         client = await client_of(cluster)
@@ -110,6 +111,7 @@ def test_the_remaining_time_survives_a_restart_of_all_nodes() -> None:
     MovingCluster(3, QUIET).run(scenario)
 
 
+@pytest.mark.long
 def test_the_remaining_time_survives_many_changes_of_the_leader() -> None:
     async def scenario(cluster: MovingCluster) -> None:
         client = await client_of(cluster)
@@ -161,6 +163,7 @@ def test_a_watch_behind_compaction_is_told_where_to_continue() -> None:
     MovingCluster(3, QUIET).run(scenario)
 
 
+@pytest.mark.long
 def test_a_target_that_is_down_holds_up_neither_readers_nor_other_targets() -> None:
     async def scenario(cluster: MovingCluster) -> None:
         client = await client_of(cluster, "n3")
@@ -186,6 +189,7 @@ def test_a_target_that_is_down_holds_up_neither_readers_nor_other_targets() -> N
     MovingCluster(3).run(scenario)
 
 
+@pytest.mark.long
 def test_calls_that_wait_survive_the_failure_of_their_leader() -> None:
     """The time for which the old leader has held the call is not available again."""
 

@@ -73,6 +73,7 @@ def test_a_follower_is_found_at_its_registered_address() -> None:
     MovingCluster(3).run(scenario)
 
 
+@pytest.mark.long
 def test_an_unreachable_leader_continues_if_no_node_is_reachable() -> None:
     async def scenario(cluster: MovingCluster) -> None:
         await cluster.start("n1", "n2", "n3")
@@ -90,6 +91,7 @@ def test_an_unreachable_leader_continues_if_no_node_is_reachable() -> None:
     MovingCluster(3).run(scenario)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 2, 3])
 def test_restarts_and_short_partitions_make_no_node_unreachable(size: int) -> None:
     async def scenario(cluster: MovingCluster) -> None:

@@ -158,6 +158,7 @@ def run_python(*arguments: str, **options: Any) -> "subprocess.CompletedProcess[
     )
 
 
+@pytest.mark.long
 def test_the_process_returns_the_exit_codes() -> None:
     helped = run_python("-m", "quorumlog", "--help")
     assert helped.returncode == 0
@@ -188,6 +189,7 @@ def test_output_is_escaped_for_a_terminal_without_utf_8(
     assert json.loads(document) == ["\U0001f600"]
 
 
+@pytest.mark.long
 def test_help_does_not_import_grpc_or_the_node() -> None:
     script = (
         "import sys; from quorumlog.cli.main import run; code = run(['topic', '--help']); "
@@ -199,6 +201,7 @@ def test_help_does_not_import_grpc_or_the_node() -> None:
     assert outcome.stderr == "[]\n"
 
 
+@pytest.mark.long
 def test_a_closed_pipe_ends_a_command_without_error() -> None:
     script = (
         "import os, sys; from support.hooked_cluster import HookedCluster; "

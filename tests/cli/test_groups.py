@@ -194,6 +194,7 @@ def test_records_that_a_closed_pipe_has_refused_are_not_committed(
     assert cli("consume b --group piped --output raw").out == "12"
 
 
+@pytest.mark.long
 def test_consume_commits_and_leaves_its_group_at_sigterm(
     client: Client, start, monkeypatch
 ) -> None:

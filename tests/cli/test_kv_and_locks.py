@@ -212,6 +212,7 @@ def test_a_leader_that_is_revoked_stops_its_command_and_campaigns_again(cli: Cli
     wait_until(lambda: state_of(words_of("first")[1]) == "ended")
 
 
+@pytest.mark.long
 def test_without_the_cluster_the_group_gets_sigterm_and_then_sigkill(cli: Cli, node) -> None:
     script = (
         "trap '' TERM; sleep 100 & trap 'echo TERM' TERM; echo $$ $! > pids; while :; do wait; done"

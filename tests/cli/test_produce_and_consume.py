@@ -112,6 +112,7 @@ def test_a_line_over_the_limit_is_an_error_with_its_number(
     assert set(partition.values()) <= {b"a", b"b"}
 
 
+@pytest.mark.long
 def test_a_failure_reports_exactly_which_lines_are_acknowledged(cluster: HookedCluster) -> None:
     partition = cluster.add_topic("t")[0]
     on_request(cluster, 3, lambda: cluster.produce_script.append(InvalidBatch("refused")))
@@ -150,6 +151,7 @@ def test_acknowledged_lines_after_a_gap_are_counted_separately(cluster: HookedCl
     assert error["details"]["contiguous"] == first_missing
 
 
+@pytest.mark.long
 def test_ctrl_c_reports_the_acknowledged_lines_and_exits_130(
     cluster: HookedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -171,6 +173,7 @@ def test_ctrl_c_reports_the_acknowledged_lines_and_exits_130(
     assert "more were queued, some may be stored" in outcome.err
 
 
+@pytest.mark.long
 def test_a_leader_change_neither_loses_nor_duplicates_lines(cluster: HookedCluster) -> None:
     partition = cluster.add_topic("t")[0]
 

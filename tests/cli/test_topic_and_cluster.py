@@ -371,6 +371,7 @@ def test_can_stop_returns_its_exit_code_and_lists_the_reasons(
     assert (found.code, len(json.loads(found.out)["obstacles"])) == (1, 7)
 
 
+@pytest.mark.long
 def test_can_stop_waits_for_the_given_time(cluster: HookedCluster) -> None:
     cluster.respond("CanStop", pb.CanStopResponse(obstacle_count=1))
     assert invoke(cluster, "cluster", "can-stop", "node1", "--wait", "20").code == 0
@@ -396,6 +397,7 @@ def test_transfer_accepts_a_node_name_and_refuses_unknown_ones(cluster: HookedCl
     assert "the nodes are node1, node2, node3" in outcome.err
 
 
+@pytest.mark.long
 def test_transfer_reports_that_the_leadership_will_return(cluster: HookedCluster) -> None:
     cluster.add_topic("t")
     cluster.respond("TransferLeadership", pb.TransferLeadershipResponse(leader="node3"))

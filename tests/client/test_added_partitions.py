@@ -45,6 +45,7 @@ async def test_keyed_appends_use_added_partitions() -> None:
         assert (await client.offsets("t"))[partition_of_key(key, 8)].end == 1
 
 
+@pytest.mark.long
 @RELEASES
 def test_a_producer_finds_added_partitions_in_time_without_acknowledgements(
     checks_ids: bool,

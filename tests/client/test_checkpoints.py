@@ -109,6 +109,7 @@ async def test_a_checkpoint_is_read_if_another_partition_is_unavailable() -> Non
             assert consumer.position(0) == 1
 
 
+@pytest.mark.long
 @simulated
 async def test_a_consumer_that_failed_to_open_raises_the_error_again() -> None:
     cluster = HookedCluster()

@@ -163,6 +163,7 @@ async def test_a_consumer_leaves_a_leader_that_does_not_respond() -> None:
         assert (await asyncio.wait_for(waiting, 30)).value == b"v"
 
 
+@pytest.mark.long
 @simulated
 async def test_a_consumer_without_leader_raises_unavailable_after_the_retry_timeout() -> None:
     cluster = HookedCluster()
@@ -185,6 +186,7 @@ async def test_a_consumer_without_leader_raises_unavailable_after_the_retry_time
         assert 3.5 < asyncio.get_running_loop().time() - start_s < 4.5
 
 
+@pytest.mark.long
 @simulated
 async def test_time_in_which_the_event_loop_was_blocked_does_not_count() -> None:
     cluster = HookedCluster()

@@ -60,6 +60,7 @@ def test_an_id_counts_in_all_partitions_until_its_window_ends() -> None:
     run(scenario)
 
 
+@pytest.mark.long
 def test_concurrent_clients_append_each_id_once_while_leaders_crash() -> None:
     async def scenario(cluster, one, other):
         appended = []

@@ -4,6 +4,7 @@ exactly once and in order, and a consumer returns each exactly once."""
 import asyncio
 import random
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -141,6 +142,7 @@ async def check_consumed(consumer: object, cluster: HookedCluster) -> None:
         assert seen.get(stored.number, []) == stored.values()
 
 
+@pytest.mark.long
 @settings(max_examples=times(10, 25))
 @given(seed=st.integers(0, 2**32))
 @example(seed=1)
@@ -148,6 +150,7 @@ def test_with_a_long_timeout_every_record_is_appended_exactly_once_and_in_order(
     run(produce_during_faults(seed, delivery_timeout_s=600.0))
 
 
+@pytest.mark.long
 @settings(max_examples=times(10, 25))
 @given(seed=st.integers(0, 2**32))
 @example(seed=3242)

@@ -133,6 +133,7 @@ async def test_deleted_events_are_an_error() -> None:
                 await anext(subscription)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(15))
 @simulated
 async def test_there_is_no_gap_or_duplicate_while_replicas_fail(seed: int) -> None:

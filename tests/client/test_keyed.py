@@ -48,6 +48,7 @@ async def test_one_record_with_a_key_has_an_id() -> None:
         assert await ids_of((b"k", b"a"), chosen) == [None, b"1"]
 
 
+@pytest.mark.long
 def test_keys_are_listed_by_partition_and_in_pages() -> None:
     keys = [b"%04d" % number for number in range(2500)]
     with Cluster(nodes=1) as cluster, cluster.client() as client:

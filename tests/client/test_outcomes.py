@@ -556,6 +556,7 @@ async def compact_and_move(cluster, client):
     await cluster.until(lambda: leader_of(cluster, "state") is target)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_a_commit_that_is_repeated_after_compaction_and_a_move_takes_effect_once(is_lost):
     async def test(cluster, client):

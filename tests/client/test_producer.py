@@ -223,6 +223,7 @@ async def test_a_not_leader_error_that_names_the_leader_is_followed_within_milli
     assert cluster.produced[-1][0] == "node3:7400"
 
 
+@pytest.mark.long
 def test_a_producer_does_not_retry_a_dead_leader_until_the_election() -> None:
     """The other replicas name the dead leader until their election timeout. The producer finds the
     new one soon after."""
@@ -413,6 +414,7 @@ async def test_batches_get_a_new_producer_id_if_the_log_forgot_the_old_one() -> 
     assert partition.values() == [b"a", b"b"]
 
 
+@pytest.mark.long
 @simulated
 async def test_records_without_leader_until_the_timeout_are_unavailable() -> None:
     cluster = HookedCluster()

@@ -61,6 +61,7 @@ async def deliver(client, consumers, *values):
         assert tuple([(await anext(consumer)).value for _ in values]) == values
 
 
+@pytest.mark.long
 def test_consumers_share_a_stream_until_the_last_one_is_closed(streams):
     async def test(cluster, client, consumers):
         await cluster.until(lambda: streams() == {"Tail": 1})
@@ -74,6 +75,7 @@ def test_consumers_share_a_stream_until_the_last_one_is_closed(streams):
     run(test)
 
 
+@pytest.mark.long
 def test_a_consumer_that_does_not_read_leaves_the_stream_and_returns(streams, monkeypatch):
     monkeypatch.setattr(tail, "MAX_UNREAD_BYTES", 200)
 

@@ -63,6 +63,7 @@ def test_the_synchronous_client_warns_as_well() -> None:
         client.close()
 
 
+@pytest.mark.long
 def test_a_warning_at_the_end_of_the_program_names_unacknowledged_records() -> None:
     program = """
 from support.hooked_cluster import HookedCluster

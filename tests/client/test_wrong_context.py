@@ -246,6 +246,7 @@ print(outcome(open))
 """
 
 
+@pytest.mark.long
 def test_forked_processes_can_use_grpc_or_raise_an_error() -> None:
     ended = _python(_FORKS)
     assert ended.stdout.splitlines() == [

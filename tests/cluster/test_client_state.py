@@ -6,6 +6,7 @@ from quorumlog.errors import OutcomeUnknown, StaleFencingToken
 from quorumlog.testing import Cluster
 
 
+@pytest.mark.long
 def test_client_state_survives_if_the_leader_or_all_nodes_are_killed(
     quorumlog_cluster: Cluster,
 ) -> None:

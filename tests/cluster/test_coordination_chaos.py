@@ -139,6 +139,7 @@ with quorumlog.Client(*sys.argv[1:]) as client:
 """
 
 
+@pytest.mark.long
 def test_a_holder_that_was_stopped_is_refused_when_it_continues(
     cluster: LocalCluster, client: Client
 ) -> None:

@@ -7,6 +7,7 @@ from quorumlog.eventstore import CaughtUp, NewEvent
 from quorumlog.testing import Cluster
 
 
+@pytest.mark.long
 def test_a_subscription_continues_when_its_follower_and_the_leader_are_killed(
     quorumlog_cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

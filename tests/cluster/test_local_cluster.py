@@ -23,6 +23,7 @@ def test_a_local_cluster_stops_all_nodes_if_the_block_fails(tmp_path: Path) -> N
     assert not serves(cluster.nodes[0].listen)
 
 
+@pytest.mark.long
 def test_a_local_cluster_stops_all_nodes_if_one_cannot_start(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, nodes=2)
     cluster.nodes[1].data.parent.mkdir()

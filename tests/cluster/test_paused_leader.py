@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from quorumlog.client.grpc_transport import GrpcConnector
 from quorumlog.client.transport import LOG_SERVICE, Connection
 from quorumlog.errors import QuorumlogError
@@ -25,6 +27,7 @@ async def end_at(connection: Connection) -> int | None:
     return response.offset
 
 
+@pytest.mark.long
 async def test_a_resumed_leader_returns_no_obsolete_end_of_the_log(
     quorumlog_cluster: Cluster,
 ) -> None:

@@ -209,6 +209,7 @@ async def test_large_transactions_lists_and_concurrent_reads_pass_the_nodes(clus
     assert [each and each.key for each in found] == [None, *keys]
 
 
+@pytest.mark.long
 async def test_a_restored_node_has_its_tables_and_completes_their_transactions(
     tmp_path, monkeypatch
 ):

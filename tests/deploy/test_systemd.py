@@ -170,6 +170,7 @@ def test_a_node_starts_without_a_majority_and_asks_before_it_stops(machines: lis
     assert node.quorumlog("consume", "orders") == "pear\n"
 
 
+@pytest.mark.long
 @on_linux
 async def test_a_node_pings_the_watchdog_and_sends_each_state_once(tmp_path: Path) -> None:
     name = f"quorumlog-{secrets.token_hex(8)}"

@@ -33,6 +33,7 @@ def sent_by(network: Any, node: Any) -> list[tuple[Address, list[PacketMessage]]
     return sent
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loss", [0.0, 0.1])
 @pytest.mark.parametrize("size", [3, 10, 30])
 def test_killed_member_is_detected_and_broadcast_within_bounds(size: int, loss: float) -> None:
@@ -44,6 +45,7 @@ def test_killed_member_is_detected_and_broadcast_within_bounds(size: int, loss: 
         assert run.suspected_s < 3 * bounds.mean_probe_s
 
 
+@pytest.mark.long
 def test_suspicion_confirmed_by_all_has_minimum_timeout() -> None:
     bounds = Bounds.of(30, LAN)
     runs = [kill_one(30, LAN, 0.0, seed) for seed in (3, 4, 5)]
@@ -117,6 +119,7 @@ def test_ping_to_suspect_carries_suspicion_after_last_broadcast(
     assert all(told)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stream_probes", [True, False], ids=["default", "only UDP"])
 def test_healthy_members_with_10_percent_loss_do_not_fail_in_15_minutes(
     stream_probes: bool,
@@ -128,6 +131,7 @@ def test_healthy_members_with_10_percent_loss_do_not_fail_in_15_minutes(
     assert stream_probes or endured.suspicions > 5
 
 
+@pytest.mark.long
 def test_load_per_member_without_loss_does_not_depend_on_cluster_size() -> None:
     few, many = (watch(formed(size, LAN).copy(1), 30.0) for size in (5, 25))
     assert many.packets == pytest.approx(few.packets, rel=0.02)
@@ -140,6 +144,7 @@ def test_healed_partition_merges_within_reconnect_interval(cut_s: float) -> None
     assert heal(8, LAN, 0.1, seed=1, cut_s=cut_s) < LAN.reconnect_interval_s
 
 
+@pytest.mark.long
 def test_copied_network_with_new_seed_does_not_change_original() -> None:
     def future(seed: int) -> list[object]:
         network = formed(5, LAN).copy(seed)

@@ -61,6 +61,7 @@ def test_killed_member_fails_at_all_others_within_bound(
     assert network.all_know(node_names(count) - {"n001"})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(times(1, 3)))
 def test_healthy_members_with_10_percent_loss_do_not_fail(
     make_network: MakeNetwork, seed: int
@@ -232,6 +233,7 @@ def test_second_running_node_with_same_name_gets_conflict(
     assert {conflict.other_address for conflict in nodes[0].conflicts} == {second.address}
 
 
+@pytest.mark.long
 def test_two_processes_with_same_identity_both_report_conflict(make_network: MakeNetwork) -> None:
     network = make_network()
     nodes = network.start_many(3)
@@ -286,6 +288,7 @@ def test_failed_member_is_reaped_after_timeout(make_network: MakeNetwork) -> Non
     assert nodes[1].state_of("n002") is None
 
 
+@pytest.mark.long
 def test_load_per_member_does_not_grow_with_cluster_size(make_network: MakeNetwork) -> None:
     def packets_per_second(count: int) -> float:
         network = make_network()
@@ -305,6 +308,7 @@ def test_member_table_stays_within_max_members(make_network: MakeNetwork) -> Non
     assert all(len(node.core.members()) <= 4 for node in nodes)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2])
 def test_same_seed_gives_same_trace(make_network: MakeNetwork, seed: int) -> None:
     def trace(of_seed: int) -> list[object]:

@@ -9,6 +9,7 @@ from quorumlog.ports import MemberState
 from sim.gossip.network import MakeNetwork, node_names
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loss", [0.0, 0.1])
 def test_one_way_cut_of_a_link_fails_no_member(make_network: MakeNetwork, loss: float) -> None:
     network = make_network(loss=loss)
@@ -34,6 +35,7 @@ def test_member_that_only_receives_fails_and_rejoins(
     assert network.run_until(lambda: network.all_agree(node_names(6)), 30) is not None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2])
 def test_flapping_member_makes_no_other_member_fail(make_network: MakeNetwork, seed: int) -> None:
     """The member repeatedly pauses for 20 seconds and runs for 10."""

@@ -118,6 +118,7 @@ async def test_seed_that_resets_connections_does_not_end_gossip(start: Start) ->
             await one.close()
 
 
+@pytest.mark.long
 async def test_packet_with_address_of_other_family_does_not_stop_timer(
     start: Start,
 ) -> None:

@@ -35,6 +35,7 @@ def test_data_with_any_table_size_is_decompressed(size: int) -> None:
     assert decompress(compress(data), LIMIT) == data
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("clear_after", [1, 2, 253, 254, 255, 256, 3000])
 def test_table_can_be_cleared_after_any_code(clear_after: int) -> None:
     data = bytes((value * 31) & 255 for value in range(9000))

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -58,6 +59,7 @@ def test_updates_in_any_order_give_same_table(updates: list[Update], order: obje
     assert table_of(updates).records() == table_of(shuffled).records()
 
 
+@pytest.mark.long
 @given(UPDATES, UPDATES)
 def test_repeated_updates_change_nothing(updates: list[Update], more: list[Update]) -> None:
     table = table_of(updates + more)

@@ -184,6 +184,7 @@ class TestCompatibility:
         table.reap(1.0)
         assert table.apply_alive(newest, 0.0) is Merge.APPLIED
 
+    @pytest.mark.long
     @given(
         st.lists(
             st.tuples(

@@ -46,6 +46,7 @@ async def start_cluster(stack: AsyncExitStack) -> tuple[list[Gossip], list[Agent
     return [one, two], agents
 
 
+@pytest.mark.long
 async def test_serf_reachability_finds_every_member(stack: AsyncExitStack) -> None:
     _, agents = await start_cluster(stack)
     output = await agents[0].says("Successfully contacted all live nodes", "reachability")
@@ -127,6 +128,7 @@ async def test_running_node_refutes_force_leave(stack: AsyncExitStack) -> None:
     await until_state(nodes[0], "two", MemberState.FAILED)
 
 
+@pytest.mark.long
 async def test_second_agent_with_same_name_exits(
     stack: AsyncExitStack,
 ) -> None:

@@ -65,6 +65,7 @@ def test_message_round_trips(message: SerfMessage) -> None:
     assert decode_serf(encode_serf(message).payload) == message
 
 
+@pytest.mark.long
 @given(
     st.dictionaries(NAMES, TIMES, max_size=5),
     st.lists(NAMES, max_size=3),

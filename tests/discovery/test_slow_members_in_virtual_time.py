@@ -7,6 +7,7 @@ from sim.gossip.runs import FAILED, IsSlow
 from support.thorough import times
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(times(1, 3)))
 def test_suspicions_of_slow_member_are_not_confirmed_by_push_pull(
     make_network: MakeNetwork, seed: int

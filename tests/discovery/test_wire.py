@@ -209,6 +209,7 @@ def test_random_bytes_are_decoded_or_raise_protocol_error(data: bytes, prefix: b
             continue
 
 
+@pytest.mark.long
 @given(STATES, st.data())
 def test_damaged_state_is_decoded_or_raises_protocol_error(
     state: PushPull, data: st.DataObject

@@ -128,6 +128,7 @@ async def test_new_tags_of_agent_reach_nodes(stack: AsyncExitStack) -> None:
     await until_tags(one, "agent", {"kind": "changed"})
 
 
+@pytest.mark.long
 async def test_killed_agent_is_found_at_new_address(stack: AsyncExitStack) -> None:
     one = await start_node(stack, "one")
     two = await start_node(stack, "two", address_of(one))
@@ -145,6 +146,7 @@ async def test_killed_agent_is_found_at_new_address(stack: AsyncExitStack) -> No
         await again.until(name, "alive")
 
 
+@pytest.mark.long
 async def test_agent_rejoins_from_snapshot(stack: AsyncExitStack, tmp_path: Path) -> None:
     """The agent contacts the node's address from its snapshot."""
     one = await start_node(stack, "one")

@@ -90,6 +90,7 @@ class Model:
         ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(times(2, 6)))
 def test_a_store_behaves_as_its_model(
     seed: int, open_store: Callable[..., Any], tmp_path: Path

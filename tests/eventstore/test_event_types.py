@@ -98,6 +98,7 @@ def stored(types: EventTypes, data: Any) -> Any:
     return types.decode(types.encode(None, data))
 
 
+@pytest.mark.long
 @given(order=orders, codec=st.sampled_from(["json", "msgpack"]))
 def test_a_dataclass_is_read_as_it_was_written(order: Order, codec: str) -> None:
     types = EventTypes(codec=codec)

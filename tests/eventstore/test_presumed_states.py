@@ -409,6 +409,7 @@ async def test_a_restore_outdates_the_state_although_all_offsets_are_the_same(tm
             assert (await histories.execute("a", History.count)).state.numbers == [0, 7, 2]
 
 
+@pytest.mark.long
 def test_every_command_gives_what_folding_all_events_gives(pair):
     def decide(history, subject, timestamp):
         seen.append(history.events)

@@ -240,6 +240,7 @@ def test_generated_plain_data_is_read_back_equal_or_refused(plain: Any) -> None:
             assert stored_plain(plain, codec) == plain
 
 
+@pytest.mark.long
 @given(typed=_typed(), make=st.sampled_from([model, data]))
 def test_generated_classes_are_read_back_equal_or_refused(typed: Any, make: Any) -> None:
     for codec in CODECS:

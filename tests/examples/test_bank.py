@@ -9,6 +9,7 @@ import quorumlog
 from examples.bank import MoneyMoved, main, transfer, types
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_stored", [False, True])
 def test_concurrent_transfers_keep_the_sum(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], is_stored: bool

@@ -66,6 +66,7 @@ def test_a_damaged_file_raises_an_error_that_names_it(tmp_path: Path, name: str)
         dataset.load_flights(tmp_path)
 
 
+@pytest.mark.long
 def test_without_a_connection_the_error_says_what_to_do(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,6 +24,7 @@ def _named(target: Target) -> str:
     return target.name
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("target", TARGETS, ids=_named)
 def test_encoded_values_can_be_decoded(target: Target) -> None:
     for seed in target.seeds():

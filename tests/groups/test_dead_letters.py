@@ -141,6 +141,7 @@ def test_the_largest_records_are_delivered_and_become_dead_letters():
     cluster.run(scenario)
 
 
+@pytest.mark.long
 def test_many_dead_letters_are_redriven_with_bounded_memory(monkeypatch):
     async def handle(job):
         handled[0] += 1

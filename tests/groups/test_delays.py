@@ -42,6 +42,7 @@ async def described(client):
     return found.waiting, found.is_blocked
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ordered", [pytest.param(False, marks=pytest.mark.slow), True])
 def test_due_records_pass_delayed_ones_which_come_in_time_from_another_leader(
     small_limits, ordered

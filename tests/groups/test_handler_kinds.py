@@ -131,6 +131,7 @@ def test_each_job_in_a_thread_has_a_copy_of_the_context(client):
     TENANT.reset(token)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_async", [False, True])
 def test_a_job_waits_for_the_executor_of_its_decorator(node, client, is_async):
     def fail_once(job):

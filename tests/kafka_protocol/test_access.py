@@ -157,6 +157,7 @@ async def test_after_the_oldest_handshake_the_token_has_no_header(secured, mecha
                 assert await wire.reader.read() == b""
 
 
+@pytest.mark.long
 async def test_only_a_connection_with_credentials_outlasts_the_time_to_authenticate(
     secured, monkeypatch
 ):
@@ -177,6 +178,7 @@ async def test_without_credentials_a_caller_learns_nothing_and_can_send_little(s
         assert await wire.reader.read() == b""
 
 
+@pytest.mark.long
 async def test_with_tls_a_certificate_is_needed_and_gives_the_principal(tmp_path):
     issuer = Issuer(tmp_path / "certs")
     bare, shown = (ssl.create_default_context(cafile=issuer.client.ca) for _ in range(2))

@@ -91,6 +91,7 @@ def test_kafka_python_writes_and_reads_with_the_fixture(quorumlog_kafka):
     consumer.close()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("kcat"), reason="needs kcat")
 def test_kcat_writes_and_reads_to_the_end(cluster):
     kcat, lines = ["kcat", "-b", cluster.kafka_servers, "-t", "kcat"], b"\n".join([*VALUES, b""])
@@ -98,6 +99,7 @@ def test_kcat_writes_and_reads_to_the_end(cluster):
     assert subprocess.check_output([*kcat, "-C", "-e", "-q"], timeout=60) == lines
 
 
+@pytest.mark.long
 def test_librdkafka_connects_with_a_certificate_or_with_a_token(tmp_path):
     issuer = Issuer(tmp_path)
     with (

@@ -13,6 +13,7 @@ AS_IN_GO = {"client.software.name": "confluent-kafka-go", "client.software.versi
 """This binding does not say that it is librdkafka."""
 
 
+@pytest.mark.long
 def test_each_node_sets_positions_and_describes_the_group():
     with Cluster(3, kafka="auto") as cluster, cluster.client() as client:
         client.create_topic("orders", 2)

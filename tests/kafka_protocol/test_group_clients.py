@@ -110,6 +110,7 @@ def with_quorumlog(cluster, name, count):
     return sorted(values)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("consume", [with_librdkafka, with_kafka_python, with_aiokafka])
 def test_a_service_changes_to_the_native_client_and_back(cluster, consume):
     name = consume.__name__
@@ -120,6 +121,7 @@ def test_a_service_changes_to_the_native_client_and_back(cluster, consume):
         assert lag_of(cluster, name) == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
 def test_members_share_the_partitions(cluster, strategy):
     fill(cluster, strategy, [], 4)
@@ -142,6 +144,7 @@ def test_a_static_member_restarts_without_a_rebalance(cluster):
     assert generations[0] == generations[1]
 
 
+@pytest.mark.long
 def test_a_static_leader_that_has_restarted_gets_added_partitions(cluster):
     """librdkafka speaks a version of JoinGroup that cannot tell it that it still leads."""
     fill(cluster, "grows", [])
@@ -154,6 +157,7 @@ def test_a_static_leader_that_has_restarted_gets_added_partitions(cluster):
         wait_for_shares([consumer], [3])
 
 
+@pytest.mark.long
 def test_a_native_member_skips_what_librdkafka_has_skipped_without_a_commit(cluster):
     fill(cluster, "skips", range(10))
     with member_of(cluster, "skips", auto_offset_reset="latest", enable_partition_eof=True) as old:
@@ -166,6 +170,7 @@ def test_a_native_member_skips_what_librdkafka_has_skipped_without_a_commit(clus
         assert {int(next(new).value) for _ in range(2)} == {12, 13}
 
 
+@pytest.mark.long
 def test_tools_set_list_describe_and_delete_groups(cluster):
     fill(cluster, "tools", range(4))
     admin = AdminClient({"bootstrap.servers": cluster.kafka_servers})

@@ -252,6 +252,7 @@ async def test_a_request_for_too_many_groups_gets_an_error_for_each(wire):
         assert [each.error_code for each in results] == [Code.INVALID_REQUEST] * len(names)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", [5, 8, 9])
 async def test_a_static_leader_that_restarts_is_told_what_its_version_understands(
     tmp_path, version
@@ -274,6 +275,7 @@ async def test_a_static_leader_that_restarts_is_told_what_its_version_understand
         assert [each.metadata for each in joined.members] == [ORDERS]
 
 
+@pytest.mark.long
 async def test_a_member_continues_after_a_restart_of_the_node(tmp_path):
     async with node_with(tmp_path) as node, connected(node.kafka_address) as wire:
         async with AsyncClient(node.address) as client:

@@ -61,6 +61,7 @@ def as_release_0_3(monkeypatch):
     remove_last_tombstones(monkeypatch)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", [4, WITH_MARKERS])
 @pytest.mark.parametrize("max_bytes", [1, 1 << 20])
 @simulated

@@ -292,6 +292,7 @@ async def records_kept_of_many_producers(level):
         return brokers.end("t") - replica_of(brokers).log.start_offset
 
 
+@pytest.mark.long
 @simulated
 async def test_remembered_producers_do_not_take_the_place_of_the_records_that_a_limit_keeps():
     without_memory = await records_kept_of_many_producers(LEVEL_0_3)

@@ -392,6 +392,7 @@ def test_kafka_python_manages_a_topic(cluster, native, name):
     assert name not in names_of(native)
 
 
+@pytest.mark.long
 def test_rules_and_the_audit_log_apply(tmp_path):
     audit = tmp_path / "audit.log"
     settings = token_settings(tmp_path)

@@ -23,6 +23,7 @@ def is_served(path):
     return SystemDisk().is_locked(f"{path}/{LOCK_NAME}")
 
 
+@pytest.mark.long
 def test_clients_and_commands_share_a_node_that_ends_with_the_last_one(tmp_path):
     path = tmp_path / ("long, " * 30 + "ü")
     with quorumlog.connect(path) as second:

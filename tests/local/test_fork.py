@@ -76,6 +76,7 @@ client.close()
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "prelude",
     ["", pytest.param("import sys; sys.modules['uvloop'] = None", marks=pytest.mark.slow)],

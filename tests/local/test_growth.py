@@ -19,6 +19,7 @@ async def settings_of(client):
     return (await client.cluster_status()).settings
 
 
+@pytest.mark.long
 async def test_a_directory_gets_the_settings_of_a_new_cluster_once(tmp_path):
     async with client_of(tmp_path / "new") as client:
         expected = await settings_of(client)

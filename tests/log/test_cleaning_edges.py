@@ -153,6 +153,7 @@ def test_a_tombstone_after_the_end_of_a_pass_keeps_its_horizon() -> None:
     assert sorted(keyed.records()) == list(range(end))
 
 
+@pytest.mark.long
 def test_batches_that_cannot_be_filtered_do_not_stop_passes_with_a_full_map(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -201,6 +202,7 @@ def test_a_missing_segment_file_is_corruption_and_no_deletion() -> None:
         assert caught.value.file == gone.path
 
 
+@pytest.mark.long
 def test_a_pass_continues_after_segments_that_are_deleted() -> None:
     for at in range(1, 400, 9):
         keyed = a_log()

@@ -177,6 +177,7 @@ def test_tombstones_are_removed_after_the_delay() -> None:
     assert keyed.compact() is None
 
 
+@pytest.mark.long
 def test_frequent_passes_do_not_postpone_the_removal_of_tombstones() -> None:
     keyed = a_log()
     left: dict[int, float] = {}
@@ -212,6 +213,7 @@ def test_a_tombstone_stays_until_the_older_records_are_gone() -> None:
     keyed.check()
 
 
+@pytest.mark.long
 def test_a_pass_ends_when_the_map_is_full_and_the_next_one_continues() -> None:
     keyed = a_log(Compaction(min_dirty_ratio=0.0, map_bytes=4096))
     for turn in range(2):
@@ -280,6 +282,7 @@ def test_deleted_records_are_removed_from_a_partly_deleted_segment() -> None:
     assert kinds == [Kind.GAP, Kind.RECORDS, Kind.RECORDS, Kind.RECORDS]
 
 
+@pytest.mark.long
 def test_a_pass_can_be_stopped_at_any_batch_and_the_next_one_continues() -> None:
     for after in range(0, 200, 7):
         keyed = a_log()
@@ -391,6 +394,7 @@ def peak_of_a_pass(directory: str, batches: int, map_bytes: int) -> int:
     return peak
 
 
+@pytest.mark.long
 def test_the_memory_of_a_pass_does_not_grow_with_the_log(tmp_path: Path) -> None:
     map_bytes = 100_000
     small = peak_of_a_pass(str(tmp_path / "small"), 20, map_bytes)

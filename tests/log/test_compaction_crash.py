@@ -187,6 +187,7 @@ def test_a_kill_at_any_call_loses_no_record_and_the_reopened_log_is_durable(
         finish_reopened(disk, keyed.model, keyed.clock.now_s, retention)
 
 
+@pytest.mark.long
 def test_a_power_cut_during_the_next_open_loses_no_record() -> None:
     start = prepared(second_pass, Retention())
     for place in range(1, places(start) + 1, 2):
@@ -299,6 +300,7 @@ def used_on(disk: SimDisk) -> int:
     return sum(len(disk.content(f"data/{name}")) for name in disk.list_directory("data"))
 
 
+@pytest.mark.long
 def test_the_next_open_finishes_a_failed_replacement() -> None:
     """It may be the only copy of what it holds: no further pass may write over it."""
     start = prepared(first_pass, Retention())

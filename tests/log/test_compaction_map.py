@@ -34,6 +34,7 @@ def test_the_map_is_no_larger_than_the_possible_keys_need() -> None:
         assert key_map.size_bytes <= SLOT_BYTES * (most_keys * 4 // 3 + 4)
 
 
+@pytest.mark.long
 def test_the_map_does_not_exceed_its_memory() -> None:
     map_bytes = 480_000
     keys = [b"key-%d" % number for number in range(15_001)]

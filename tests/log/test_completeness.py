@@ -273,6 +273,7 @@ def test_a_damaged_segment_in_the_middle_does_not_make_a_log_incomplete(director
         list(log.read())
 
 
+@pytest.mark.long
 def test_a_log_can_continue_without_its_missing_end(directory: Path) -> None:
     lost = segments_of(directory)[-1]
     lost.unlink()

@@ -116,6 +116,7 @@ def test_a_start_flushed_together_with_batches_survives_a_power_cut() -> None:
         assert open_log(disk).start_offset == 7
 
 
+@pytest.mark.long
 def test_start_and_commit_floor_survive_a_power_cut_while_a_segment_is_made() -> None:
     def step(log: TrackedLog) -> None:
         log.delete_before(7)

@@ -138,6 +138,7 @@ def test_an_object_with_a_buffer_of_other_items_is_refused() -> None:
     log.close()
 
 
+@pytest.mark.long
 def test_an_endless_iterable_is_refused_at_the_limit() -> None:
     log = opened(SimDisk(Random(1)))
     taken = 0

@@ -100,6 +100,7 @@ def test_a_segment_without_its_key_is_not_changed() -> None:
     assert set(key_ids(keyed)) == {"new"}
 
 
+@pytest.mark.long
 def test_a_crash_at_every_call_of_a_change_of_keys_loses_nothing() -> None:
     def prepared(seed: int) -> tuple[SimDisk, KeyedLog]:
         disk = SimDisk(Random(seed))

@@ -140,6 +140,7 @@ def test_no_file_contains_an_appended_record_in_clear() -> None:
             assert any(b"plain text" in content for content in files.values()) == is_there
 
 
+@pytest.mark.long
 def test_an_encrypted_log_behaves_as_a_plain_one() -> None:
     """The same operations on both, at random, give the same answers."""
     for seed in range(12):
@@ -489,6 +490,7 @@ def change_keys(disk: SimDisk, durable: Callable[[Plain], None]) -> None:
     log.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("power_cut", [True, False])
 def test_a_crash_at_every_call_of_a_change_of_keys_loses_nothing(power_cut: bool) -> None:
     disk = SimDisk(Random(1))

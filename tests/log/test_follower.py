@@ -628,6 +628,7 @@ while True:
 """
 
 
+@pytest.mark.long
 def test_a_writer_in_another_process_is_followed_while_it_runs_and_after_it_was_killed(
     tmp_path: Path,
 ) -> None:

@@ -115,6 +115,7 @@ def test_a_power_cut_during_a_load_after_a_kill_damages_at_most_one_slot() -> No
         assert HardStateFile(disk, PATH).load() in (state(1), state(2))
 
 
+@pytest.mark.long
 def test_a_flipped_bit_loses_no_saved_state() -> None:
     disk = empty_disk()
     file = HardStateFile(disk, PATH)

@@ -82,6 +82,7 @@ def test_the_next_open_begins_an_empty_log_and_keeps_the_state() -> None:
     again.close()
 
 
+@pytest.mark.long
 def test_a_power_cut_at_any_call_leaves_the_old_or_the_empty_log() -> None:
     outcomes = set()
     for change in range(1, 60):

@@ -208,6 +208,7 @@ def test_an_interrupted_append_is_in_the_log_at_most_once(filling: int, fsync: s
     assert len(places) > 50
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_flushed_next", [False, True])
 def test_an_interrupted_write_through_is_in_the_log_at_most_once(is_flushed_next: bool) -> None:
     config = LogConfig(tail_cache_bytes=100, fsync="never")

@@ -55,6 +55,7 @@ some_pairs = st.lists(
 some_keys = st.dictionaries(st.sampled_from([b"a", b"b", b"c"]), st.integers(BASE, BASE + 15))
 
 
+@pytest.mark.long
 @given(
     some_pairs,
     some_keys,

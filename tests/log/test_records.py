@@ -61,6 +61,7 @@ def expected_of(kept: Sequence[tuple[int, RecordData]]) -> list[Record]:
     ]
 
 
+@pytest.mark.long
 @given(st.lists(RECORDS, min_size=1, max_size=6), st.integers(30, 50))
 def test_records_are_decoded_from_any_offset(records: list[RecordData], start: int) -> None:
     body = encode_body(records)

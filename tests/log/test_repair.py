@@ -154,6 +154,7 @@ def test_an_intact_log_needs_no_repair(shape: Shape) -> None:
     assert after == before
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shape", SHAPES.values(), ids=SHAPES.keys())
 def test_after_any_flipped_bit_the_repaired_log_has_all_other_records(shape: Shape) -> None:
     original = shape()

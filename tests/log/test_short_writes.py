@@ -68,6 +68,7 @@ def install(patched: pytest.MonkeyPatch, system: ShortSystem) -> None:
         patched.setattr(os, name, lambda descriptor: None)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limit", [1, 7, 79, 500, 4096])
 def test_short_reads_and_writes_change_nothing(
     limit: int, tmp_path: Path, patched: pytest.MonkeyPatch

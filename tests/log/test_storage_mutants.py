@@ -21,6 +21,7 @@ def test_the_checks_detect_each_known_bug(mutant: StorageMutant) -> None:
         mutant.check()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "check", [partial(compaction_cuts, 1), half_writes, corruption, stale_index, torn_marks]
 )

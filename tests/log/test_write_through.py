@@ -36,6 +36,7 @@ def files(disk: SimDisk) -> dict[str, bytes]:
     return {name: disk.content(f"{DIRECTORY}/{name}") for name in disk.list_directory(DIRECTORY)}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tail_cache_bytes", [0, 1 << 20])
 def test_the_files_are_those_that_group_commit_writes(
     monkeypatch: pytest.MonkeyPatch, tail_cache_bytes: int

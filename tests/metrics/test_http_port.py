@@ -50,6 +50,7 @@ async def test_serve_has_the_default_port_unless_it_is_off(
     assert addresses == ["" if http else text_of(default_address)]
 
 
+@pytest.mark.long
 async def test_a_port_in_use_is_a_warning_by_default_and_an_error_if_configured(
     tmp_path, default_address
 ):

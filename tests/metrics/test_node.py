@@ -118,6 +118,7 @@ async def test_topics_beyond_the_limit_share_series_whose_counters_never_decreas
     assert found.by("topic", "topic_records") == {"b": 1, "c": 1, "d": 1, "(other)": 1}
 
 
+@pytest.mark.long
 async def test_the_groups_with_the_greatest_lag_have_their_own_series(node, client, monkeypatch):
     await fill(client, "t", 5)
     for offset in range(6):
@@ -154,6 +155,7 @@ async def test_a_queue_at_its_limit_has_a_blocked_partition(node, client, monkey
         await scrape_until(lambda found: found("queue_blocked_partitions", group="q") == 0, node)
 
 
+@pytest.mark.long
 async def test_groups_and_queues_agree_with_describe(node, client, monkeypatch):
     await fill(client, "t", 4, 1)
     await create_group(client, "g", "t", 1)
@@ -242,6 +244,7 @@ async def test_retention_compaction_and_corruption(node, client):
     assert (await scrape(node))("corruptions_total") == 1
 
 
+@pytest.mark.long
 async def test_sizes_and_ages_of_segments_that_are_only_on_disk(tmp_path):
     async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
         await client.create_topic("t", segment_bytes=1 << 16)

@@ -252,6 +252,7 @@ async def test_tokens_that_expire_are_shown_without_their_names(tmp_path, clock)
                 await expect(client)
 
 
+@pytest.mark.long
 async def test_open_files_near_and_at_the_limit(client):
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     taken = [os.open(os.devnull, os.O_RDONLY) for _ in range(600)]
@@ -333,6 +334,7 @@ async def test_a_wrong_clock_and_frequent_elections(tmp_path, clock):
         await expect(client, *["FrequentElections"] * 3)
 
 
+@pytest.mark.long
 async def test_a_new_topic_is_not_judged_by_an_older_survey(client, monkeypatch):
     await expect(client)
     monkeypatch.setattr(survey, "RECENT_S", HOUR_S)

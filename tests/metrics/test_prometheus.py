@@ -92,6 +92,7 @@ def test_each_alert_fires_when_it_should_and_not_otherwise():
     assert cases == {(alert, silent) for alert in ALERTS for silent in ("", " []")}
 
 
+@pytest.mark.long
 @needs_prometheus
 async def test_promtool_accepts_the_metrics_of_a_node_and_of_a_client(tmp_path):
     registry = CollectorRegistry()

@@ -152,6 +152,7 @@ def test_the_backup_of_an_idle_node_is_restored_whole(backups: Path, tmp_path: P
     assert (restored.is_consistent, restored.notes) == (True, ())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_old", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_groups_and_their_outputs_go_back_to_the_end_of_their_topic(
     backups: Path, tmp_path: Path, is_old: bool
@@ -177,6 +178,7 @@ async def test_a_cluster_that_was_cut_processes_each_new_record_once(
             await delivered(client, topic, [b"a", b"b", b"e", b"f", b"g"])
 
 
+@pytest.mark.long
 async def test_parts_that_a_target_lacks_are_delivered_again(backups: Path, tmp_path: Path) -> None:
     targets = ["copies", DEAD, "once", "audit"]
     restored = restore_node(mixed(backups, tmp_path, targets), tmp_path / "new")
@@ -262,6 +264,7 @@ def test_a_tail_that_no_majority_of_the_backups_has_is_not_trusted(tmp_path: Pat
         assert Backups(SystemDisk(), paths).majority_end(partition) == end
 
 
+@pytest.mark.long
 async def test_old_backups_of_other_replicas_do_not_discredit_an_idle_partition(
     tmp_path: Path,
 ) -> None:
@@ -413,6 +416,7 @@ class BusyDisk(SystemDisk):
         return super().list_directory(path)
 
 
+@pytest.mark.long
 async def test_the_backup_of_one_node_is_restored_to_one_moment(tmp_path: Path) -> None:
     """A program writes each number to the first topic, and then to the second. No log shows that
     these records belong together."""

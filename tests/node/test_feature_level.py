@@ -60,6 +60,7 @@ async def start(stack, directory, initial_levels):
     return nodes
 
 
+@pytest.mark.long
 async def test_a_new_cluster_has_the_level_of_its_release_and_so_has_a_node_that_joins(tmp_path):
     async with node_in(tmp_path / "a") as first, AsyncClient(first.address) as client:
         status = await client.cluster_status()
@@ -70,6 +71,7 @@ async def test_a_new_cluster_has_the_level_of_its_release_and_so_has_a_node_that
             assert (mark_of(first), mark_of(second)) == (LEVEL_0_4, LEVEL_0_4)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("level", "file_format"), [("0.2", 1), ("0.3", 2)])
 async def test_a_cluster_keeps_a_lower_level_until_it_is_raised(tmp_path, level, file_format):
     async with node_in(tmp_path, initial_feature_level=level):
@@ -157,6 +159,7 @@ async def test_the_leader_refuses_a_command_above_the_level_from_any_source(tmp_
         assert node.broker.metadata.next_producer_id == 1
 
 
+@pytest.mark.long
 async def test_an_unknown_metadata_command_stops_the_node(tmp_path):
     async with node_in(tmp_path) as node:
         with pytest.raises(quorumlog.QuorumlogError):

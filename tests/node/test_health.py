@@ -85,6 +85,7 @@ async def is_health(node: Node, expected: dict[str, bool]) -> bool:
     return await health_of(node) == expected
 
 
+@pytest.mark.long
 async def test_a_partition_that_cannot_be_opened_does_not_affect_others(
     tmp_path: Path,
 ) -> None:

@@ -292,6 +292,7 @@ def tables_of(owner, prefix):
     return [owner.table(f"{prefix}-{name}") for name in ("source", "reached", "missed")]
 
 
+@pytest.mark.long
 async def test_transactions_of_several_directories_are_completed_once(tmp_path, monkeypatch):
     directories = [tmp_path / "a", tmp_path / "b"]
     tokens = [await write_unfinished_transaction(each, monkeypatch) for each in directories]

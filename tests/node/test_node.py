@@ -62,6 +62,7 @@ def lose_list(directory: Path) -> None:
     path.unlink()
 
 
+@pytest.mark.long
 async def test_an_embedded_node_keeps_records_after_a_restart(
     tmp_path: Path,
 ) -> None:
@@ -107,6 +108,7 @@ async def test_a_node_reports_its_rack_in_gossip_and_status(tmp_path: Path) -> N
         assert found.rack == "eu-1b"
 
 
+@pytest.mark.long
 async def test_a_node_reports_a_lost_group_list_in_gossip(tmp_path: Path) -> None:
     async with Node(config_in(tmp_path)) as node:
         (member,) = node._gossip.members()
@@ -118,6 +120,7 @@ async def test_a_node_reports_a_lost_group_list_in_gossip(tmp_path: Path) -> Non
             assert INELIGIBLE_TAG in member.tags
 
 
+@pytest.mark.long
 async def test_a_node_with_keys_stores_only_encrypted_data_and_requires_them(
     tmp_path: Path,
 ) -> None:
@@ -159,6 +162,7 @@ async def test_a_node_fails_if_its_gossip_ends(tmp_path: Path) -> None:
         assert "gossip stopped because of RuntimeError" in str(node.failure)
 
 
+@pytest.mark.long
 async def test_only_nodes_with_the_gossip_key_join_the_cluster(
     tmp_path: Path,
 ) -> None:
@@ -208,6 +212,7 @@ async def test_three_nodes_serve_a_topic_after_the_loss_of_one(
         assert sorted(int(value or b"") for value in values) == list(range(2000))
 
 
+@pytest.mark.long
 async def test_a_new_node_joins_and_receives_replicas(tmp_path: Path) -> None:
     async with cluster_of(1, tmp_path) as (first,):
         late = Node(config_in(tmp_path / "late", join=(first.gossip_address,)))
@@ -225,6 +230,7 @@ async def test_a_new_node_joins_and_receives_replicas(tmp_path: Path) -> None:
             await late.close()
 
 
+@pytest.mark.long
 async def test_a_node_that_expects_1_joins_the_cluster_of_its_seeds(tmp_path: Path) -> None:
     """Even if its id is smaller, and its own address is among its seeds."""
     async with cluster_of(1, tmp_path) as (first,):
@@ -237,6 +243,7 @@ async def test_a_node_that_expects_1_joins_the_cluster_of_its_seeds(tmp_path: Pa
             )
 
 
+@pytest.mark.long
 async def test_a_node_that_expects_1_and_is_its_only_seed_forms_a_cluster(tmp_path: Path) -> None:
     own = free_address()
     async with Node(config_in(tmp_path, gossip=own, join=(own,), bootstrap_expect=1)) as node:
@@ -257,6 +264,7 @@ async def test_a_node_that_listens_on_all_interfaces_uses_its_advertised_address
         assert member.port == int(node.gossip_address.rpartition(":")[2])
 
 
+@pytest.mark.long
 async def test_a_node_with_its_own_address_as_seed_forms_a_cluster(
     tmp_path: Path,
 ) -> None:
@@ -290,6 +298,7 @@ async def test_a_node_is_found_at_its_new_address(tmp_path: Path) -> None:
             await again.close()
 
 
+@pytest.mark.long
 async def test_a_restarted_node_is_ready_if_the_metadata_has_not_changed(tmp_path: Path) -> None:
     async with cluster_of(3, tmp_path) as nodes:
         follower = next(node for node in nodes if not node.host.replicas[METADATA_GROUP].serving)
@@ -310,6 +319,7 @@ async def test_a_restarted_node_is_ready_if_the_metadata_has_not_changed(tmp_pat
             await again.close()
 
 
+@pytest.mark.long
 async def test_a_port_in_use_is_an_error_that_releases_everything(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -331,6 +341,7 @@ async def test_two_nodes_cannot_use_the_same_directory(tmp_path: Path) -> None:
             await Node(config_in(tmp_path)).start()
 
 
+@pytest.mark.long
 async def test_start_and_close_of_a_node_can_be_called_in_any_order(tmp_path: Path) -> None:
     node = Node(config_in(tmp_path))
     with pytest.raises(Closed, match="not started"):

@@ -145,6 +145,7 @@ async def test_a_cluster_restored_from_all_nodes_can_be_extended(tmp_path: Path)
         assert await read_all(client, "events") == expected
 
 
+@pytest.mark.long
 async def test_a_restored_node_is_known_only_by_its_address(tmp_path: Path) -> None:
     async with Node(config_in(tmp_path / "old")):
         back_up_node(tmp_path / "old", tmp_path / "backup")
@@ -218,6 +219,7 @@ def test_the_backup_of_a_log_cannot_be_restored_as_a_node(tmp_path: Path) -> Non
         restore_node([tmp_path / "backup"], tmp_path / "new")
 
 
+@pytest.mark.long
 async def test_an_encrypted_node_is_restored_with_its_keys(tmp_path: Path) -> None:
     write_new_key(str(tmp_path / "keys"), None, date(2026, 12, 1))
     async with (

@@ -165,6 +165,7 @@ async def is_compacted(client: AsyncClient, topic: str) -> bool:
     return await count_records(client, topic) == 3
 
 
+@pytest.mark.long
 async def test_partitions_have_no_threads_of_their_own(tmp_path: Path) -> None:
     config = NodeConfig(data_dir=str(tmp_path), listen="127.0.0.1:0", gossip="127.0.0.1:0")
     async with Node(config) as node, AsyncClient(node.address) as client:

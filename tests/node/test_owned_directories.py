@@ -112,6 +112,7 @@ async def test_release_0_1_cannot_write_to_a_replica(
         assert await values_on(node, "t") == [b"own"]
 
 
+@pytest.mark.long
 async def test_an_only_replica_with_foreign_records_is_served_after_confirmation(
     stopped: Path,
 ) -> None:
@@ -128,6 +129,7 @@ async def test_an_only_replica_with_foreign_records_is_served_after_confirmation
         assert await values_on(node, "t") == [b"own", b"foreign"]
 
 
+@pytest.mark.long
 async def test_a_replica_can_be_repaired_only_while_its_node_is_stopped(
     stopped: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

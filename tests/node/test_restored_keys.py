@@ -66,6 +66,7 @@ async def test_nodes_with_different_keys_of_one_name_are_restored_under_the_last
     assert checksums(tmp_path / "backups") == before
 
 
+@pytest.mark.long
 async def test_the_missing_key_of_an_older_segment_is_found_by_the_restore(tmp_path):
     keys = tmp_path / "keys.toml"
     for name in ("old", "new"):
@@ -90,6 +91,7 @@ async def test_the_missing_key_of_an_older_segment_is_found_by_the_restore(tmp_p
         assert len(list(log.read())) == 10
 
 
+@pytest.mark.long
 async def test_logs_with_different_keys_of_one_name_are_imported_under_the_last_file(tmp_path):
     files = {name: key_file(tmp_path / f"{name}.toml") for name in "ab"}
     values = [bytes([number]) * 5000 for number in range(40)]

@@ -54,6 +54,7 @@ async def test_revisions_and_tokens_grow_whichever_backups_are_restored(tmp_path
     assert max(last) < 2**53
 
 
+@pytest.mark.long
 async def test_a_table_that_no_backup_contains_has_higher_tokens(tmp_path):
     async with client_of(tmp_path / "old") as client:
         await numbers_of(client, "missing")
@@ -71,6 +72,7 @@ async def test_a_table_that_no_backup_contains_has_higher_tokens(tmp_path):
         assert (await numbers_of(client, "later"))[1] > last["later"][1]
 
 
+@pytest.mark.long
 async def test_revisions_of_the_lost_time_are_refused(tmp_path):
     async with client_of(tmp_path / "old") as client:
         kept = await client.table("t").put("k", b"kept")
@@ -92,6 +94,7 @@ async def test_revisions_of_the_lost_time_are_refused(tmp_path):
         assert [change.value async for change in table.history("k")] == [b"new", b"kept"]
 
 
+@pytest.mark.long
 async def test_a_restored_group_does_not_wait_for_the_members_of_the_lost_cluster(tmp_path):
     async with client_of(tmp_path / "old") as client:
         await client.create_topic("t")
@@ -104,6 +107,7 @@ async def test_a_restored_group_does_not_wait_for_the_members_of_the_lost_cluste
         assert [record.value for record in await member.getmany(timeout_s=20)] == [b"first"]
 
 
+@pytest.mark.long
 async def test_a_restored_lease_cannot_be_used_and_keeps_its_lock_until_it_ends(tmp_path):
     async with client_of(tmp_path / "old") as client:
         token = (await client.table("t").lock("l", ttl_s=1000).acquire()).token

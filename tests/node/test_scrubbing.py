@@ -189,6 +189,7 @@ async def test_a_rate_of_0_disables_scrubbing(bench: Bench) -> None:
     assert opened == []
 
 
+@pytest.mark.long
 async def test_a_node_reports_corruption_in_a_partition(tmp_path: Path) -> None:
     def config(scrub_bytes_s: int) -> NodeConfig:
         return NodeConfig(

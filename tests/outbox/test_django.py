@@ -44,6 +44,7 @@ def run_cases():
     assert (result.returncode, "Ran 3 tests" in result.stderr) == (0, True), result.stderr
 
 
+@pytest.mark.long
 def test_the_outbox_works_in_the_test_databases_of_django(configure, sql_server):
     configure(sql_server)
     run_cases()
@@ -55,6 +56,7 @@ def test_the_relay_needs_no_connection_of_the_pool(configure, server):
     run_cases()
 
 
+@pytest.mark.long
 def test_the_command_relays_a_database_of_the_settings(configure, shop, address, monkeypatch):
     configure()
     monkeypatch.setenv("OUTBOX_DATABASE_URL", "ignored")

@@ -61,6 +61,7 @@ async def quota_of(operator, subject):
     return next(each for each in await operator.list_quotas() if each.subject == subject)
 
 
+@pytest.mark.long
 @in_module
 async def test_each_principal_has_the_default_for_itself_and_operators_have_none(nodes, operator):
     await operator.set_quota("principal:*", partitions=1, groups=5)
@@ -128,6 +129,7 @@ async def test_a_caller_without_the_permission_does_not_use_up_a_prefix(nodes, o
     assert (await quota_of(operator, "prefix:theirs")).used == {"write_bytes_s": 0}
 
 
+@pytest.mark.long
 @in_module
 async def test_an_exhausted_read_rate_shows_only_to_callers_that_may_read(nodes, operator):
     await operator.create_topic("slow.t")

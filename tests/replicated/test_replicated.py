@@ -163,6 +163,7 @@ async def test_a_leadership_is_transferred_to_the_named_node(nodes: Nodes) -> No
     assert refusal.value.leader == nodes.peers[follower.node]
 
 
+@pytest.mark.long
 async def test_an_unreachable_node_transfers_its_leadership(nodes: Nodes) -> None:
     """It listens at another port than the others know, and is connected because it opens the
     streams."""
@@ -259,6 +260,7 @@ async def test_the_directory_of_a_cluster_node_is_refused(tmp_path: Path) -> Non
         await group.start()
 
 
+@pytest.mark.long
 async def test_start_and_close_of_a_group_can_be_called_in_any_order(tmp_path: Path) -> None:
     def make() -> Replicated:
         return Replicated(Ledger(), node="a", peers=peers, data_dir=tmp_path)

@@ -193,6 +193,7 @@ def test_few_elections_write_the_list() -> None:
     assert disk.calls["rename"] - renames - hard_state_made == 640 // TERMS_AHEAD
 
 
+@pytest.mark.long
 def test_a_power_cut_at_every_call_neither_forgets_a_vote_nor_invents_a_loss() -> None:
     """A group is created, votes, and is opened again with a term above the bound."""
     outcomes = set()

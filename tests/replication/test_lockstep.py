@@ -20,11 +20,13 @@ def test_random_groups_stay_safe_and_recover(chunk: int) -> None:
         run_seed(seed)
 
 
+@pytest.mark.long
 def test_random_groups_on_slow_disks_stay_safe_and_recover() -> None:
     for seed in range(max(9, SEEDS // 10)):
         run_seed(seed, draw_slow_disk_conditions)
 
 
+@pytest.mark.long
 def test_leases_are_safe_if_clocks_drift_and_the_leader_is_cut_off() -> None:
     answered = 0
     for seed in range(max(4, SEEDS // 20)):
@@ -32,6 +34,7 @@ def test_leases_are_safe_if_clocks_drift_and_the_leader_is_cut_off() -> None:
     assert answered > 100
 
 
+@pytest.mark.long
 def test_a_seed_gives_the_same_run_whatever_the_hash_seed() -> None:
     program = (
         "from sim.raft.lockstep import Lockstep\n"

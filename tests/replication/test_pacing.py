@@ -2,6 +2,7 @@
 
 import asyncio
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -126,6 +127,7 @@ def test_commits_during_a_catch_up_do_not_change_the_baseline() -> None:
     assert node.share == LEAST_SHARE, "it never gets used to being late"
 
 
+@pytest.mark.long
 @given(
     st.lists(
         st.tuples(st.floats(0.0001, 3.0), st.one_of(st.none(), st.integers(1, 1 << 20))),

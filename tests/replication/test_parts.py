@@ -80,6 +80,7 @@ def test_a_joint_configuration_agrees_on_what_both_halves_agree_on(
         assert tally(joint, votes) is Tally.WON
 
 
+@pytest.mark.long
 @given(halves, halves)
 def test_majorities_on_the_way_of_a_change_always_have_a_member_in_common(
     old: list[NodeId], new: list[NodeId]
@@ -140,6 +141,7 @@ def test_logs_agree_after_few_round_trips(
 # -- members ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @given(members)
 def test_members_are_decoded_as_they_were_encoded(value: Members) -> None:
     assert Members.decode(value.encode()) == value

@@ -233,6 +233,7 @@ async def test_an_interval_sync_that_is_due_on_a_full_disk_does_not_spin() -> No
     await cluster.close()
 
 
+@pytest.mark.long
 @simulated
 async def test_messages_that_wait_for_a_full_disk_have_a_limit() -> None:
     cluster = Cluster(3)
@@ -414,6 +415,7 @@ async def test_a_leader_whose_disk_hangs_transfers_leadership_to_a_voter_that_is
     await cluster.close()
 
 
+@pytest.mark.long
 @simulated
 async def test_if_all_disks_hang_the_leader_stays_and_accepts_proposals() -> None:
     cluster = Cluster(3)

@@ -400,6 +400,7 @@ async def test_a_recovering_replica_still_recovers_after_a_restart() -> None:
     await cluster.close()
 
 
+@pytest.mark.long
 @simulated
 async def test_a_power_cut_at_any_moment_of_it_is_fine() -> None:
     clusters = []  # what has died in them is kept from the destructors

@@ -101,6 +101,7 @@ def is_level(cluster: Cluster, node: NodeId, leader: Replica, old: Replica) -> b
     )
 
 
+@pytest.mark.long
 @simulated
 async def test_a_damaged_segment_is_repaired_and_the_old_file_kept() -> None:
     for number in (0, 1, -2):
@@ -170,6 +171,7 @@ async def test_corruption_found_by_a_read_is_repaired_too() -> None:
     await cluster.close()
 
 
+@pytest.mark.long
 @simulated
 async def test_a_power_cut_at_any_moment_leaves_the_damaged_segment_or_the_new_one() -> None:
     clusters = []  # what has died in them is kept from the destructors
@@ -272,6 +274,7 @@ async def test_a_replica_with_too_many_kept_segments_resyncs() -> None:
     await cluster.close()
 
 
+@pytest.mark.long
 @simulated
 async def test_a_disk_error_during_a_repair_loses_nothing() -> None:
     clusters = []

@@ -47,6 +47,7 @@ async def started(size: int, flushes_s: Sequence[float]) -> Cluster:
     return cluster
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("flush_s", "size"), [(0.3, 5), (0.4, 3), (1.0, 5), (2.0, 5), (3.0, 3)])
 @simulated
 async def test_a_group_whose_disks_are_all_slow_elects_one_leader_and_keeps_it(
@@ -171,6 +172,7 @@ def test_a_report_of_a_later_release_is_decoded_and_an_invalid_one_refused() -> 
         decode_delay(b"\x01\x00")
 
 
+@pytest.mark.long
 @simulated
 async def test_nodes_know_which_disks_of_the_others_are_slow() -> None:
     cluster = await started(3, [QUICK_S, 1.0, QUICK_S])
@@ -199,6 +201,7 @@ async def test_a_slow_disk_may_lead_only_instead_of_one_that_is_at_least_as_slow
     await cluster.close()
 
 
+@pytest.mark.long
 @simulated
 async def test_an_idle_slow_disk_still_counts_as_slow() -> None:
     cluster = await started(3, [QUICK_S, 1.0, QUICK_S])

@@ -81,6 +81,7 @@ def test_random_bytes_are_refused_or_are_exactly_one_message(payload: bytes) -> 
     assert encode(message) == payload
 
 
+@pytest.mark.long
 @given(messages, st.data())
 def test_a_flipped_bit_is_refused_or_gives_another_message(
     message: Message, data: st.DataObject

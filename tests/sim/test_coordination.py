@@ -11,6 +11,7 @@ from sim.swarm import Swarm
 KINDS = ("register", "reader", "watcher", "tenant", "locker", "locker", "sharer", "teller")
 
 
+@pytest.mark.long
 def test_all_kinds_of_clients_get_their_guarantees_and_make_progress() -> None:
     counts = Simulation(with_clients(Swarm.drawn(10), *KINDS)).run().coordination
     for name in ("table operations", "locks acquired", "expirations", "transfers"):

@@ -20,6 +20,7 @@ def test_copiers_and_workers_get_their_guarantees_and_finish_all_records() -> No
         assert counts[name] > 0
 
 
+@pytest.mark.long
 def test_some_seeds_have_groups_but_not_those_that_other_tests_name() -> None:
     seeds = [seed for seed in range(1000) if swarm_of(seed).groups]
     assert 50 < len(seeds) < 120

@@ -37,12 +37,14 @@ def counts_of(*kinds: str, fault: str, topic: str = seeds.KEPT, **more: object) 
     return Simulation(swarm).run().coordination
 
 
+@pytest.mark.long
 def test_producers_and_groups_get_their_guarantees_and_finish() -> None:
     counts = counts_of(*IDEMPOTENT, MEMBER, MEMBER, MEMBER, ASSIGNER, fault="kill")
     for name in ("Kafka records", "Kafka commits", "generations"):
         assert counts[name] > 0
 
 
+@pytest.mark.long
 def test_producers_and_readers_of_a_compacted_topic_go_on_during_a_cut() -> None:
     counts = counts_of(*PLAIN, *READERS, fault="isolate", topic=seeds.COMPACTED, long_cut=True)
     for name in ("fetches in a hole", "restores that end in a tombstone", "long cuts"):

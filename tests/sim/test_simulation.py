@@ -36,6 +36,7 @@ ONCE = {8, *(swarm.seed for swarm in CRASHING)}
 """Seeds that other tests run."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [seed for seed in range(SEEDS) if seed not in ONCE])
 def test_the_cluster_keeps_its_guarantees_and_recovers_from_faults(seed: int) -> None:
     run(seed)

@@ -42,6 +42,7 @@ def with_partitions(seed: int) -> Swarm:
     )
 
 
+@pytest.mark.long
 def test_histories_contain_all_operations_in_spite_of_faults() -> None:
     simulation = Simulation(with_partitions(0))
     simulation.run()

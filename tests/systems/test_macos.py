@@ -82,6 +82,7 @@ def check_full_syncs(syncs: Path) -> None:
     assert [line for line in lines if not line.startswith("F_FULLFSYNC ")] == []
 
 
+@pytest.mark.long
 def test_embedded_logs_work_and_sync_only_with_f_fullfsync(syncs: Path, tmp_path: Path) -> None:
     run(tmp_path, sys.executable, "-c", _EMBEDDED)
     check_full_syncs(syncs)

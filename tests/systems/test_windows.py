@@ -74,6 +74,7 @@ with Client(server, tls=tls) as client:
 Wine = Callable[..., "subprocess.CompletedProcess[str]"]
 
 
+@pytest.mark.long
 def test_the_client_is_imported_without_the_names_that_windows_lacks(tmp_path: Path) -> None:
     arguments = json.dumps(missing_on("win32")), tmp_path / "log"
     done = subprocess.run([sys.executable, "-c", _IMPORTS, *arguments], capture_output=True)

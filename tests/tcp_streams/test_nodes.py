@@ -51,6 +51,7 @@ async def pair_in(directory: Path) -> AsyncIterator[AsyncClient]:
         yield client
 
 
+@pytest.mark.long
 async def test_the_streams_of_nodes_producers_and_tables_switch(tmp_path: Path, logs: Logs) -> None:
     async with pair_in(tmp_path) as client:
         await until(lambda: count(logs, "peer_stream_switched") >= 2)
@@ -122,6 +123,7 @@ async def test_a_node_does_not_start_if_its_stream_port_is_taken(tmp_path: Path)
         pass
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_reachable", [True, False])
 async def test_replicated_nodes_switch_if_they_reach_the_port(
     tmp_path: Path, logs: Logs, monkeypatch: pytest.MonkeyPatch, is_reachable: bool

@@ -84,6 +84,7 @@ def test_a_killed_leader_is_replaced_and_starts_again_with_its_data(
     assert values(client) == [b"1", b"2"]
 
 
+@pytest.mark.long
 def test_a_stopped_leader_hands_over(cluster: Cluster, client: Client) -> None:
     leader = cluster.leader_of("orders")
     leader.stop()
@@ -117,6 +118,7 @@ def test_a_leader_without_connection_to_its_followers_is_replaced(
     assert values(client) == [b"1"]
 
 
+@pytest.mark.long
 def test_a_cluster_that_is_started_again_has_a_whole_network() -> None:
     cluster = Cluster(nodes=3)
     with cluster:
@@ -156,6 +158,7 @@ def test_a_node_that_cannot_start_raises_its_log_output(tmp_path: Path) -> None:
     assert node.output.exists()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_nothing_is_left_when_the_process_of_the_tests_ends(number: signal.Signals) -> None:
     with subprocess.Popen(

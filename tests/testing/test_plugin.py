@@ -49,6 +49,7 @@ def test_a_cluster_has_three_nodes(quorumlog_cluster: Cluster) -> None:
         assert client.create_topic("orders").replicas == 3
 
 
+@pytest.mark.long
 def test_a_failed_test_shows_the_log_output_and_can_keep_the_data(tmp_path: Path) -> None:
     (tmp_path / "test_orders.py").write_text(FAILING_TEST)
     command = [sys.executable, "-m", "pytest", "--quorumlog-data=data", "test_orders.py"]

@@ -96,6 +96,7 @@ class Store(Tiered):
         return self.replica().state_machine.catalog
 
 
+@pytest.mark.long
 @simulated
 async def test_a_stream_is_erased_from_objects_that_are_older_than_the_setting():
     async with Store() as store:
@@ -380,6 +381,7 @@ async def test_a_cleanup_that_cannot_reach_the_objects_is_refused_or_reported(mo
         assert store.status().obstacle is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("next_leader", "ab")
 @simulated
 async def test_the_late_removal_of_an_uncommitted_upload_spares_its_repetition(next_leader):

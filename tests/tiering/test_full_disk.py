@@ -45,6 +45,7 @@ async def test_a_node_without_the_clusters_bucket_does_not_take_a_topic_for_loca
         assert kept(cluster) == ["t"]
 
 
+@pytest.mark.long
 @simulated
 async def test_retention_deletes_no_objects_by_settings_that_cannot_be_confirmed():
     async with Tiered() as cluster:

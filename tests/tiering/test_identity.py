@@ -280,6 +280,7 @@ async def test_a_draining_node_keeps_a_partition_that_only_it_can_serve():
 # -- placement ---------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", WRONG)
 @simulated
 async def test_no_change_of_an_operator_gives_an_unfit_node_a_replica(fault):
@@ -318,6 +319,7 @@ async def test_a_move_that_is_ordered_already_waits_for_an_unfit_node():
         assert (cluster.leader_of(), await cluster.count_readable()) == ("b", 100)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", ["drain", "remove"])
 @simulated
 async def test_an_emptied_node_gives_only_other_topics_to_an_unfit_one(command):

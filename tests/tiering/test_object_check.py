@@ -39,6 +39,7 @@ def end_of(name):
     return int(name.split("-")[-2])
 
 
+@pytest.mark.long
 @simulated
 async def test_the_command_counts_the_objects_of_each_folder_and_key():
     async with ChangingBuckets() as cluster:
@@ -113,6 +114,7 @@ async def test_an_incomplete_copy_is_noticed_at_the_start(is_deleted):
         assert (lost_in(report), report.failures[0].is_deleted) == (names, is_deleted)
 
 
+@pytest.mark.long
 @simulated
 async def test_outdated_files_of_a_deleted_topic_raise_no_alarm():
     async with ChangingBuckets() as cluster:

@@ -96,6 +96,7 @@ def new_bucket():
     return SimBucket(asyncio.get_running_loop(), random.Random(0))
 
 
+@pytest.mark.long
 @simulated
 async def test_every_replica_keeps_the_stated_amount_and_reads_everything():
     async with Tiered() as cluster:
@@ -113,6 +114,7 @@ async def test_every_replica_keeps_the_stated_amount_and_reads_everything():
         assert not any(b"secret" in each for each in cluster.bucket.objects.values())
 
 
+@pytest.mark.long
 @simulated
 async def test_a_replay_downloads_each_byte_once_and_a_short_read_little():
     async with Tiered() as cluster:
@@ -126,6 +128,7 @@ async def test_a_replay_downloads_each_byte_once_and_a_short_read_little():
         assert cluster.storage("b").downloaded_bytes <= stored
 
 
+@pytest.mark.long
 @simulated
 async def test_times_are_found_in_the_bucket_and_on_the_disks():
     async with Tiered() as cluster:
@@ -184,6 +187,7 @@ async def test_a_new_replica_copies_the_local_part_and_knows_all_keys():
         assert (await broker.append_keyed("t", 0, second, {b"old": 0})).versions == (1,)
 
 
+@pytest.mark.long
 @simulated
 async def test_without_the_bucket_records_stay_on_the_disks():
     async with Tiered() as cluster:
@@ -256,6 +260,7 @@ async def test_retention_and_trimming_remove_objects(limit, kept):
         assert cluster.objects()
 
 
+@pytest.mark.long
 @simulated
 async def test_old_objects_expire_by_age():
     async with Tiered() as cluster:
@@ -388,6 +393,7 @@ async def test_lost_pages_affect_only_their_objects(pages):
         assert f"-{start}-" in cluster.objects()[0]
 
 
+@pytest.mark.long
 @simulated
 async def test_what_an_earlier_process_has_announced_does_not_count():
     async with Tiered() as cluster:
@@ -427,6 +433,7 @@ async def test_local_retention_is_refused_without_a_bucket():
             await cluster.admin()._topics.create("t", 1, 1, {"local_retention_ms": 1000})
 
 
+@pytest.mark.long
 @simulated
 async def test_a_repeated_batch_is_recognised_when_its_records_are_only_in_the_bucket():
     async with Tiered() as brokers:

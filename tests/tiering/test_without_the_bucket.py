@@ -40,6 +40,7 @@ async def upload(node, client):
     await until(lambda: all(node.broker.local_start("orders", at) > 20 for at in partitions))
 
 
+@pytest.mark.long
 async def test_nothing_that_describes_or_monitors_needs_the_bucket(tmp_path):
     async with (
         node_with_bucket(tmp_path, kafka="127.0.0.1:0") as node,
@@ -74,6 +75,7 @@ async def test_nothing_that_describes_or_monitors_needs_the_bucket(tmp_path):
             assert [each.offset for each in ends] == [0, RECORDS]
 
 
+@pytest.mark.long
 async def test_the_age_of_a_backlog_is_exact_while_the_bucket_responds(tmp_path):
     async with node_with_bucket(tmp_path) as node, AsyncClient(node.address) as client:
         await fill(client)
@@ -86,6 +88,7 @@ async def test_the_age_of_a_backlog_is_exact_while_the_bucket_responds(tmp_path)
         assert found.lag_s >= (now_ms - oldest.timestamp_ms) / 1000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("level", [LEVEL_0_3, LEVEL_0_4], ids=level_text)
 async def test_stored_bytes_count_the_bucket_from_feature_level_0_4_on(tmp_path, level):
     size_bytes = RECORDS * len(VALUE)

@@ -22,7 +22,7 @@ from tla.tlc import refusals, why_missing
 from tla.trace import State, Trace, kinds_of, trace_line
 
 missing = why_missing()
-pytestmark = pytest.mark.skipif(missing is not None, reason=str(missing))
+pytestmark = [pytest.mark.long, pytest.mark.skipif(missing is not None, reason=str(missing))]
 
 SEEDS = 200
 KINDS = ("become", "vote", "acknowledge", "restart", "configure", "ask", "round", "serve", "lease")

@@ -53,6 +53,7 @@ async def test_metrics_need_a_certificate_and_probes_do_not(tmp_path, ours, fore
     }
 
 
+@pytest.mark.long
 async def test_a_node_with_an_intermediate_authority_refuses_the_clients_of_its_sibling(tmp_path):
     openssl, clients = OpenSsl(tmp_path), []
     root = openssl.issue("authority", "root")

@@ -32,6 +32,7 @@ def test_every_command_that_connects_has_the_options():
     assert all(options >= {"--tls-ca", "--tls-cert", "--tls-key"} for options in connecting)
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_commands_and_helpers_use_a_node_with_tls(ours):
     with Cluster(1, **settings_of(ours.node)) as cluster:
@@ -104,6 +105,7 @@ async def test_the_stream_of_a_producer_moves_to_the_stream_port(ours):
                 await until(has_switched)
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 @pytest.mark.parametrize("modes", [("accept", "prefer"), ("prefer", "require")])
 async def test_a_replicated_state_machine_works_across_neighbouring_modes(ours, tmp_path, modes):

@@ -36,6 +36,7 @@ def use_everything(client, topic):
     return [record.headers for record in records]
 
 
+@pytest.mark.long
 def test_without_tracing_there_are_no_spans_and_no_headers(spans, client, async_client, topic):
     tracing.disable()
     with spans.start("request"):
@@ -44,6 +45,7 @@ def test_without_tracing_there_are_no_spans_and_no_headers(spans, client, async_
     assert type(async_client.producer(topic)) is Producer
 
 
+@pytest.mark.long
 def test_without_tracing_opentelemetry_is_not_imported():
     program = (
         "import sys, quorumlog.cli.main, quorumlog.projections\n"

@@ -165,6 +165,7 @@ async def test_each_attempt_of_a_job_has_a_span(spans, async_client, topic):
     assert [parent_of(span) for span in spans.named("query")] == list(map(id_of, attempts))
 
 
+@pytest.mark.long
 def test_a_handler_in_a_thread_continues_the_trace_also_after_a_redrive(spans, client, topic):
     def handle(job):
         with spans.start("query"):
@@ -222,6 +223,7 @@ def handle(job):
 """
 
 
+@pytest.mark.long
 def test_the_module_of_a_handler_enables_tracing_for_work(node, client, topic, tmp_path):
     append(client, topic, of_span(1))
     (tmp_path / "tasks.py").write_text(TASKS)

@@ -105,6 +105,7 @@ def check_sessions(earlier: EarlierRelease, seed: int) -> None:
             follower.close()
 
 
+@pytest.mark.long
 def test_both_releases_can_use_the_same_log_in_turn(earlier: EarlierRelease) -> None:
     """``UPGRADE_SEEDS=5000`` runs more seeds, beginning with ``UPGRADE_START``."""
     for seed in range(START, START + SEEDS):

@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import quorumlog
 from quorumlog.eventstore import EventTypes
 from support.event_classes import EQUAL, HARMLESS, MISREAD_BY_0_2
@@ -39,6 +41,7 @@ def _types(codec: str) -> EventTypes:
     return types
 
 
+@pytest.mark.long
 def test_events_of_0_2_are_read_as_they_were_appended_and_new_ones_have_the_same_bytes(
     tmp_path: Path,
 ) -> None:

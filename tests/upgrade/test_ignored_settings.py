@@ -44,6 +44,7 @@ USES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("choice", [0, -1], ids=["first", "last"])
 def test_each_command_in_the_error_repairs_the_topic(quorumlog_client, quorumlog_server, choice):
     client = quorumlog_client

@@ -56,6 +56,7 @@ async def test_a_client_of_release_0_2_is_refused(tmp_path):
     assert (done.returncode, done.stdout.split()) == (0, ["refused"] * 4), done.stderr
 
 
+@pytest.mark.long
 async def test_http_and_the_command_line_are_refused_without_force(tmp_path, capsys):
     async with node_in(tmp_path) as node, AsyncClient(node.address) as client:
         api = Api(node.http_address)

@@ -9,6 +9,7 @@ from year.runs import run_with_processes, simulate
 from year.scenario import COMMANDS, Script
 
 
+@pytest.mark.long
 def test_no_record_is_lost_in_a_simulated_year_of_two_commands():
     result = simulate(Script(0, listed=("erase_stream", "restore_cluster")))
     assert result.days >= 365

@@ -24,12 +24,14 @@ def _named(mutant: Mutant) -> str:
     return mutant.name
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("first", range(COUNTED, SEEDS, CHUNK))
 def test_the_nodes_form_one_cluster_and_all_join_it(first: int) -> None:
     for seed in range(first, first + CHUNK):
         run(seed)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("seed", "name"),
     [

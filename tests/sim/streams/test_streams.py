@@ -23,6 +23,7 @@ def _named(mutant: Mutant) -> str:
     return mutant.name
 
 
+@pytest.mark.long
 def test_each_stream_delivers_a_prefix_of_its_messages_and_leaves_nothing() -> None:
     assert {fault for seed in SEEDS for fault in Scenario.drawn(seed).faults} == set(FAULTS)
     counts = [run(seed).counts() for seed in SEEDS]
@@ -30,6 +31,7 @@ def test_each_stream_delivers_a_prefix_of_its_messages_and_leaves_nothing() -> N
     assert any(each["dropped"] for each in counts)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", STREAM_SEEDS[: times(1, 10)])
 def test_a_cluster_keeps_its_guarantees_on_the_real_transport(seed: int) -> None:
     lines: list[str] = []

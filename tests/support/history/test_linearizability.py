@@ -247,6 +247,7 @@ def small_histories(draw: st.DrawFn) -> list[Operation]:
     return history
 
 
+@pytest.mark.long
 @given(small_histories())
 def test_it_says_what_trying_every_order_says(history: list[Operation]) -> None:
     if is_linearizable_by_trying(history):
