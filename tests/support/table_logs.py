@@ -32,13 +32,17 @@ class ListLog:
     def end(self) -> int:
         return self._committed.value
 
+    @property
+    def appended_end(self) -> int:
+        return self._held[-1][0].header.next_offset if self._held else self.end
+
     def read(self, offset: int, max_bytes: int) -> tuple[list[Batch], int]:
         batch = next(each for each in self.batches if each.header.next_offset > offset)
         return [batch], batch.header.next_offset
 
     def append(self, draft: Draft) -> "asyncio.Future[None]":
-        offset = self._held[-1][0].header.next_offset if self._held else self.end
-        batch = draft.stamp(len(self.batches) + len(self._held) + 1, self.term, offset, 0)
+        index = len(self.batches) + len(self._held) + 1
+        batch = draft.stamp(index, self.term, self.appended_end, 0)
         outcome = asyncio.get_running_loop().create_future()
         self._held.append((batch, outcome))
         if not self.holds:

@@ -3,11 +3,14 @@
 import asyncio
 from types import SimpleNamespace
 
+import pytest
+
 from quorumlog.errors import NotLeader, OutcomeUnknown
 from quorumlog.log.batch import Draft
 from quorumlog.protocol._pb import table_pb2 as pb
 from quorumlog.tables.server import TableServer
 from sim.clock import SimClock
+from support import table_logs
 from support.virtual_time import simulated
 
 
@@ -16,7 +19,7 @@ class HeldLog:
 
     def __init__(self) -> None:
         self.term = 1
-        self.end = self.compacted_to = self.tombstones_before = 0
+        self.end = self.appended_end = self.compacted_to = self.tombstones_before = 0
         self._outcomes: list[asyncio.Future[None]] = []
 
     def append(self, draft: Draft) -> "asyncio.Future[None]":
@@ -73,3 +76,23 @@ async def test_parts_are_pending_if_the_leadership_ends_with_their_commit() -> N
     log.term = 0
     await read
     assert (await write)[0].has_pending_parts
+
+
+@simulated
+async def test_a_stopping_node_decides_nothing_before_its_earlier_batches_are_committed() -> None:
+    log = table_logs.ListLog()
+    server = table_logs.server_of(log)
+    running = asyncio.create_task(server.run())
+    absent = pb.Comparison(key="k", present=False)
+    create = table_logs.transaction(pb.Change(key="k", value=b"v"), comparisons=[absent])
+    log.holds = True
+    first = asyncio.create_task(server.write([create]))
+    await asyncio.sleep(0.1)
+    # A node cancels its tasks, and still answers calls while it transfers its leaderships.
+    running.cancel()
+    await asyncio.wait([running])
+    with pytest.raises(NotLeader):
+        await server.write([create])
+    log.commit()
+    assert (await first)[0].revision
+    assert (await server.write([create]))[0].failed

@@ -33,7 +33,7 @@ class EmbeddedTableLog:
         self._log = log
         self._worker = worker
         self._committed = Watermark(log.end_offset)
-        self._appended_end = log.end_offset
+        self.appended_end = log.end_offset
         self._waiting: deque[tuple[Ticket, asyncio.Future[None]]] = deque()
         self._flushing: asyncio.Task[None] | None = None
         self._failure: QuorumlogError = Closed("these tables are closed")
@@ -51,10 +51,10 @@ class EmbeddedTableLog:
 
     def append(self, draft: Draft) -> "asyncio.Future[Any]":
         try:
-            ticket = self._log._commits.submit(draft, self._appended_end)
+            ticket = self._log._commits.submit(draft, self.appended_end)
         except WrongExpectedOffset:
             raise Unavailable("the disk is full, and earlier writes are rolled back") from None
-        self._appended_end = ticket.end_offset
+        self.appended_end = ticket.end_offset
         outcome = asyncio.get_running_loop().create_future()
         self._waiting.append((ticket, outcome))
         if self._flushing is None:
@@ -81,7 +81,7 @@ class EmbeddedTableLog:
             self._flushing = None
 
     def _fail(self, error: Exception) -> None:
-        self._appended_end = self._committed.value
+        self.appended_end = self._committed.value
         while self._waiting:
             outcome = self._waiting.popleft()[1]
             outcome.set_exception(error)

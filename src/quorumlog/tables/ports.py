@@ -20,6 +20,11 @@ class TableLog(Protocol):
         ...
 
     @property
+    def appended_end(self) -> int:
+        """The offset of the next append. The rows from ``end`` up to it are not committed yet."""
+        ...
+
+    @property
     def term(self) -> int:
         """0 unless the table can append. It changes whenever appended batches may have been lost,
         or another writer may have appended."""

@@ -95,7 +95,9 @@ class TableReplica:
             self._read_chunk()
             if self.state.end < self.log.end:
                 return False
-        if term:
+        # A stopping node steps down while its term goes on. The rows that it has undone are still
+        # in the log then, and a command that is decided without them would contradict them.
+        if term and self.state.end >= self.log.appended_end:
             self._take_over(term)
         return True
 

@@ -90,8 +90,10 @@ class Rollout:
         wait_for(f"can-stop {node.name}", lambda: self._can_stop(node), _PATIENCE_S)
         if kill:
             node.kill()
-        else:
-            assert node.terminate(_PATIENCE_S) == 0, node.last_output(20)
+            return
+        if not self._runs(node, __version__):
+            self._drain(node)
+        assert node.terminate(_PATIENCE_S) == 0, node.last_output(20)
 
     def start(self, node, release):
         """None: this release."""
@@ -99,7 +101,18 @@ class Rollout:
         node.wait_serving(_PATIENCE_S)
         version = version_of(release)
         wait_for(f"{node.name} runs {version}", lambda: self._runs(node, version), _PATIENCE_S)
+        self._client.drain_node(node.name, undo=True)
         self.wait_for_progress()
+
+    def _drain(self, node):
+        """As the upgrade guide says: releases 0.2 and 0.3 must lead no table when they stop."""
+
+        def leads_nothing():
+            nodes = self._client.cluster_status().nodes
+            return all(each.leads == 0 for each in nodes if each.name == node.name)
+
+        self._client.drain_node(node.name)
+        wait_for(f"{node.name} leads nothing", leads_nothing, _PATIENCE_S)
 
     def _can_stop(self, node):
         with suppress(Unavailable):

@@ -34,6 +34,10 @@ class PartitionTableLog:
         return self.replica.high_watermark.value
 
     @property
+    def appended_end(self) -> int:
+        return self.replica.log.end_offset
+
+    @property
     def term(self) -> int:
         return self.replica.core.term if self.replica.serving else 0
 
