@@ -224,7 +224,7 @@ async def test_a_message_that_would_lose_a_value_is_refused(broker) -> None:
 
 
 async def test_options_may_be_numbers_of_numpy(broker) -> None:
-    attempts = []
+    attempts, is_repeated = [], asyncio.Event()
     options = {"max_workers": numpy.uint8(2), "max_attempts": numpy.int64(3)}
 
     @broker.subscriber(
@@ -234,7 +234,11 @@ async def test_options_may_be_numbers_of_numpy(broker) -> None:
         attempts.append(message.attempt)
         if message.attempt == 1:
             await message.nack(numpy.float32(0))
+        else:
+            is_repeated.set()
 
     async with TestQuorumlogBroker(broker, partitions=numpy.int64(2), wait_s=numpy.float32(60)):
         await broker.publish(1, "jobs", partition=numpy.int64(1))
+        # `publish` waits only for the first attempt.
+        await asyncio.wait_for(is_repeated.wait(), 60)
     assert attempts == [1, 2]
