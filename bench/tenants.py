@@ -91,9 +91,9 @@ def _costs(directory: Path, count: int) -> _Costs:
     clients = [_tenant(directory / str(number)) for number in range(count)]
     open_s, descriptors = time.perf_counter() - began_s, _descriptors()
     memory_bytes = _resident_bytes()
-    time.sleep(_SETTLE_S)
+    time.sleep(_SETTLE_S)  # until the nodes have stopped their timers
     cpu_s = time.process_time()
-    time.sleep(_IDLE_S)
+    time.sleep(_IDLE_S)  # the period whose CPU time is measured
     costs = _Costs(
         open_s=open_s,
         idle_cpu_s=time.process_time() - cpu_s,

@@ -63,7 +63,7 @@ def early_start(address: DirectoryAddress) -> Iterator[None]:
             yield
             deadline_s = time.monotonic() + _DETACH_S
             while not process.has_ended() and time.monotonic() < deadline_s:
-                time.sleep(_POLL_S)
+                time.sleep(_POLL_S)  # `waitpid` has no time limit
             undo.pop_all()
         connection, here = process.connection, Surroundings.here()
         status = os.fstat(connection.fileno())

@@ -269,7 +269,7 @@ def _leave_directories() -> None:
                 wake(path)
                 if _visit(path, deadline_s):
                     break
-                time.sleep(_EXIT_POLL_S)
+                time.sleep(_EXIT_POLL_S)  # the node may be starting or stopping
 
 
 def _visit(path: str, deadline_s: float) -> bool:

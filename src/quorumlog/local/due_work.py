@@ -30,6 +30,7 @@ async def do_due_work(core: NodeCore, visited: Sequence[GroupId]) -> None:
     await controller.open_partitions(visited)
     await core.broker.tables.do_due_work()
     with suppress(StorageError, Unavailable, OutcomeUnknown, OSError):  # the next run tries again
+        # No event shows that the effects of a turn are complete, so the turns repeat after a pause.
         while await controller.do_due_work() and loop.time() < deadline_s:  # noqa: ASYNC110
             await asyncio.sleep(_PAUSE_S)
 

@@ -21,7 +21,7 @@ from quorumlog.runtime.background_loop import close_in_subinterpreter
 from quorumlog.runtime.loop_thread import LoopThread
 
 _BUSY_NODES: Final = 8
-"""So many nodes can build a key index at once, or compact, before another one has to wait. Both can
+"""The number of nodes that can build a key index at once, and the number that can compact. Both can
 take hours, and a node can neither open nor close without these workers."""
 
 

@@ -117,7 +117,7 @@ def _take_directory(path: str, predecessor: socket.socket | None) -> bool:
         except BlockingIOError:
             if time.monotonic() >= deadline_s:
                 return False
-            time.sleep(_POLL_S)
+            time.sleep(_POLL_S)  # a blocking wait for the lock would have no time limit
         else:
             if lock.status().st_nlink:
                 return True

@@ -5,6 +5,7 @@ restarted, and a later import would mix the code of two releases. It could also 
 file descriptor, and would delay heartbeats.
 """
 
+# The names are unused, because loading the modules is the purpose.
 # ruff: noqa: F401
 import google.protobuf.json_format
 

@@ -73,5 +73,5 @@ def includes(runs: list[Run], known: Run) -> bool:
     for run in runs:
         if run.number == known.number:
             return run.id == known.id and run.requests >= known.requests
-    # So many runs have followed that the slot was used again.
+    # The known run may be missing only because a later run has overwritten its slot.
     return bool(runs) and runs[-1].number >= known.number + _SLOTS
