@@ -1,7 +1,7 @@
 """What all readers of files take and return."""
 
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import field
 from datetime import tzinfo
 from typing import Final, NamedTuple
@@ -39,23 +39,78 @@ class ReadOptions:
     nulls: tuple[str, ...] = ()
     types: Mapping[str, str] = field(default_factory=dict)
     repartition: bool = False
+    path_columns: Mapping[str, str | int | None] = field(default_factory=dict)
+    """The columns that a part of a Parquet directory has in its path, as in ``year=2024/``. Each
+    row gets them after its own columns, unless the file has a column of that name."""
+
+
+class BadRow(NamedTuple):
+    """A row that cannot become a record, although the rows after it can be read.
+
+    A reader reports it in ``Block.bad_rows`` and goes on. The command then refuses the file, or
+    sets the row aside. A reader raises only for what concerns the whole file, such as its header.
+
+    Attributes:
+        number: the line or row where it begins, counted from 1.
+        reason: the whole message: the place, what is wrong, and what to do.
+        text: the row as the file has it, with or without its line end. Bytes that are not text
+            are escaped with ``surrogateescape``. A row of Parquet is a JSON object.
+        is_cut_off: the file ends in this row, before its line end. It may be half-written.
+    """
+
+    number: int
+    reason: str
+    text: str
+    is_cut_off: bool = False
+
+
+class Excerpt(NamedTuple):
+    """How to make a file of some rows of the input, so that they give the same records there.
+
+    Attributes:
+        header: the text before the first row, with its line end. The file is in UTF-8.
+        options: arguments of ``quorumlog produce`` for what the reader has concluded from the whole
+            input and could not conclude from a few rows, such as ``("--type", "zip=text")``.
+    """
+
+    header: str = ""
+    options: Sequence[str] = ()
 
 
 class Block(NamedTuple):
-    """Consecutive records of a file. A block without records only shows that the reader works.
+    """Consecutive rows of a file. A block without any only shows that the reader works.
 
     Attributes:
         numbers: the line or row of each record, counted from 1.
         partitions: the partition of each record, if the file has partitions.
+        unit: what the numbers count: ``line`` or ``row``.
+        bad_rows: the rows of this part of the file that have no record, in order.
+        text_of: takes the position of a record in the block, and returns its row as in
+            ``BadRow.text``. The command needs it to set aside a record that the topic would
+            refuse. None if the value of the record is that text.
+        excerpt: the same for all blocks of a file.
     """
 
     numbers: Sequence[int]
     records: Sequence[bytes | RecordData]
     partitions: Sequence[int | None] | None = None
     unit: str = "line"
+    bad_rows: Sequence[BadRow] = ()
+    text_of: Callable[[int], str] | None = None
+    excerpt: Excerpt = Excerpt()
 
     def place(self, position: int) -> str:
+        """Return where the record at ``position`` is in the file, for a message."""
         return f"{self.unit} {self.numbers[position]}"
+
+
+def field_path(name: str, names: Container[str]) -> list[str]:
+    """Return the steps to the field that ``--key-field`` or ``--time-field`` calls ``name``.
+
+    ``user.id`` is the field ``id`` of the field ``user``, as in DuckDB. But if ``names``, the
+    fields at the top of the row, have one that is called ``user.id``, it is that one.
+    """
+    return [name] if name in names else name.split(".")
 
 
 def records_of(
