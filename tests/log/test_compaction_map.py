@@ -1,5 +1,6 @@
 """The memory of a compaction pass: the key map beside a dict, the producers, and their bounds."""
 
+import sys
 import tracemalloc
 from random import Random
 
@@ -9,6 +10,17 @@ from hypothesis import strategies as st
 
 from quorumlog.log.cleaning import key_map
 from quorumlog.log.cleaning.key_map import PRODUCER_BYTES, SLOT_BYTES, KeyMap, NewestBatches
+
+
+def bytes_held_by_the_module() -> int:
+    """Return the memory that the code of key_map.py has allocated and not freed.
+
+    The total of the process would also count the test's own objects, and the threads that earlier
+    tests have left.
+    """
+    only_the_module = tracemalloc.Filter(inclusive=True, filename_pattern=key_map.__file__)
+    snapshot = tracemalloc.take_snapshot().filter_traces([only_the_module])
+    return sum(trace.size for trace in snapshot.traces)
 
 
 @given(st.lists(st.binary(max_size=3), max_size=200), st.integers(1, 4_000))
@@ -40,15 +52,13 @@ def test_the_map_does_not_exceed_its_memory() -> None:
     keys = [b"key-%d" % number for number in range(15_001)]
     tracemalloc.start()
     try:
-        before = tracemalloc.get_traced_memory()[0]
         key_map = KeyMap(map_bytes, 10**9)
         full = [key_map.put(key, offset) for offset, key in enumerate(keys)]
-        taken = tracemalloc.get_traced_memory()[0] - before
+        taken = bytes_held_by_the_module()
     finally:
         tracemalloc.stop()
     assert full == [True] * 15_000 + [False]
-    # The list of answers is in it too.
-    assert taken <= map_bytes + 8 * len(full) + 2_000
+    assert map_bytes <= taken <= map_bytes + 2_000
     assert key_map.size_bytes == map_bytes
 
 
@@ -78,14 +88,15 @@ def test_a_producer_needs_at_most_the_estimated_memory() -> None:
     ids = [random.getrandbits(63) for _ in range(20_000)]
     tracemalloc.start()
     try:
-        before = tracemalloc.get_traced_memory()[0]
         newest = NewestBatches(len(ids))
         for index, producer_id in enumerate(ids):
             newest.note(producer_id, index + 10_000)
-        taken = tracemalloc.get_traced_memory()[0] - before
+        taken = bytes_held_by_the_module()
     finally:
         tracemalloc.stop()
-    assert taken <= PRODUCER_BYTES * len(ids)
+    # The map keeps the indexes alive, although this test has created them.
+    index_bytes = sys.getsizeof(10_000)
+    assert 0 < taken <= (PRODUCER_BYTES - index_bytes) * len(ids)
 
 
 def test_keys_with_half_a_digest_in_common_are_distinguished(

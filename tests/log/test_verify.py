@@ -623,9 +623,11 @@ def test_an_index_file_with_a_wrong_count_allocates_no_memory() -> None:
     path = FIRST.replace(".log", ".index")
     disk.open(path).allocate(50_000_000)
     tracemalloc.start()
-    assert only(report_of_files(disk)).flaw == Flaw.INDEX
-    assert tracemalloc.get_traced_memory()[1] < 10_000_000
-    tracemalloc.stop()
+    try:
+        assert only(report_of_files(disk)).flaw == Flaw.INDEX
+        assert tracemalloc.get_traced_memory()[1] < 10_000_000
+    finally:
+        tracemalloc.stop()
 
 
 def test_an_open_log_with_many_segments_is_listed_only_a_few_times(
