@@ -74,7 +74,7 @@ def test_types_of_pandas():
     record = records_in(data, notes.append, key_field="k", time_field="t", time_zone=UTC)[0]
     assert (record.key, record.timestamp) == (b"7", -1)
     changed = {"t": "1969-12-31T23:59:59.999999999", "d": 1.5, "x": None}
-    assert json.loads(record.value, parse_float=Decimal) == row | changed
+    assert json.loads(record.value, parse_float=Decimal) == row | changed | {"__index_level_0__": 7}
     assert "column 'x': JSON has no Infinity, so it becomes null" in notes
 
 

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any
 
+from quorumlog.errors import InvalidArgument
 from quorumlog.files.formats import format_of, read
 from quorumlog.files.rows import ReadOptions
 from quorumlog.files.source import Source
@@ -21,5 +22,9 @@ def records_in(
         format = format_of(source, options, notify)
         if format == "csv":
             source.store()
-        blocks = read(source, format, options, notify)
-        return [record_data(each) for block in blocks for each in block.records]
+        records = []
+        for block in read(source, format, options, notify):
+            if block.bad_rows:
+                raise InvalidArgument(block.bad_rows[0].reason)
+            records += map(record_data, block.records)
+        return records

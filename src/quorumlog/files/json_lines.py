@@ -4,152 +4,190 @@ import base64
 import json
 import re
 from collections.abc import Callable, Iterator
-from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.rows import (
-    Block,
-    Notify,
-    Number,
-    ReadOptions,
-    check_fields,
-    key_of_number,
-    shown,
-)
+from quorumlog.files.fields import EventTimes, key_of, text_at
+from quorumlog.files.rows import BadRow, Block, Notify, Number, ReadOptions, shown
 from quorumlog.files.source import Source
 from quorumlog.files.text import encoding_of, text_lines
-from quorumlog.files.times import parse_time
 from quorumlog.types import RecordData
 
 _BASE64: Final = "_base64"
-_MEMBERS: Final = frozenset(
+"""``consume`` adds this to the name of a member whose bytes are not text."""
+_RECORD_MEMBERS: Final = frozenset(
     {"topic", "partition", "offset", "timestamp_ms", "event_time_ms"}
     | {name + form for name in ("key", "value", "headers") for form in ("", _BASE64)}
 )
-_STRING_OR_CONSTANT: Final = re.compile(r'("(?:[^"\\]|\\.)*+")|NaN|-?Infinity')
-_ONE_A_LINE: Final = "each line must be one JSON object, as `jq -c '.[]'` prints them for an array"
+_STRING_OR_CONSTANT: Final = re.compile(r'(?P<string>"(?:[^"\\]|\\.)*+")|NaN|-?Infinity')
+_SPACE: Final = " \t\r\n\ufeff"
+"""Files that were joined have a byte order mark in the middle."""
+_ONE_A_LINE: Final = "each line must be one JSON object"
+
+
+class _Parsed(NamedTuple):
+    """The record of a line, and the partition that the line gives it."""
+
+    record: RecordData
+    partition: int | None = None
 
 
 def read_json_rows(source: Source, options: ReadOptions, notify: Notify) -> Iterator[Block]:
     """Yield a record for each line. Its value is the text of the line, so no number changes."""
-    constants: list[str] = []
-    decode = json.JSONDecoder(parse_float=Number, parse_constant=constants.append).decode
-
-    @lru_cache(maxsize=1024)
-    def time_ms(text: str) -> int:
-        return parse_time(text, options.time_format, options.time_zone).since_1970_ms()
-
-    def parse(line: str) -> tuple[RecordData, None]:
-        row = _object(decode(line))
-        if constants:
-            notify(f"JSON has no {constants[0]}, so it becomes null")
-            line = _STRING_OR_CONSTANT.sub(lambda found: found[1] or "null", line)
-            constants.clear()
-        key, time = (
-            _field(row, options.key_field, options),
-            _field(row, options.time_field, options),
-        )
-        if time is None and options.time_field is not None:
-            raise InvalidArgument(f"the field {options.time_field!r} is null: give each row a time")
-        timestamp = None if time is None else time_ms(time)
-        encoded_key = key_of_number(key) if isinstance(key, Number) else key
-        return RecordData(line.encode(), encoded_key, timestamp=timestamp), None
-
-    return _blocks(source, options, parse)
+    return _blocks(source, options, _RowParser(options, notify).parse)
 
 
 def read_json_records(source: Source, options: ReadOptions) -> Iterator[Block]:
     """Yield the records that ``consume`` has printed. Only the value is required."""
-
-    def parse(line: str) -> tuple[RecordData, int | None]:
-        record = _object(json.loads(line))
-        if not (record.keys() <= _MEMBERS and ("value" in record or "value_base64" in record)):
-            raise InvalidArgument(
-                "this is not a record as `consume --output json` prints it: pass --input jsonl to "
-                "store each line as a value"
-            )
-        time_ms = _integer(record, "event_time_ms")
-        if time_ms is None:
-            time_ms = _integer(record, "timestamp_ms")
-        value, key = _member(record, "value"), _member(record, "key")
-        partition = None if options.repartition else _integer(record, "partition")
-        return RecordData(value, key, _headers(record), timestamp=time_ms), partition
-
-    return _blocks(source, options, parse)
+    return _blocks(source, options, lambda line: _printed_record(line, options.repartition))
 
 
 def _blocks(
-    source: Source, options: ReadOptions, parse: Callable[[str], tuple[RecordData, int | None]]
+    source: Source, options: ReadOptions, parse: Callable[[str], _Parsed]
 ) -> Iterator[Block]:
+    """Yield a record for each line that is not empty, or a bad row if ``parse`` raises."""
     head = source.head.decode(encoding_of(source.head, options.encoding), "replace")
-    if head.lstrip("\ufeff \t").startswith("["):
+    if head.lstrip(_SPACE).startswith("["):
         # Before the line is read, because an array of all rows may exceed the limit of a line.
-        raise InvalidArgument(f"line 1: {_ONE_A_LINE}")
-    number = 0
+        raise InvalidArgument(f"line 1: {_ONE_A_LINE}, as `jq -c '.[]'` prints them for an array")
+    first = 1
     for lines in text_lines(source, options.encoding):
-        rows = []
-        for line in lines:
-            number += 1
-            # Files that were joined have a byte order mark in the middle.
-            if not (text := line.strip(" \t\r\n\ufeff")):
-                continue
-            try:
-                rows.append((number, *parse(text)))
-            except json.JSONDecodeError as error:
-                raise InvalidArgument(
-                    f"line {number} is not JSON ({error.msg}: column {error.colno}): {_ONE_A_LINE}"
-                ) from None
-            except (InvalidArgument, ValueError, RecursionError) as error:
-                raise InvalidArgument(f"line {number}: {error}") from None
-        if rows:
-            numbers, records, partitions = zip(*rows, strict=True)
-            yield Block(numbers, records, None if set(partitions) == {None} else partitions)
+        yield _block(lines, first, parse)
+        first += len(lines)
+
+
+def _block(lines: list[str], first: int, parse: Callable[[str], _Parsed]) -> Block:
+    """``lines`` have their line ends, and the first one has the number ``first``."""
+    numbers: list[int] = []
+    parsed: list[_Parsed] = []
+    bad_rows: list[BadRow] = []
+    for number, line in enumerate(lines, first):
+        text = line.strip(_SPACE)
+        if not text:
+            continue
+        try:
+            parsed.append(parse(text))
+            numbers.append(number)
+        except (InvalidArgument, ValueError, RecursionError) as error:
+            is_cut_off = not line.endswith(("\n", "\r"))
+            bad_rows.append(BadRow(number, _reason(number, error), line, is_cut_off))
+    partitions = [each.partition for each in parsed]
+    return Block(
+        numbers,
+        [each.record for each in parsed],
+        partitions if any(each is not None for each in partitions) else None,
+        bad_rows=bad_rows,
+        text_of=lambda position: lines[numbers[position] - first],
+    )
+
+
+def _reason(number: int, error: Exception) -> str:
+    if isinstance(error, json.JSONDecodeError):
+        return (
+            f"line {number} is not JSON ({error.msg}: column {error.colno}): {_ONE_A_LINE}, so "
+            "correct it, or join objects of several lines with `jq -c .`"
+        )
+    if isinstance(error, RecursionError):
+        return f"line {number} is nested too deeply: pass --input lines to store lines unchecked"
+    if isinstance(error, UnicodeError):
+        return f"line {number} has text that is not valid Unicode: correct it"
+    return f"line {number}: {error}"
 
 
 def _object(value: object) -> dict[str, Any]:
     if not isinstance(value, dict):
-        raise InvalidArgument(_ONE_A_LINE)
+        raise InvalidArgument(f"{_ONE_A_LINE}: pass --input lines to store other values")
     return value
 
 
-def _field(row: dict[str, Any], name: str | None, options: ReadOptions) -> str | None:
-    if name is None:
-        return None
-    if name not in row:
-        check_fields(list(row), options, "the object")
-    value = row[name]
-    if isinstance(value, dict | list):
-        raise InvalidArgument(f"the field {name!r} must be a string or a number")
-    return value if value is None or isinstance(value, str) else json.dumps(value)
+class _RowParser:
+    """Makes records of the lines of one file, which may be any objects."""
+
+    def __init__(self, options: ReadOptions, notify: Notify) -> None:
+        self._options = options
+        self._notify = notify
+        self._event_times = EventTimes(options)
+        # The NaN and Infinity of the present line. Python writes them, although JSON has none.
+        self._constants: list[str] = []
+        # `append` returns None, so a constant is decoded as null.
+        self._decoder = json.JSONDecoder(
+            parse_float=Number, parse_int=Number, parse_constant=self._constants.append
+        )
+
+    def parse(self, line: str) -> _Parsed:
+        self._constants.clear()
+        row = _object(self._decoder.decode(line))
+        key = time_ms = None
+        if self._options.key_field is not None:
+            key = key_of(text_at(row, self._options.key_field, "the object"))
+        if self._options.time_field is not None:
+            time_text = text_at(row, self._options.time_field, "the object")
+            time_ms = self._event_times.time_ms(time_text)
+        if self._constants:
+            for constant in dict.fromkeys(self._constants):
+                self._notify(f"JSON has no {constant}, so it becomes null")
+            # Strings are matched too, so that these words stay as they are inside them.
+            line = _STRING_OR_CONSTANT.sub(lambda found: found["string"] or "null", line)
+        return _Parsed(RecordData(line.encode(), key, timestamp=time_ms))
 
 
-def _integer(record: dict[str, Any], name: str) -> int | None:
-    value = record.get(name)
+def _printed_record(line: str, repartition: bool) -> _Parsed:
+    """Return the record that ``consume`` has printed as ``line``."""
+    members = _object(json.loads(line))
+    has_value = "value" in members or "value" + _BASE64 in members
+    if not (has_value and members.keys() <= _RECORD_MEMBERS):
+        raise InvalidArgument(
+            "this is not a record as `consume --output json` prints it: pass --input jsonl to "
+            "store each line as a value"
+        )
+    # The copy gets a new time of the append, so the old one serves as its event time.
+    time_ms = _integer(members, "event_time_ms")
+    if time_ms is None:
+        time_ms = _integer(members, "timestamp_ms")
+    value, key = _optional_bytes(members, "value"), _optional_bytes(members, "key")
+    record = RecordData(value, key, _headers(members), timestamp=time_ms)
+    return _Parsed(record, None if repartition else _integer(members, "partition"))
+
+
+def _integer(members: dict[str, Any], name: str) -> int | None:
+    value = members.get(name)
     if value is not None and type(value) is not int:
         raise InvalidArgument(f"{name!r} must be an integer, not {shown(json.dumps(value))}")
     return value
 
 
-def _member(record: dict[str, Any], name: str) -> bytes | None:
-    given = [each for each in (name, name + _BASE64) if record.get(each) is not None]
+def _given_name(members: dict[str, Any], name: str) -> str | None:
+    """Return ``name`` or its form for Base64, whichever is not null in ``members``."""
+    given = [each for each in (name, name + _BASE64) if members.get(each) is not None]
     if len(given) > 1:
         raise InvalidArgument(f"a record must have {name!r} or {name + _BASE64!r}, not both")
-    return _bytes(given[0], record[given[0]]) if given else None
+    return given[0] if given else None
 
 
-def _headers(record: dict[str, Any]) -> dict[str, bytes]:
-    form = _BASE64 if "headers_base64" in record else ""
-    headers = record.get("headers" + form) or {}
-    if not isinstance(headers, dict):
-        raise InvalidArgument(f"'headers{form}' must be an object")
-    return {
-        (name + form).removesuffix(_BASE64): _bytes(name + form, text)
-        for name, text in headers.items()
-    }
+def _optional_bytes(members: dict[str, Any], name: str) -> bytes | None:
+    given = _given_name(members, name)
+    return None if given is None else _bytes(given, members[given])
+
+
+def _headers(members: dict[str, Any]) -> dict[str, bytes]:
+    """Return the headers. Either all are in Base64, or those whose own names say so."""
+    given = _given_name(members, "headers")
+    if given is None:
+        return {}
+    if not isinstance(members[given], dict):
+        raise InvalidArgument(f"{given!r} must be an object")
+    form = given.removeprefix("headers")
+    headers = {}
+    for name, text in members[given].items():
+        plain_name = (name + form).removesuffix(_BASE64)
+        if plain_name in headers:
+            raise InvalidArgument(f"the header {shown(plain_name)} occurs twice: remove one")
+        headers[plain_name] = _bytes(name + form, text)
+    return headers
 
 
 def _bytes(name: str, text: object) -> bytes:
+    """Return the bytes of the member ``name``, whose ending tells whether ``text`` is Base64."""
     if not isinstance(text, str):
         raise InvalidArgument(f"{shown(name)} must be a string, not {shown(json.dumps(text))}")
     if not name.endswith(_BASE64):

@@ -1,7 +1,7 @@
 """What all readers of files take and return."""
 
 import json
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import field
 from datetime import tzinfo
 from typing import Final, NamedTuple
@@ -102,15 +102,6 @@ class Block(NamedTuple):
     def place(self, position: int) -> str:
         """Return where the record at ``position`` is in the file, for a message."""
         return f"{self.unit} {self.numbers[position]}"
-
-
-def field_path(name: str, names: Container[str]) -> list[str]:
-    """Return the steps to the field that ``--key-field`` or ``--time-field`` calls ``name``.
-
-    ``user.id`` is the field ``id`` of the field ``user``, as in DuckDB. But if ``names``, the
-    fields at the top of the row, have one that is called ``user.id``, it is that one.
-    """
-    return [name] if name in names else name.split(".")
 
 
 def records_of(
