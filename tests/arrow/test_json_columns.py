@@ -8,7 +8,7 @@ import pyarrow as pa
 import pytest
 
 from quorumlog import InvalidArgument, RecordData, UndecodableValue
-from quorumlog.arrow import frames
+from quorumlog.arrow import frames, json_columns
 
 
 def fields(consumer, **options):
@@ -142,3 +142,96 @@ def test_reads_without_records_or_fields(consumer_of):
     assert fields(consumer_of()) == {}
     assert fields(consumer_of(), schema={"a": "int8"}) == {"a": []}
     assert consumer_of([b"{}"] * 3).to_arrow(json=True).read_all().num_rows == 3
+
+
+@pytest.mark.parametrize(
+    "numbers",
+    [
+        ["0.5", "99999999999999.99"],
+        ["0.5", "-1.234567890123456789"],
+        ["0.5", "1e-400"],
+        ["0.5", "1e400"],
+        ["9007199254740993", "0.5"],
+    ],
+)
+@pytest.mark.parametrize("form", ["%s", '[{"b":%s}]'])
+def test_no_number_is_rounded_to_an_inferred_float(consumer_of, numbers, form):
+    texts = [form % numbers[0]] * 150 + [form % numbers[1]]
+    consumer = consumer_of([f'{{"a":{each}}}'.encode() for each in texts])
+    with pytest.raises(UndecodableValue, match=r"offset 150 .*double.*schema={'a': 'string'}"):
+        fields(consumer)
+    assert fields(consumer, schema={"a": "string"}) == {"a": texts}
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "kind"),
+    [
+        ("1", "0.5", pa.float64()),
+        ("null", "true", pa.bool_()),
+        ("0.0000125", "99999999999999.99", pa.decimal128(38, 7)),
+        ("9007199254740993", "0.5", pa.decimal128(38, 1)),
+        ("-1", str(2**64), pa.decimal128(38, 0)),
+        ("1e40", "0.1234567890123456789", pa.string()),
+        ("NaN", "0.1234567890123456789", pa.string()),
+        ('"x"', "1", pa.string()),
+        ('{"b":1}', "[1]", pa.string()),
+    ],
+)
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_caller_that_shows_all_values_gets_a_type_that_holds_them(first, last, kind, order):
+    # Python does not see the values after the first rows of a chunk, if pyarrow can parse them.
+    nulls = ["null"] * json_columns.FIRST_ROWS
+    usual = "0.5" if first == "0.0000125" else "null"
+    parts = [[usual], [*nulls, first], [*nulls, last]]
+    parts = [parts[0], *parts[1:][::order]]
+    chunks = [pa.array([f'{{"a":{each}}}'.encode() for each in part]) for part in parts]
+    columns = json_columns.JsonColumns(None, infers=True)
+    columns.learn_all(lambda: chunks)
+    assert columns.schema == pa.schema({"a": kind})
+    assert list(columns.text_fields()) == (["a"] if kind == pa.string() else [])
+    found = [each for chunk in chunks for rows in columns.tables(chunk) for each in rows["a"]]
+    for text, cell in zip([each for part in parts for each in part], found, strict=True):
+        if kind == pa.string() and text != "null":
+            assert cell.as_py() == text.strip('"')
+        else:
+            assert cell.as_py() == json.loads(text, parse_float=Decimal)
+
+
+def event(number):
+    return {f"kind{number % 30}": dict.fromkeys("abcdefghi", number)}
+
+
+@pytest.mark.parametrize(
+    "document_of",
+    [
+        event,
+        lambda number: {f"field{number % 200}": number},
+        lambda number: {"events": [event(number), {}, None]},
+        lambda number: event(number) if number > 900 else {},
+    ],
+    ids=["sparse", "wide", "nested", "late"],
+)
+def test_memory_follows_the_size_of_the_columns(consumer_of, monkeypatch, document_of):
+    limit_bytes = 128 * 1024
+    monkeypatch.setattr(json_columns, "PIECE_BYTES", limit_bytes)
+    monkeypatch.setattr(frames, "_KEPT_BYTES", limit_bytes)
+    monkeypatch.setattr(frames, "_MAX_THREADS", 1)
+    documents = [document_of(number) for number in range(1500)]
+    consumer = consumer_of([json.dumps(each).encode() for each in documents])
+    before_bytes, offsets, sizes = pa.total_allocated_bytes(), [], []
+    for batch in consumer.to_arrow(json=True):
+        sizes.append(batch.nbytes)
+        assert pa.total_allocated_bytes() - before_bytes < 10 * limit_bytes
+        offsets += batch["offset"].to_pylist()
+        last = batch[-1:].to_pylist()[0]
+        assert all(last[name] is not None for name in documents[last["offset"]])
+    assert offsets == list(range(1500))
+    assert max(sizes) < 1.5 * limit_bytes < sum(sizes) / 10
+
+
+def test_an_error_in_a_later_piece_names_its_record(consumer_of, monkeypatch):
+    monkeypatch.setattr(json_columns, "PIECE_BYTES", 64)
+    consumer = consumer_of([b'{"a":1}'] * 130 + [b'{"a":"x"}'])
+    for options in ({}, {"schema": {"a": "int8"}}):
+        with pytest.raises(UndecodableValue, match="offset 130 "):
+            fields(consumer, **options)

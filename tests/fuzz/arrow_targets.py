@@ -52,10 +52,10 @@ def _check_json(data: bytes) -> None:
     values, columns = pa.array(texts), JsonColumns(None, infers=True)
     try:
         columns.learn(values[:1])
-        if (table := columns.parse_quickly(values, columns.schema)) is None:
+        if columns.quick_parser.parse(values) is None:
             columns.learn(values)
-            columns.freeze()
-            table = columns.parse_quickly(values, columns.schema) or columns.parse(values)
+        columns.freeze()
+        table = pa.Table.from_batches(columns.tables(values))
     except MisfitRow as error:
         raise InvalidArgument(str(error)) from None
     if table.num_columns:

@@ -1,18 +1,25 @@
-"""Turns the batches of a read into Arrow record batches of one schema, in bounded memory."""
+"""Turns the batches of a read into Arrow record batches of one schema, in bounded memory.
+
+The records are collected in chunks. Each chunk is decoded into the columns of records, with the
+values as bytes. For JSON, a second stage replaces the values with their fields.
+"""
 
 import asyncio
 from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import replace
 from itertools import chain
 from types import SimpleNamespace
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
 import numpy as np
 import pyarrow as pa
 
-from quorumlog.arrow.json_columns import JsonColumns, MisfitRow
+from quorumlog._dataclasses import dataclass
+from quorumlog.arrow.json_columns import FIRST_ROWS, JsonColumns, MisfitRow
+from quorumlog.arrow.one_pass import OnePassReader
 from quorumlog.arrow.record_arrays import HEADERS, array_of, decode
 from quorumlog.arrow.record_bounds import Messages, find_records
 from quorumlog.errors import InvalidArgument, UndecodableValue
@@ -21,14 +28,16 @@ from quorumlog.log.records import plain_body
 from quorumlog.types import Buffer
 
 CHUNK_BYTES: Final = 4 * 1024 * 1024
-"""Records of about this size become one record batch."""
+"""Records of about this size are decoded together. They become one record batch, unless their JSON
+columns are too large for one."""
 
 SAMPLE_BYTES: Final = 32 * 1024 * 1024
 """The first records of this size decide the names and types of JSON columns."""
 
 _ROW_BYTES: Final = 40
 """A row takes this in addition to its content."""
-_FIRST_ROWS: Final = 100
+_KEPT_BYTES: Final = 64 * 1024 * 1024
+"""The columns of the sample are kept up to this size. The rest of it is parsed a second time."""
 _MAX_THREADS: Final = 4
 
 _TIME: Final = pa.timestamp("ms", "UTC")
@@ -56,16 +65,22 @@ class Part(Protocol):
 
 
 class _Chunk:
-    """Collects records, and decodes them together."""
+    """Collects records, and decodes them together.
+
+    Each list has one entry for each part that was added. A part may want only some of the records
+    in the body of its batch.
+    """
 
     def __init__(self) -> None:
         self.size_bytes = 0
         self._bodies: list[Buffer] = []
         self._body_counts: list[int] = []
+        """The number of records in each body."""
         self._firsts: list[int] = []
-        """In each body, ``_counts`` records are wanted from this one on."""
-        self._offsets = [np.empty(0, np.int64)]
+        """The index of the first wanted record in each body."""
         self._counts: list[int] = []
+        """The number of wanted records in each body."""
+        self._offsets = [np.empty(0, np.int64)]  # numpy cannot concatenate an empty list
         self._times_ms: list[int] = []
         self._places: dict[str, list[Any]] = {name: [] for name in _PLACES}
 
@@ -80,11 +95,10 @@ class _Chunk:
         self._bodies.append(body)
         self._body_counts.append(len(deltas))
         self._firsts.append(first)
-        self._offsets.append(
-            np.arange(base + first, base + end)
-            if isinstance(deltas, range)
-            else np.array(deltas[first:end], np.int64) + base
-        )
+        if isinstance(deltas, range):
+            self._offsets.append(np.arange(base + first, base + end))
+        else:  # compaction has left gaps between the offsets
+            self._offsets.append(np.array(deltas[first:end], np.int64) + base)
         self._counts.append(end - first)
         self._times_ms.append(header.timestamp_ms)
         for name, places in self._places.items():
@@ -92,6 +106,8 @@ class _Chunk:
         self.size_bytes += len(body) + _ROW_BYTES * len(deltas)
 
     def decode(self, schema: pa.Schema) -> pa.RecordBatch:
+        """The rows of all wanted records. Call this once: it releases the bodies."""
+        # For each row, the index of its part.
         parts = np.arange(len(self._counts)).repeat(self._counts)
         times_ms = np.array(self._times_ms, np.int64)[parts]
         arrays = decode(self._take_records(), times_ms)
@@ -116,12 +132,14 @@ class _Chunk:
         self._bodies = []
         if self._counts == self._body_counts:
             return records
+        # A wanted record is shifted by the unwanted ones of earlier bodies, and of its own.
         unwanted = np.subtract(self._body_counts, self._counts)
         shifts = (unwanted.cumsum() - unwanted + self._firsts).repeat(self._counts)
         wanted = np.arange(len(shifts)) + shifts
         return Messages(records.data, records.starts[wanted], records.ends[wanted])
 
     def error(self, rows: pa.RecordBatch, misfit: MisfitRow) -> UndecodableValue:
+        """The error for one of the ``rows`` that :meth:`decode` has returned."""
         part = int(np.searchsorted(np.cumsum(self._counts), misfit.row, "right"))
         fields = {name: rows[name][misfit.row].as_py() for name in ("offset", "key", "value")}
         record = SimpleNamespace(
@@ -133,80 +151,143 @@ class _Chunk:
         return UndecodableValue(record, str(misfit), decoder="to_arrow")
 
 
-class _Parsing(NamedTuple):
-    """A chunk whose values another thread parses against ``schema``."""
+@dataclass(slots=True)
+class _Piece:
+    """Consecutive rows of a chunk, on their way through :class:`_JsonStage`.
+
+    Attributes:
+        chunk_rows: all rows of the chunk, of which this piece has ``[start, stop)``.
+        parsing: the work of ``quick_parser`` in another thread. None: it has not begun, or its
+            result was dropped.
+    """
 
     chunk: _Chunk
-    rows: pa.RecordBatch
-    schema: pa.Schema
-    table: "Future[pa.Table | None]"
+    chunk_rows: pa.RecordBatch
+    start: int
+    stop: int
+    parsing: "Future[pa.RecordBatch | None] | None" = None
+
+    @property
+    def rows(self) -> pa.RecordBatch:
+        return self.chunk_rows[self.start : self.stop]
+
+    def parsed(self) -> pa.RecordBatch | None:
+        """Wait for the fields. None: Python has to look at the values."""
+        return None if self.parsing is None else self.parsing.result()
 
 
 class _JsonStage:
-    """Replaces the column ``value``. It holds chunks back until the schema is final."""
+    """Replaces the column ``value`` with the fields of its JSON objects.
+
+    A stream has one schema, so the chunks of the sample wait until it is learned. Chunks wait as
+    text, because their columns can be a hundred times larger. Only the first few pieces of the
+    queue are being parsed, each by one thread.
+    """
 
     def __init__(self, schema: Any, *, infers: bool) -> None:
         self._columns = JsonColumns(schema, infers=infers)
         self._thread_count = min(pa.cpu_count(), _MAX_THREADS)
         self._threads = ThreadPoolExecutor(self._thread_count, "quorumlog-json")
-        self._waiting: deque[_Parsing] = deque()
+        self._queue: deque[_Piece] = deque()
         self._is_sampling = infers
+        self._sample_bytes = 0
 
     def add(self, chunk: _Chunk, rows: pa.RecordBatch, is_last: bool) -> Iterator[pa.RecordBatch]:
-        waiting = self._waiting
-        if self._is_sampling and not waiting:
-            self._learn(chunk, rows.slice(0, _FIRST_ROWS))
-        waiting.append(self._start(chunk, rows))
+        """The record batches that are complete with this chunk."""
+        self._queue.append(_Piece(chunk, rows, 0, len(rows)))
         if self._is_sampling:
-            if not is_last and sum(each.chunk.size_bytes for each in waiting) < SAMPLE_BYTES:
+            self._sample_bytes += chunk.size_bytes
+            if not is_last and self._sample_bytes < SAMPLE_BYTES:
                 return
-            self._end_sample()
-        while len(waiting) > (0 if is_last else self._thread_count):
-            yield self._joined(waiting.popleft())
+            self._learn_sample()
+        self._parse_ahead()
+        # The pieces that stay keep the threads busy while the caller reads the next chunk.
+        while len(self._queue) > (0 if is_last else self._thread_count):
+            piece = self._queue.popleft()
+            self._parse_ahead()
+            yield from self._record_batches(piece)
         if is_last:
             self._threads.shutdown()
 
-    def _start(self, chunk: _Chunk, rows: pa.RecordBatch) -> _Parsing:
-        schema = self._columns.schema
-        table = self._threads.submit(self._columns.parse_quickly, rows["value"], schema)
-        return _Parsing(chunk, rows, schema, table)
+    def _parse_ahead(self) -> None:
+        """Make sure that the first pieces are being parsed. Each is divided first, if the current
+        schema makes it too large."""
+        place = 0
+        while place < min(len(self._queue), self._thread_count):
+            piece = self._queue[place]
+            if piece.parsing is None:
+                self._divide(place)
+                parse = self._columns.quick_parser.parse
+                piece.parsing = self._threads.submit(parse, piece.rows["value"])
+            place += 1
 
-    def _current(self, parsing: _Parsing) -> _Parsing:
-        if parsing.schema is self._columns.schema:
-            return parsing
-        return self._start(parsing.chunk, parsing.rows)
+    def _divide(self, place: int) -> None:
+        """Shorten the piece at this place of the queue, and put the rest of it after it."""
+        piece = self._queue[place]
+        parts = list(self._columns.pieces(piece.rows["value"]))
+        for other in reversed(parts[1:]):
+            rest = _Piece(piece.chunk, piece.chunk_rows, piece.start + other.start, piece.stop)
+            self._queue.insert(place + 1, rest)
+            piece.stop = rest.start
 
-    def _learn(self, chunk: _Chunk, rows: pa.RecordBatch) -> None:
-        try:
-            self._columns.learn(rows["value"])
-        except MisfitRow as misfit:
-            raise chunk.error(rows, misfit) from None
+    def _learn_sample(self) -> None:
+        """Learn the schema from the whole queue.
 
-    def _end_sample(self) -> None:
-        for _ in range(len(self._waiting)):
-            parsing = self._current(self._waiting.popleft())
-            if parsing.table.result() is None:
-                self._learn(parsing.chunk, parsing.rows)
-            self._waiting.append(parsing)
+        Python reads only the pieces that pyarrow cannot parse with the schema so far. The columns
+        of the others are kept, up to a limit, so that an ordinary sample is parsed only once.
+        """
+        first = self._queue[0]
+        self._learn(replace(first, stop=min(first.stop, FIRST_ROWS)))
+        checked: list[_Piece] = []
+        kept_bytes = 0
+        while self._queue:
+            self._parse_ahead()
+            piece = self._queue.popleft()
+            checked.append(piece)
+            fields, schema = piece.parsed(), self._columns.schema
+            if fields is None:
+                self._learn(piece)
+            else:
+                kept_bytes += fields.get_total_buffer_size()
+                if kept_bytes > _KEPT_BYTES:
+                    piece.parsing = None
+            if self._columns.schema is not schema:
+                for outdated in chain(checked, self._queue):
+                    outdated.parsing = None
+                kept_bytes = 0
+        self._queue.extend(checked)
         self._is_sampling = False
         self._columns.freeze()
 
-    def _joined(self, parsing: _Parsing) -> pa.RecordBatch:
-        chunk, rows, schema, parsed = self._current(parsing)
-        values, table = rows["value"], parsed.result()
-        if table is None:
-            try:
-                table = self._columns.parse(values) if len(values) else schema.empty_table()
-            except MisfitRow as misfit:
-                raise chunk.error(rows, misfit) from None
-        ours = [*rows.schema.names[:-1], "tombstone"]
-        fields = [each.chunk(0) for each in table.combine_chunks().columns]
-        return pa.RecordBatch.from_arrays(
-            [*rows.columns[:-1], values.is_null(), *fields], _names(ours, schema.names)
-        )
+    def _learn(self, piece: _Piece) -> None:
+        try:
+            self._columns.learn(piece.rows["value"], piece.start)
+        except MisfitRow as misfit:
+            raise piece.chunk.error(piece.chunk_rows, misfit) from None
+
+    def _record_batches(self, piece: _Piece) -> Iterator[pa.RecordBatch]:
+        rows, parsed = piece.rows, piece.parsed()
+        if parsed is not None:
+            yield with_fields(rows, parsed)
+            return
+        try:
+            for fields in self._columns.parse_slowly(rows["value"], piece.start):
+                yield with_fields(rows[: len(fields)], fields)
+                rows = rows[len(fields) :]
+        except MisfitRow as misfit:
+            raise piece.chunk.error(piece.chunk_rows, misfit) from None
 
 
-def _names(ours: list[str], fields: list[str]) -> list[str]:
+def with_fields(rows: pa.RecordBatch, fields: pa.RecordBatch) -> pa.RecordBatch:
+    """Replace ``value``, the last column of ``rows``, with ``tombstone`` and ``fields``."""
+    names = column_names([*rows.schema.names[:-1], "tombstone"], fields.schema.names)
+    columns = [*rows.columns[:-1], rows["value"].is_null(), *fields.columns]
+    return pa.RecordBatch.from_arrays(columns, names)
+
+
+def column_names(ours: list[str], fields: list[str]) -> list[str]:
+    """The names of our columns, and then those of the fields. A field that has the name of one of
+    our columns gets the prefix ``value_``, as often as it takes to make the name unique."""
     names = list(ours)
     for name in fields:
         if name in ours:
@@ -251,11 +332,11 @@ class Frames:
         Without JSON, nothing is read before the first record batch is asked for: DuckDB opens
         several streams only for their schema.
         """
-        batches = _Failing(chain(self.add(parts), self.finish(), iter(on_end, None)))
+        batches = self._all_batches(parts, on_end)
         if self._json is None:
-            return pa.RecordBatchReader.from_batches(self._schema, batches)
+            return OnePassReader(self._schema, batches)
         first = next(batches)
-        return pa.RecordBatchReader.from_batches(first.schema, chain([first], batches))
+        return OnePassReader(first.schema, chain([first], batches))
 
     async def convert(self, lists: AsyncIterator[Sequence[Part]]) -> AsyncIterator[pa.RecordBatch]:
         """The whole read, for asyncio. Other threads do the work."""
@@ -267,6 +348,13 @@ class Frames:
         while (batch := await asyncio.to_thread(next, batches, None)) is not None:
             yield batch
 
+    def _all_batches(
+        self, parts: Iterable[Part], on_end: Callable[[], None]
+    ) -> Iterator[pa.RecordBatch]:
+        yield from self.add(parts)
+        yield from self.finish()
+        on_end()
+
     def _flush(self, *, is_last: bool) -> Iterator[pa.RecordBatch]:
         chunk, self._chunk = self._chunk, _Chunk()
         rows = chunk.decode(self._schema)
@@ -274,22 +362,3 @@ class Frames:
             yield rows
         else:
             yield from self._json.add(chunk, rows, is_last)
-
-
-class _Failing(Iterator[pa.RecordBatch]):
-    """Repeats the first error, so that a failed read cannot be taken for a complete one."""
-
-    def __init__(self, batches: Iterator[pa.RecordBatch]) -> None:
-        self._batches = batches
-        self._error: BaseException | None = None
-
-    def __next__(self) -> pa.RecordBatch:
-        if self._error is not None:
-            raise self._error
-        try:
-            return next(self._batches)
-        except StopIteration:
-            raise
-        except BaseException as error:
-            self._error = error
-            raise

@@ -1,166 +1,179 @@
 """Parses JSON values into columns, with exactly one row for each value.
 
-pyarrow parses many values at once, against a known schema. If that fails, Python reads them one by
-one, and widens the schema or finds the value that does not fit.
+pyarrow parses many values at once, against a known schema (``quick_json``). If that fails, Python
+reads them one by one. It then widens the schema (``json_types``), converts the values itself
+(``json_arrays``), or finds the value that does not fit.
+
+Either way the values are first divided into pieces, so that the columns of one piece take about
+``PIECE_BYTES`` at most (``decoded_size``).
 """
 
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
 
-import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
-import pyarrow.json
 
-from quorumlog.arrow.json_types import (
-    MAX_EXACT_FLOAT,
-    JsonTypes,
-    Misfit,
-    dump,
-    load,
-    plan_of,
-    with_floats_as_text,
-)
+from quorumlog.arrow.decoded_size import DecodedSize
+from quorumlog.arrow.json_arrays import ArrayBuilder, Cells
+from quorumlog.arrow.json_types import JsonTypes
+from quorumlog.arrow.json_values import Misfit, load
+from quorumlog.arrow.quick_json import QuickParser, parsed_as
 from quorumlog.errors import InvalidArgument
 
+PIECE_BYTES: Final = 16 * 1024 * 1024
 
-class MisfitRow(Exception):
-    def __init__(self, row: int, cause: str) -> None:
-        super().__init__(cause)
+FIRST_ROWS: Final = 100
+"""Python reads this many values at the start. They usually show all fields, so that pyarrow can
+parse the others."""
+
+
+class MisfitRow(Misfit):
+    """The value at the index ``row`` does not fit the columns."""
+
+    def __init__(self, row: int, misfit: Misfit) -> None:
+        super().__init__(misfit.problem, misfit.advice, misfit.field)
         self.row = row
 
 
 class JsonColumns:
-    """``values`` are binary arrays. A null gives a row of nulls.
+    """The columns of the values of one read: first they are learned, and then they are filled.
+
+    ``values`` are always binary arrays. A null gives a row of nulls. A ``first_row`` is the number
+    that MisfitRow gives to the first of these values.
 
     Attributes:
         schema: the fields so far. It is another object after each change.
+        quick_parser: parses values against ``schema``, and is replaced with it.
     """
 
     def __init__(self, schema: Any, *, infers: bool) -> None:
-        """Without ``infers``, fields that ``schema`` does not name are left out."""
+        """Without ``infers``, fields that ``schema`` does not name are left out.
+
+        Raises:
+            InvalidArgument: ``schema`` is no schema, or JSON has no values of one of its types.
+        """
         self._infers = infers
+        self._builder = ArrayBuilder(selects=not infers)
         try:
             given = pa.schema([] if schema is None else schema)
-            self.schema = self._given = pa.schema([each.with_nullable(True) for each in given])
-            if len(set(given.names)) < len(given):
-                raise ValueError("it has a name twice")
-            self._read(b"{}", self.schema)
+            # A tombstone has no fields, so every column must take nulls.
+            self._given = pa.schema([each.with_nullable(True) for each in given])
+            row = pa.struct(self._given)
+            if parsed_as(row) is None:
+                self._builder.build(Cells.of([]), row)  # raises for a type that it cannot build
         except (TypeError, ValueError, pa.ArrowException) as error:
             raise InvalidArgument(
                 "schema must be a pyarrow.Schema, or a dict of names and Arrow types that JSON can "
                 f"be converted to, such as {{'delay': 'float64'}}: {error}"
             ) from error
         self._types = JsonTypes(self._given)
+        self._set_schema(self._given)
+
+    def learn(self, values: pa.Array, first_row: int = 0) -> None:
+        """Widen the schema for these values of a sample. Raises MisfitRow."""
+        for _ in self._documents(values, first_row, checks_types=True):
+            pass
+        schema = pa.schema([*self._given, *self._types.fields()])
+        if schema != self.schema:
+            self._set_schema(schema)
 
     def freeze(self) -> None:
         """From now on, a value that needs another schema is an error."""
         self._types.is_final = True
 
-    def parse_quickly(self, values: pa.Array, schema: pa.Schema) -> pa.Table | None:
-        """None: :meth:`parse` has to look at the values. Any thread may call this."""
-        try:
-            lines = _lines(values)
-            table = None if lines is None else self._read(lines, schema)
-        except pa.ArrowInvalid:
-            return None
-        if table is None or table.num_rows != len(values):
-            return None
-        inferred = table.columns[len(self._given) :]
-        return None if any(map(_may_be_rounded, inferred)) else table
+    def learn_all(self, chunks: Callable[[], Iterable[pa.Array]]) -> None:
+        """Find the schema that holds all values, and freeze it. A field for which a stream would
+        ask for a type becomes a decimal or JSON text.
 
-    def learn(self, values: pa.Array) -> None:
-        """Widen the schema for these values. Raises MisfitRow."""
-        for _ in self._documents(values):
-            pass
-        schema = pa.schema([*self._given, *self._types.fields()])
-        if schema != self.schema:
-            self.schema = schema
+        Python does not see the values that pyarrow can parse with the schema so far. After a
+        change of the schema they may no longer fit, so ``chunks`` is called again, and read until
+        every chunk has been checked against the last schema.
 
-    def parse(self, values: pa.Array) -> pa.Table:
-        """Call this after :meth:`freeze`, with at least one value. Raises MisfitRow."""
-        plan = plan_of(pa.struct(self.schema))
-        lines: list[bytes] = []
-        for document in self._documents(values):
-            try:
-                lines.append(dump(document, plan, not self._infers).encode())
-            except (RecursionError, UnicodeError):
-                cause = "it is nested too deeply, or has half of a surrogate pair"
-                raise MisfitRow(len(lines), cause) from None
-        return self._read_lines(lines, 0)
+        Raises:
+            MisfitRow: for a row of the chunk that was yielded last.
+        """
+        self._types.sees_all = True
+        if self._infers:
+            last_change: int | None = None
+            is_settled = False
+            while not is_settled:
+                is_settled = True
+                for number, values in enumerate(chunks()):
+                    if self._learn_chunk(values):
+                        last_change, is_settled = number, False
+                    elif is_settled and number == last_change:
+                        break  # the pass before has checked the later chunks
+        self.freeze()
 
-    def _documents(self, values: pa.Array) -> Iterator[dict[str, Any]]:
-        for row, value in enumerate(values.to_pylist()):
+    def text_fields(self) -> dict[str, str]:
+        """The dotted path of each field that :meth:`learn_all` has made JSON text, and why."""
+        return self._types.text_fields()
+
+    def pieces(self, values: pa.Array) -> Iterator[slice]:
+        """Divide the values by the size that they have as columns of the current schema."""
+        start = 0
+        for count in self._size.row_counts(values, PIECE_BYTES):
+            yield slice(start, start + count)
+            start += count
+
+    def tables(self, values: pa.Array) -> Iterator[pa.RecordBatch]:
+        """The rows of any number of values, in pieces, after :meth:`freeze`. Raises MisfitRow."""
+        for piece in self.pieces(values):
+            batch = self.quick_parser.parse(values[piece])
+            if batch is None:
+                yield from self.parse_slowly(values[piece], piece.start)
+            else:
+                yield batch
+
+    def parse_slowly(self, values: pa.Array, first_row: int = 0) -> Iterator[pa.RecordBatch]:
+        """The rows of one piece, converted by Python, after :meth:`freeze`. Raises MisfitRow."""
+        checks_types = self._infers and not self._types.sees_all
+        documents = list(self._documents(values, first_row, checks_types=checks_types))
+        return self._convert(documents, first_row)
+
+    def _set_schema(self, schema: pa.Schema) -> None:
+        self.schema = schema
+        self.quick_parser = QuickParser(schema, self._given, selects=not self._infers)
+        self._size = DecodedSize(schema)
+
+    def _learn_chunk(self, values: pa.Array) -> bool:
+        """Widen the schema for a chunk of :meth:`learn_all`. Returns whether it has changed."""
+        schema = self.schema
+        self.learn(values[:FIRST_ROWS])
+        for piece in self.pieces(values):
+            parser = self.quick_parser
+            # For a decimal, Python must count the digits of every value, even of those that fit.
+            if self._types.has_decimals() or parser.parse(values[piece]) is None:
+                self.learn(values[piece], piece.start)
+            if self.quick_parser is not parser:
+                # The remaining pieces may be too large for the new schema. Python needs no columns.
+                self.learn(values[piece.stop :], piece.stop)
+                break
+        return self.schema is not schema
+
+    def _documents(
+        self, values: pa.Array, first_row: int, *, checks_types: bool
+    ) -> Iterator[dict[str, Any]]:
+        for row, value in enumerate(values.to_pylist(), first_row):
             try:
                 document = {} if value is None else load(value)
-                if self._infers:
+                if checks_types:
                     self._types.add(document)
-            except Misfit as error:
-                raise MisfitRow(row, str(error)) from None
+            except Misfit as misfit:
+                raise MisfitRow(row, misfit) from None
             yield document
 
-    def _read_lines(self, lines: list[bytes], first_row: int) -> pa.Table:
-        """After an error, halve the lines until it is clear which one has caused it."""
-        dumped = pa.schema(with_floats_as_text(pa.struct(self.schema)))
+    def _convert(self, documents: list[dict[str, Any]], first_row: int) -> Iterator[pa.RecordBatch]:
+        """After an error, halve the documents until it is clear which one has caused it. If a
+        dictionary had too many values for its indices, the halves succeed."""
         try:
-            table = self._read(b"\n".join(lines), dumped)
-            return table if dumped == self.schema else table.cast(self.schema)
-        except pa.ArrowInvalid as error:
-            if len(lines) == 1:
-                cause = str(error).removesuffix(" in row 0")
-                raise MisfitRow(first_row, f"{cause}. Pass another type in `schema`") from None
-        half = len(lines) // 2
-        first = self._read_lines(lines[:half], first_row)
-        return pa.concat_tables([first, self._read_lines(lines[half:], first_row + half)])
-
-    def _read(self, lines: Any, schema: pa.Schema) -> pa.Table:
-        parsed = pa.schema([each.with_type(_parsed_as(each.type)) for each in schema])
-        table = pyarrow.json.read_json(
-            pa.BufferReader(lines),
-            # One block, because pyarrow would also cut blocks at line breaks within a value.
-            pyarrow.json.ReadOptions(use_threads=False, block_size=len(lines) + 1),
-            pyarrow.json.ParseOptions(
-                explicit_schema=parsed,
-                unexpected_field_behavior="error" if self._infers else "ignore",
-            ),
-        )
-        table.validate(full=True)  # the parser does not check UTF-8
-        return table if parsed == schema else table.cast(schema)
-
-
-def _parsed_as(kind: pa.DataType) -> pa.DataType:
-    """The parser cannot make these types from strings, but a cast can."""
-    return pa.string() if pa.types.is_date(kind) or pa.types.is_dictionary(kind) else kind
-
-
-def _lines(values: pa.Array) -> pa.Buffer | None:
-    """The values with a line break after each. None unless each begins and ends with a brace.
-
-    A line break between two such braces is valid only between two documents. So each value gives at
-    least one row, and the right number of rows proves that each has given exactly one.
-    """
-    if values.null_count:
-        values = values.fill_null(b"{}")
-    if not _has_braces(values):
-        values = pc.ascii_trim(values.view(pa.string()), " \t\r\n").view(pa.binary())
-        if not _has_braces(values):
-            return None
-    lines = pc.binary_replace_slice(values, -1, 2**31 - 1, b"}\n")
-    data = lines.buffers()[2][: lines.total_values_length]
-    # The parser takes a zero byte for the end of its input.
-    return data if np.frombuffer(data, np.uint8).min() else None
-
-
-def _has_braces(values: pa.Array) -> bool:
-    return bool(pc.all(pc.and_(pc.starts_with(values, "{"), pc.ends_with(values, "}"))).as_py())
-
-
-def _may_be_rounded(column: pa.ChunkedArray) -> bool:
-    """Whether a float is so large that it may have been an integer with more digits."""
-    if pa.types.is_struct(column.type):
-        return any(map(_may_be_rounded, column.flatten()))
-    if pa.types.is_list(column.type):
-        return _may_be_rounded(pc.list_flatten(column))
-    if not pa.types.is_floating(column.type):
-        return False
-    return (pc.max(pc.abs(column)).as_py() or 0) >= MAX_EXACT_FLOAT
+            rows = self._builder.build(Cells.of(documents), pa.struct(self.schema))
+        except Misfit as misfit:
+            if len(documents) == 1:
+                raise MisfitRow(first_row, misfit) from None
+        else:
+            yield pa.RecordBatch.from_struct_array(rows)
+            return
+        half = len(documents) // 2
+        yield from self._convert(documents[:half], first_row)
+        yield from self._convert(documents[half:], first_row + half)

@@ -1,96 +1,178 @@
 """Infers the Arrow types of JSON values, and explains why a value does not fit them.
 
-The inference of pyarrow is not used: it rounds large integers, turns some strings into times
-without their zone, and does not say which value has caused an error.
+The inference of pyarrow is not used: it rounds numbers, turns some strings into times without their
+zone, and does not say which value has caused an error.
+
+A field has no ordinary type if it changes its kind, or has numbers that neither int64 nor float64
+holds. A stream has seen only a sample, so it asks the user for a type. A caller that shows all
+values gets a decimal if one holds them all, and otherwise JSON text.
 """
 
-import json
 from collections.abc import Iterator
-from typing import Any, Final, Literal
+from decimal import Decimal, InvalidOperation
+from typing import Any, Final
 
 import pyarrow as pa
+
+from quorumlog.arrow.floats import MAX_EXACT_INTEGER, NOT_FINITE, float64_holds
+from quorumlog.arrow.json_values import ITEMS, KIND_NAMES, Misfit, Number, Path, misfit_of_field
 
 MAX_FIELDS: Final = 1000
 """Including nested fields. Each takes memory in every row."""
 MAX_DEPTH: Final = 32
-MAX_EXACT_FLOAT: Final = 2**53
+
+_DECIMAL_DIGITS: Final = 38
+"""The precision of the widest decimal that DuckDB and Polars read."""
+_INT64: Final = range(-(2**63), 2**63)
 
 
-class Misfit(Exception):
-    """A value does not fit the columns. The message says why, and what to do."""
+class _Numbers:
+    """What the numbers of one field have been so far, and so which types hold them all."""
 
+    def __init__(self) -> None:
+        self._has_fractions = False
+        self._fits_int64 = True
+        self._fits_float64 = True
+        self._has_only_decimals = True
+        self._whole_digits = 0
+        self._fraction_digits = 0
 
-class _Fraction(str):
-    """A number with a fraction or an exponent, with all its digits."""
+    def add(self, number: int | Number) -> None:
+        if isinstance(number, int):
+            self._fits_int64 &= number in _INT64
+            self._fits_float64 &= abs(number) <= MAX_EXACT_INTEGER
+        else:
+            self._has_fractions = True
+            self._fits_float64 &= float64_holds(number)
 
+    def count_digits(self, text: str) -> None:
+        """Note the digits that a decimal needs for this number."""
+        try:
+            number = Decimal(text)
+        except InvalidOperation:  # an exponent with about 19 digits or more
+            self._has_only_decimals = False
+            return
+        if text in NOT_FINITE:
+            self._has_only_decimals = False
+            return
+        self._whole_digits = max(self._whole_digits, number.adjusted() + 1 if number else 0)
+        self._fraction_digits = max(self._fraction_digits, -int(number.as_tuple().exponent))
 
-_KINDS: Final[dict[type, str]] = {
-    bool: "a boolean",
-    int: "an integer",
-    _Fraction: "a float",
-    str: "a string",
-    list: "an array",
-    dict: "an object",
-}
-_TYPES: Final[dict[type | None, pa.DataType]] = {
-    bool: pa.bool_(),
-    int: pa.int64(),
-    _Fraction: pa.float64(),
-}
+    def is_ordinary(self) -> bool:
+        """Whether int64 or float64 holds them all."""
+        return self._fits_float64 if self._has_fractions else self._fits_int64
+
+    def problem(self) -> str:
+        """Why they are not ordinary."""
+        if self._has_fractions:
+            return "has a number that is too precise or too large for double"
+        return "has an integer that is too large for int64"
+
+    def arrow_type(self) -> pa.DataType | None:
+        """None: no type of numbers holds them all."""
+        if self.is_ordinary():
+            return pa.float64() if self._has_fractions else pa.int64()
+        digits = self._whole_digits + self._fraction_digits
+        if self._has_only_decimals and digits <= _DECIMAL_DIGITS:
+            return pa.decimal128(_DECIMAL_DIGITS, self._fraction_digits)
+        return None
 
 
 class _Shape:
-    """What the values at one path have been so far. ``kind`` is None if all were null."""
+    """What the values at one path have been so far.
 
-    def __init__(self, path: tuple[str, ...]) -> None:
+    Attributes:
+        kind: their Python type, or None if all were null. Integers beside floats are ``Number``.
+        children: the fields of an object, or the items of an array.
+        conflict: how the kind has changed, if it has. The field is then JSON text.
+    """
+
+    def __init__(self, path: Path) -> None:
         self.path = path
         self.kind: type | None = None
         self.children: dict[str, _Shape] = {}
+        self.numbers = _Numbers()
+        self.conflict: str | None = None
 
-    def fields(self) -> Iterator[pa.Field]:
-        return (pa.field(name, child.arrow_type()) for name, child in self.children.items())
+    def fields(self) -> list[pa.Field]:
+        return [pa.field(name, child.arrow_type()) for name, child in self.children.items()]
 
     def arrow_type(self) -> pa.DataType:
+        if self.reason_for_text() is not None:
+            return pa.string()
+        if self.kind is bool:
+            return pa.bool_()
+        if self.kind in (int, Number):
+            return self.numbers.arrow_type()
         if self.kind is list:
-            return pa.list_(self.children["[]"].arrow_type())
-        # Parquet and DuckDB have no struct without fields.
-        return pa.struct(self.fields()) if self.children else _TYPES.get(self.kind, pa.string())
+            return pa.list_(self.children[ITEMS].arrow_type())
+        # An object without fields is text, because Parquet and DuckDB have no such struct.
+        return pa.struct(self.fields()) if self.children else pa.string()
+
+    def reason_for_text(self) -> str | None:
+        """Why no other type than JSON text holds the values, if that is so."""
+        if self.conflict is None and self.numbers.arrow_type() is None:
+            return f"has numbers that no float and no decimal of {_DECIMAL_DIGITS} digits holds"
+        return self.conflict
+
+    def descendants(self) -> Iterator["_Shape"]:
+        for child in self.children.values():
+            yield child
+            yield from child.descendants()
 
 
 class JsonTypes:
     """The types of the fields that ``given`` does not name.
 
     Attributes:
+        sees_all: the caller shows every value before it uses the types. A field without an
+            ordinary type then becomes a decimal or text, and is no error.
         is_final: the schema was published, so a value must fit it.
     """
 
     def __init__(self, given: pa.Schema) -> None:
+        self.sees_all = False
         self.is_final = False
         self._given = frozenset(given.names)
         self._root = _Shape(())
-        self._count = 0
+        self._field_count = 0
 
     def fields(self) -> list[pa.Field]:
-        return list(self._root.fields())
+        return self._root.fields()
+
+    def text_fields(self) -> dict[str, str]:
+        """The dotted path of each field that has become JSON text, and the reason."""
+        reasons = {each.path: each.reason_for_text() for each in self._root.descendants()}
+        return {".".join(path): reason for path, reason in reasons.items() if reason is not None}
+
+    def has_decimals(self) -> bool:
+        """Whether a field has numbers that need a decimal, or that are too long even for one."""
+        shapes = self._root.descendants()
+        return any(each.conflict is None and not each.numbers.is_ordinary() for each in shapes)
 
     def add(self, document: dict[str, Any]) -> None:
-        """Widen the types for a result of :func:`load`. Raises Misfit."""
+        """Widen the types for a result of ``load``. Raises Misfit."""
         for name, value in document.items():
             if name not in self._given:
                 self._add(self._child(self._root, name), value)
 
     def _child(self, parent: _Shape, name: str) -> _Shape:
         child = parent.children.get(name)
-        if child is None:
-            child = _Shape((*parent.path, name))
-            if self.is_final:
-                raise _misfit(child, "is not in the first records, which have set the columns")
-            if self._count == MAX_FIELDS or len(child.path) > MAX_DEPTH:
-                raise _misfit(child, f"exceeds {MAX_FIELDS} fields or {MAX_DEPTH} levels")
-            if any(each == "\0" or "\ud800" <= each <= "\udfff" for each in name):
-                raise Misfit(f"{name!r} cannot name a column. Pass `schema` without `json`")
-            self._count += 1
-            parent.children[name] = child
+        if child is not None:
+            return child
+        path = (*parent.path, name)
+        if any(each == "\0" or "\ud800" <= each <= "\udfff" for each in name):
+            raise Misfit(f"{name!r} cannot name a column", "Pass `schema` without `json`")
+        if self.is_final:
+            raise misfit_of_field(path, "is not in the first records, which have set the columns")
+        if self._field_count == MAX_FIELDS and parent is self._root:
+            # A type for this one field would only move the error to the next one.
+            problem = f"the values have more than {MAX_FIELDS} fields"
+            raise Misfit(problem, "Name the fields that you need in `schema`, without `json`")
+        if self._field_count == MAX_FIELDS or len(path) > MAX_DEPTH:
+            raise misfit_of_field(path, f"exceeds {MAX_FIELDS} fields or {MAX_DEPTH} levels")
+        self._field_count += 1
+        child = parent.children[name] = _Shape(path)
         return child
 
     def _add(self, shape: _Shape, value: Any) -> None:
@@ -98,106 +180,41 @@ class JsonTypes:
             return
         kind = type(value)
         if kind is not shape.kind:
-            self._widen(shape, kind)
-        if kind is int:
-            limit = 2**63 if shape.kind is int else MAX_EXACT_FLOAT
-            if not -limit <= value < limit:
-                raise _misfit(shape, f"has an integer that is too large for {shape.arrow_type()}")
+            self._change_kind(shape, kind)
+        if shape.conflict is not None:
+            return
+        if kind is int or kind is Number:
+            self._add_number(shape, value)
         elif kind is list:
-            items = self._child(shape, "[]")
+            items = self._child(shape, ITEMS)
             for item in value:
                 self._add(items, item)
-        elif kind is dict and (shape.children or not self.is_final):
-            for name, item in value.items():
-                self._add(self._child(shape, name), item)
+        elif kind is dict:
+            is_published_as_text = self.is_final and not shape.children
+            if not is_published_as_text:
+                for name, item in value.items():
+                    self._add(self._child(shape, name), item)
 
-    def _widen(self, shape: _Shape, kind: type) -> None:
-        change = shape.kind, kind
-        if change == (_Fraction, int):
+    def _add_number(self, shape: _Shape, number: int | Number) -> None:
+        shape.numbers.add(number)
+        if self.sees_all:
+            shape.numbers.count_digits(str(number))
+        elif not shape.numbers.is_ordinary():
+            raise misfit_of_field(shape.path, shape.numbers.problem())
+
+    def _change_kind(self, shape: _Shape, kind: type) -> None:
+        """Handle a value of another kind than the earlier ones."""
+        if shape.conflict is not None or (shape.kind is Number and kind is int):
             return
-        can_widen = shape.kind is None or change == (int, _Fraction)
-        if change != (None, str) and (self.is_final or not can_widen):
-            other = "null" if shape.kind is None else _KINDS[shape.kind]
-            raise _misfit(shape, f"is {_KINDS[kind]} here, and {other} in other records")
-        shape.kind = kind
-
-
-def _misfit(shape: _Shape, problem: str) -> Misfit:
-    return Misfit(
-        f"field {'.'.join(shape.path)!r} {problem}. Pass its type, as in "
-        f"schema={{{shape.path[0]!r}: 'string'}}; a string column takes any JSON value"
-    )
-
-
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    document = dict(pairs)
-    if len(document) < len(pairs):
-        raise ValueError("an object has a name twice")
-    return document
-
-
-_DECODER: Final = json.JSONDecoder(
-    object_pairs_hook=_object, parse_float=_Fraction, parse_constant=_Fraction
-)
-_AS_BYTES: Final = "Without `json` and `schema`, values are read as bytes"
-
-
-def load(value: bytes) -> dict[str, Any]:
-    """Parse a JSON object. Raises Misfit."""
-    try:
-        document = _DECODER.decode(value.decode().removeprefix("\ufeff"))
-    except (ValueError, RecursionError) as error:
-        raise Misfit(f"it is not valid JSON ({error}). {_AS_BYTES}") from None
-    if not isinstance(document, dict):
-        kind = _KINDS.get(type(document), "null")
-        raise Misfit(f"it is {kind}, not a JSON object. {_AS_BYTES}")
-    return document
-
-
-Plan = dict[str, "Plan"] | Literal["string", "float"] | None
-"""Which parts of a type are passed to pyarrow as strings. A dict has the children of a struct or
-list."""
-
-
-def plan_of(kind: pa.DataType) -> Plan:
-    if pa.types.is_struct(kind):
-        return {field.name: plan_of(field.type) for field in kind}
-    if pa.types.is_list(kind):
-        return {"[]": plan_of(kind.value_type)}
-    if pa.types.is_floating(kind):
-        return "float"
-    is_string = kind in (pa.string(), pa.large_string()) or pa.types.is_decimal(kind)
-    return "string" if is_string else None
-
-
-def with_floats_as_text(kind: pa.DataType) -> pa.DataType:
-    """The type of what :func:`dump` writes. The parser of pyarrow 27 refuses NaN, infinity and
-    integers beyond 64 bits, but a cast from text takes them."""
-    if pa.types.is_struct(kind):
-        return pa.struct([each.with_type(with_floats_as_text(each.type)) for each in kind])
-    if pa.types.is_list(kind):
-        return pa.list_(kind.value_field.with_type(with_floats_as_text(kind.value_type)))
-    return pa.string() if pa.types.is_floating(kind) else kind
-
-
-def dump(value: Any, plan: Plan = None, selects: bool = False) -> str:
-    """Encode a result of :func:`load`. Where ``plan`` has a string, other values become their JSON
-    text. Where it has a float, all values do. ``selects`` leaves out fields that it lacks."""
-    kind = type(value)
-    if value is None:
-        return "null"
-    if kind is str and plan != "float":
-        return json.encoder.encode_basestring(value)
-    if isinstance(plan, str):
-        return json.encoder.encode_basestring(dump(value))
-    plans = plan or {}
-    if kind is dict:
-        pairs = [
-            f"{dump(name)}:{dump(each, plans.get(name), selects)}"
-            for name, each in value.items()
-            if not selects or name in plans
-        ]
-        return f"{{{','.join(pairs)}}}"
-    if kind is list:
-        return f"[{','.join([dump(each, plans.get('[]'), selects) for each in value])}]"
-    return str(value).lower() if kind is bool else str(value)
+        # A field that was always null has the type string, so strings change nothing.
+        keeps_type = shape.kind is None and kind is str
+        widens_type = shape.kind is None or (shape.kind is int and kind is Number)
+        if keeps_type or (widens_type and not self.is_final):
+            shape.kind = kind
+            return
+        new, old = KIND_NAMES[kind], KIND_NAMES[shape.kind or type(None)]
+        if not self.sees_all:
+            raise misfit_of_field(shape.path, f"is {new} here, and {old} in other records")
+        shape.conflict = f"is {new} in some records, and {old} in others"
+        self._field_count -= sum(1 for _ in shape.descendants())
+        shape.children = {}
