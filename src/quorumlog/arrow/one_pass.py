@@ -107,10 +107,11 @@ class _IpcFile(io.RawIOBase):
             raise _read_before()
         batch = next(self._scan, None)
         if batch is None:
-            self._writer.close()  # writes the mark for the end of the stream
+            # The file ends without the format's optional mark for the end. After that mark,
+            # pyarrow would answer further reads by itself, with no rows.
             self._is_spent = True
-        else:
-            self._writer.write_batch(batch)
+            return
+        self._writer.write_batch(batch)
         self._unread = memoryview(self._written.getvalue())
         self._written.seek(0)
         self._written.truncate()
