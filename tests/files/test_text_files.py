@@ -81,7 +81,7 @@ def test_dialects_of_csv_give_the_same_records(text, options):
 @pytest.mark.parametrize(
     ("cells", "values", "note"),
     [
-        ("1 -2 NA", [1, -2, None], ""),
+        ("1 -2 NA", [1, -2, None], "line 4, column 'a': 'NA' becomes null"),
         ("1 -.5 1e-05", [1.0, -0.5, 1e-5], ""),
         ("12'000 1", [12000, 1], ""),
         ("TRUE false", [True, False], ""),
@@ -131,13 +131,13 @@ def test_json_keeps_its_digits_and_loses_nan():
         (b"t,a\n,1", "line 2.*missing"),
         (b"t;a\nx;1.234", "line 2.*'1.234' is ambiguous"),
         (b't,a\nx,"1,234"', "line 2.*'1,234' is ambiguous"),
-        (b't,a\n"x\ny",1\n\nz', "line 5 has 1 and line 1 has 2 fields"),
-        (b't,a\nx,"1\ny,2\n', "line 2 is not CSV"),
-        (b"t,a\nx,1\ny,\xfc", "line 3 is not valid utf-8.*--encoding"),
-        (b"t,a\nx,1\nt,a", "line 3 repeats the header"),
-        (b"\xef\xbb\xbft,a\nx,1\n" * 2, "line 3 repeats the header"),
-        (b'\xef\xbb\xbf"t","a"\nx,1\n' * 2, "line 3 repeats the header"),
-        ("t,a\nx,1\n".encode("utf-16") * 2, "line 3 repeats the header"),
+        (b'a,t\n"x\ny",2013-07-01 10:00Z\n\nz', "line 5 has 1 and line 1 has 2 fields"),
+        (b't,a\nx,"1\ny,2\n', r"line 2 \(to 3\) is not CSV"),
+        (b"t,a\n\ny,\xfc", "line 3 is not valid utf-8.*--encoding"),
+        (b"t,a\n\nt,a", "line 3 repeats the header"),
+        (b"\xef\xbb\xbft,a\n\n" * 2, "line 3 repeats the header"),
+        (b'\xef\xbb\xbf"t","a"\n\n' * 2, "line 3 repeats the header"),
+        ("t,a\n\n".encode("utf-16") * 2, "line 3 repeats the header"),
         (b"Report\nt;a\nx;1", "--header-line"),
         (b"x,1\ny,2", "line 1 may not be the header"),
         (b"t,t\n1,2", "'t' twice"),
@@ -169,8 +169,8 @@ def test_spellings_of_one_time():
         "1372672800000999999": "ns",
     }.items():
         assert parse_time(text, form, zone).since_1970_ms() == 1372672800000, text
-    for text in ("2013-11-03 01:30", "2013-03-10 02:30"):
-        with pytest.raises(InvalidArgument, match="twice or never"):
+    for text, message in (("2013-11-03 01:30", "twice"), ("2013-03-10 02:30", "does not exist")):
+        with pytest.raises(InvalidArgument, match=message):
             parse_time(text, None, zone)
 
 

@@ -13,6 +13,8 @@ _ROWS: Final = ("csv", "jsonl", "parquet")
 _FORMATS_OF: Final = {
     "key_sep": ("lines",),
     "repartition": ("json",),
+    "quote": ("csv",),
+    "ambiguous_time": _ROWS,
     "encoding": ("csv", "jsonl", "json"),
     **dict.fromkeys(("key_field", "time_field", "time_format", "time_zone"), _ROWS),
     **dict.fromkeys(("separator", "decimal", "header_line", "nulls", "types"), ("csv",)),
@@ -34,6 +36,8 @@ def check_options_apply(format: str) -> None:
     has_times = given["time_field"] is not None or "time" in given["types"].values()
     if (given["time_format"] or given["time_zone"]) and not has_times:
         raise click.UsageError("--time-format and --time-zone need --time-field")
+    if given["ambiguous_time"] and not given["time_zone"]:
+        raise click.UsageError("--ambiguous-time needs --time-zone")
 
 
 def _parsed(parse: Callable[[Any], object]) -> Callable[[object, object, Any], object]:
@@ -94,6 +98,12 @@ def _separator(text: str) -> str:
     return text
 
 
+def _quote(text: str) -> str:
+    if not re.fullmatch(r"\S?", text):
+        raise click.BadParameter(f"{text!r} is not empty, or one character other than a space")
+    return text
+
+
 def _types(settings: tuple[str, ...]) -> dict[str, str]:
     for setting in settings:
         if not setting.endswith(("=text", "=time")):
@@ -133,6 +143,12 @@ _OPTIONS: Final = (
         help="Use this zone for times that have none: UTC, +01:00, Europe/Berlin.",
     ),
     click.option(
+        "--ambiguous-time",
+        type=click.Choice(["earliest", "latest"]),
+        help="Take this occurrence of a time in the hour that --time-zone repeats, if the order of "
+        "the rows does not show it.",
+    ),
+    click.option(
         "--encoding",
         metavar="NAME",
         callback=_parsed(_encoding),
@@ -143,6 +159,13 @@ _OPTIONS: Final = (
         metavar="C",
         callback=_parsed(_separator),
         help="Split CSV at this character. Comma, semicolon, tab and bar are detected.",
+    ),
+    click.option(
+        "--quote",
+        metavar="C",
+        callback=_parsed(_quote),
+        help="Read CSV cells between two of this character as quoted. '': quotes are ordinary "
+        "characters, which is detected for files with tabs or bars.",
     ),
     click.option(
         "--decimal",

@@ -1,142 +1,207 @@
-"""Finds the separator and the header of a CSV file, and splits it into cells."""
+"""Splits a CSV file into cells, and finds the rows that do not fit its layout.
+
+Each line after the header becomes a part of a row or of a bad row. The exception is a line of
+white space in a file with several columns, which has no value that could be lost.
+"""
 
 import csv
-import re
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, islice
+from collections import deque
+from collections.abc import Iterator, Sequence
+from dataclasses import field
+from itertools import islice
 from typing import Final
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.rows import ReadOptions, check_fields, shown
+from quorumlog.files.csv_layout import (
+    HEADER_ADVICE,
+    QUOTE_ADVICE,
+    Layout,
+    is_unclosed_quote,
+    lines_of,
+)
+from quorumlog.files.rows import BadRow, Notify
 from quorumlog.files.source import READ_BYTES, Source
-from quorumlog.files.text import text_lines
-from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES
+from quorumlog.files.text import has_bad_bytes, not_text
 
-_SEPARATORS: Final = ",;\t|"
-_SAMPLE_LINES: Final = 50
 _BLOCK_ROWS: Final = 500
 """Larger blocks are slower, because they do not fit into the cache of the processor."""
-_DECLARATION: Final = re.compile(r'"?sep=([^"\r\n])"?\s*')
-_DATA: Final = re.compile(r"-?\d[\d.,:/ TZ+-]*")
-_HEADER_ADVICE: Final = "pass the line of the header with --header-line N, or 0 if there is none"
+_ROWS_AFTER_STRAY_QUOTE: Final = 3
+"""If at least this many lines after an open quote look like rows, the quote is a mistake, and not
+the start of a cell that is still being written."""
+
+
+@dataclass(slots=True)
+class CellBlock:
+    """Consecutive rows of a file.
+
+    Attributes:
+        numbers: the line where each row begins.
+        rows: the cells of each row, one for each name of the layout.
+        texts: each row as the file has it.
+    """
+
+    numbers: list[int] = field(default_factory=list)
+    rows: list[list[str]] = field(default_factory=list)
+    texts: list[str] = field(default_factory=list)
+    bad_rows: list[BadRow] = field(default_factory=list)
+
+    def add(self, number: int, row: list[str], text: str) -> None:
+        self.numbers.append(number)
+        self.rows.append(row)
+        self.texts.append(text)
+
+    def columns(self) -> list[Sequence[str]]:
+        """Return the cells by column. Without rows, there are no columns."""
+        return list(zip(*self.rows, strict=True))
+
+
+def is_cut_off(text: str) -> bool:
+    """Whether the file ends in the row ``text``, before its line end."""
+    return not text.endswith(("\n", "\r"))
 
 
 class Cells:
-    """One pass through a CSV file. Rows without content are left out."""
+    """One pass through the rows of a CSV file."""
 
-    def __init__(self, source: Source, options: ReadOptions) -> None:
-        csv.field_size_limit(MAX_CONFIGURED_RECORD_BYTES)
-        lines = chain.from_iterable(text_lines(source, options.encoding))
-        separator, sample, self._skipped = options.separator, [], 0
-        for line in lines:
-            if declared := _DECLARATION.fullmatch(line):
-                separator = separator or declared[1]
-            elif line.strip() and self._skipped + 1 >= (options.header_line or 0):
-                sample = [line, *islice(lines, _SAMPLE_LINES)]
-                break
-            self._skipped += 1
-        self.separator = separator or _separator_of(sample, self._skipped + 1)
-        is_spaced = bool(sample) and (
-            0 < sample[0].count(self.separator) == sample[0].count(self.separator + " ")
+    def __init__(
+        self, source: Source, layout: Layout, keeps_empty_rows: bool, notify: Notify
+    ) -> None:
+        self._layout = layout
+        self._width = len(layout.names)
+        self._keeps_empty_rows = keeps_empty_rows
+        self._notify = notify
+        self._lines = islice(lines_of(source, layout.encoding), layout.skipped_lines, None)
+        self._row_lines: list[str] = []
+        """The lines of the row that is being read."""
+        self._returned_lines: deque[str] = deque()
+        """The lines that a stray quote had drawn into its row. They are read again."""
+        self._last_returned_line = 0
+        self._has_fitting_row = False
+        self._has_noted_empty_row = False
+        self._has_noted_joined_lines = False
+
+    def blocks(self) -> Iterator[CellBlock]:
+        block, characters = CellBlock(), 0
+        number = self._layout.skipped_lines + 1
+        reader = self._layout.dialect.split(self._next_lines())
+        while True:
+            try:
+                row = next(reader, None)
+            except csv.Error as error:
+                block.bad_rows.append(self._badly_quoted_row(number, error))
+                reader = self._layout.dialect.split(self._next_lines())
+                text = block.bad_rows[-1].text
+            else:
+                if row is None:
+                    break
+                text = "".join(self._row_lines)
+                self._add(block, number, row, text)
+            number += len(self._row_lines)
+            self._row_lines.clear()
+            characters += len(text)
+            if characters >= READ_BYTES or len(block.rows) >= _BLOCK_ROWS:
+                yield block
+                block, characters = CellBlock(), 0
+        if block.rows or block.bad_rows:
+            yield block
+
+    def _next_lines(self) -> Iterator[str]:
+        """Yield the lines that are not read yet, and collect those of the present row."""
+        row_lines = self._row_lines
+        while self._returned_lines:
+            row_lines.append(self._returned_lines.popleft())
+            yield row_lines[-1]
+        for line in self._lines:
+            # Files that were joined have a byte order mark before some rows.
+            row_lines.append(line if row_lines else line.removeprefix("\ufeff"))
+            yield row_lines[-1]
+
+    def _add(self, block: CellBlock, number: int, row: list[str], text: str) -> None:
+        """Add the row to ``block``, as a row or as a bad row."""
+        layout = self._layout
+        is_ordinary = len(row) == self._width and row != layout.header and text.isascii()
+        is_half_written = 1 < len(row) < layout.named_width and is_cut_off(text)
+        if not "".join(row).strip() and not is_half_written:
+            if not self._takes_empty_row(number, row):
+                return
+        elif not is_ordinary:
+            reason = self._fault_of(number, row, text)
+            if reason is not None:
+                block.bad_rows.append(BadRow(number, reason, text, is_cut_off(text)))
+                return
+        if len(row) != self._width:
+            # Only cells without content or without a name are missing or surplus here.
+            row = (row + [""] * self._width)[: self._width]
+        if len(self._row_lines) > 1:
+            self._note_joined_lines(number)
+        self._has_fitting_row = True
+        block.add(number, row, text)
+
+    def _takes_empty_row(self, number: int, row: list[str]) -> bool:
+        """Whether a row without content is a row of nulls. If the file has one column, an empty
+        line is one: DuckDB and Polars write a null like that."""
+        if len(row) <= 1 and self._width > 1:
+            return False
+        if not self._has_noted_empty_row:
+            self._has_noted_empty_row = True
+            outcome = "become records of nulls" if self._keeps_empty_rows else "are left out"
+            self._notify(f"line {number} has only empty cells: such rows {outcome}")
+        return self._keeps_empty_rows
+
+    def _fault_of(self, number: int, row: list[str], text: str) -> str | None:
+        """Return why the row is bad, if it is."""
+        layout = self._layout
+        if has_bad_bytes(text):
+            return str(not_text(f"line {number}", layout.encoding))
+        # In one column, the name may well be a value too.
+        if row == layout.header and layout.named_width > 1:
+            return f"line {number} repeats the header: delete this line"
+        has_surplus_content = "".join(row[self._width :]).strip()
+        if len(row) >= layout.named_width and not has_surplus_content:
+            return None
+        advice = "correct the line"
+        if not self._has_fitting_row:
+            advice += f", or pass --separator, or {HEADER_ADVICE}"
+        return (
+            f"line {number} has {len(row)} and line {layout.first_line} has {self._width} fields, "
+            f"separated by {layout.dialect.separator!r}: {advice}"
         )
-        self._is_in_row = False
-        self._reader = csv.reader(
-            self._without_marks(chain(sample, lines)),
-            delimiter=self.separator,
-            skipinitialspace=is_spaced,
-            strict=True,
-        )
-        self._rows = self._read()
-        self._header: list[str] = []
-        self.names: list[str] = []
-        if (first := next(self._rows, None)) is None:
-            return
-        self._first_line, cells, _ = first
-        if options.header_line == 0:
-            self.names = [f"column_{number + 1}" for number in range(len(cells))]
-            self._rows = chain([first], self._rows)
-        else:
-            self._header = cells
-            self.names = _names_of(cells, self._first_line, options.header_line is not None)
-        try:
-            check_fields(self.names, options, f"the header in line {self._first_line}")
-        except InvalidArgument:
-            next(self.blocks(), None)  # a title above the header is the better explanation
-            raise
 
-    def blocks(self) -> Iterator[tuple[list[int], list[Sequence[str]]]]:
-        """Yield the line numbers of some rows, and their cells by column."""
-        width, numbers, rows, size = len(self.names), [], [], 0
-        for number, row, characters in self._rows:
-            if row == self._header and width > 1:
-                raise InvalidArgument(f"line {number} repeats the header: delete this line")
-            if len(row) != width:
-                if len(row) < width or "".join(row[width:]).strip():
-                    raise InvalidArgument(
-                        f"line {number} has {len(row)} and line {self._first_line} has {width} "
-                        f"fields, separated by {self.separator!r}: correct the line, or pass "
-                        f"--separator, or {_HEADER_ADVICE}"
-                    )
-                del row[width:]
-            numbers.append(number)
-            rows.append(row)
-            size += characters + width
-            if size >= READ_BYTES or len(rows) >= _BLOCK_ROWS:
-                yield numbers, list(zip(*rows, strict=True))
-                numbers, rows, size = [], [], 0
-        if rows:
-            yield numbers, list(zip(*rows, strict=True))
+    def _badly_quoted_row(self, number: int, error: csv.Error) -> BadRow:
+        """Return the row with a misplaced or unclosed quote.
 
-    def _without_marks(self, lines: Iterable[str]) -> Iterator[str]:
-        """Files that were joined have a byte order mark before some rows."""
-        for line in lines:
-            is_first, self._is_in_row = not self._is_in_row, True
-            yield line.removeprefix("\ufeff") if is_first else line
+        A stray quote draws the following lines into its row. If those look like rows, they are
+        read again, so that one mistake spoils one row.
+        """
+        lines = self._row_lines
+        last_line = number + len(lines) - 1
+        is_open = is_unclosed_quote(error)
+        least_rows = _ROWS_AFTER_STRAY_QUOTE if is_open else 1
+        # No line is returned twice, which could take quadratic time.
+        if number > self._last_returned_line and self._count_rows(lines[1:]) >= least_rows:
+            self._returned_lines.extend(lines[1:])
+            self._last_returned_line = last_line
+            del lines[1:]
+            last_line, is_open = number, False
+        place = f"line {number}" if last_line == number else f"line {number} (to {last_line})"
+        reason = f"{place} is not CSV ({error}): {QUOTE_ADVICE}"
+        if sum(map(len, lines)) > csv.field_size_limit():
+            raise InvalidArgument(reason)  # the reader has stopped in the cell, not at its end
+        text = "".join(lines)
+        return BadRow(number, reason, text, is_open or is_cut_off(text))
 
-    def _read(self) -> Iterator[tuple[int, list[str], int]]:
-        number = first = self._skipped + 1
-        try:
-            for row in self._reader:
-                self._is_in_row = False
-                if (content := "".join(row)).strip():
-                    yield number, row, len(content)
-                number = first + self._reader.line_num
-        except csv.Error as error:
-            raise InvalidArgument(
-                f"line {number} is not CSV ({error}): close each quoted field, and write a quote "
-                "inside it twice"
-            ) from None
+    def _count_rows(self, lines: list[str]) -> int:
+        """Return how many of ``lines`` have as many separators as a row."""
+        widths = map(self._layout.dialect.width_without_quoting, lines)
+        return sum(width == self._width for width in widths)
 
-
-def _separator_of(sample: list[str], number: int) -> str:
-    """Return the separator that gives most lines as many fields as the first one."""
-    scores = {}
-    for separator in _SEPARATORS:
-        try:
-            widths = [len(row) for row in csv.reader(sample, delimiter=separator) if row]
-        except csv.Error:
-            continue
-        if widths and widths[0] > 1:
-            scores[separator] = widths.count(widths[0])
-        elif widths[1:] and min(widths[len(widths) // 2 :]) > 1:
-            scores[separator] = 0  # the first line may be a title, which the reader then reports
-    best = [separator for separator, score in scores.items() if score == max(scores.values())]
-    if len(best) > 1 and scores[best[0]]:
-        raise InvalidArgument(
-            f"line {number} can be separated by {best[0]!r} or by {best[1]!r}: pass --separator"
-        )
-    return best[0] if best else ","
-
-
-def _names_of(cells: list[str], number: int, is_confirmed: bool) -> list[str]:
-    names = [cell.strip() for cell in cells]
-    while not names[-1]:
-        names.pop()
-    for position, name in enumerate(names):
-        # pandas and R leave the column of their row numbers without a name.
-        if not is_confirmed and (_DATA.fullmatch(name) or (position and not name)):
-            raise InvalidArgument(
-                f"line {number} may not be the header, because field {position + 1} is "
-                f"{shown(name)}: {_HEADER_ADVICE}"
+    def _note_joined_lines(self, number: int) -> None:
+        """Two stray quotes make one valid row of all lines between them."""
+        lines = self._row_lines
+        if not self._has_noted_joined_lines and self._count_rows(lines) == len(lines):
+            self._has_noted_joined_lines = True
+            self._notify(
+                f"lines {number} to {number + len(lines) - 1} are one row with a quoted cell "
+                "(--quote '' makes a row of each line)"
             )
-    return [name or f"column_{position + 1}" for position, name in enumerate(names)]

@@ -1,286 +1,259 @@
-"""Reads the rows of a CSV file as JSON objects.
+"""Reads the rows of a CSV file as records with JSON objects.
 
-A first pass notes which shapes the cells of each column have. So a column has one type in the whole
-file: one zip code with a leading zero in the last line makes all of them text.
+1. ``csv_layout`` finds the separator, the quoting and the header.
+2. A first pass surveys the cells, and ``csv_types`` chooses one type for each column.
+3. A second pass converts the cells, and reports the bad rows.
+
+Both passes work on a block of rows at a time, column by column. Most cells repeat, and those take
+no step in Python: the first pass skips them with a set, and the second one looks them up.
 """
 
-import re
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, NamedTuple
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.csv_cells import Cells
-from quorumlog.files.rows import (
-    Block,
-    Notify,
-    ReadOptions,
-    json_string,
-    key_of_number,
-    records_of,
-    shown,
-)
+from quorumlog.files.csv_cells import CellBlock, Cells, is_cut_off
+from quorumlog.files.csv_layout import Layout, doubtful_header, layout_of
+from quorumlog.files.csv_types import ColumnType, Survey, choose_types, place_of_cell
+from quorumlog.files.repeated_hours import RepeatedHours, TimeCell
+from quorumlog.files.rows import BadRow, Block, Excerpt, Notify, ReadOptions, records_of
 from quorumlog.files.source import Source
-from quorumlog.files.times import Time, order_shown_by, parse_time
-
-_Step = tuple["_Column", Callable[[str], Any]]
+from quorumlog.files.times import RepeatedTime
 
 _CACHE_BYTES: Final = 16 * 1024 * 1024
 """For the recent cells of all columns, and what they became."""
 _ENTRY_BYTES: Final = 150
-
-_NULLS: Final = ("NA", "N/A", "n/a", "#N/A", "NULL", "null", "None", "NaN", "nan", "\\N")
-_GROUPING: Final = "'\u2019\u00a0\u202f"
-"""Only numbers have these between groups of three digits."""
-_SPACES: Final = " " + _GROUPING
-_SIGN: Final = "[-\u2212]?"
-
-
-def _fraction(mark: str, grouping: str) -> str:
-    whole = rf"(?:0|[1-9]\d*|[1-9]\d{{0,2}}(?:[{grouping}{_SPACES}]\d{{3}})+)"
-    return rf"[-+\u2212]?{whole}?[{mark}]\d+(?:[eE][-+]?\d{{1,3}})?"
-
-
-_SHAPES: Final = {
-    "integer": _SIGN + rf"(?:0|[1-9]\d{{0,14}}|[1-9]\d{{0,2}}(?:[{_GROUPING}]\d{{3}}){{1,4}})",
-    "long": _SIGN + r"[1-9]\d{15,18}",  # a float would lose digits
-    "code": r"[-+]?\d+",
-    "either.": _SIGN + r"[1-9]\d{0,2}\.\d{3}",
-    "either,": _SIGN + r"[1-9]\d{0,2},\d{3}",
-    "fraction.": _fraction(".", ","),
-    "fraction,": _fraction(",", "."),
-    "grouped.": _SIGN + r"[1-9]\d{0,2}(?:\.\d{3})+",
-    "grouped,": _SIGN + r"[1-9]\d{0,2}(?:,\d{3})+",
-    "power": _SIGN + r"\d[eE][-+]\d{1,3}",
-    "doubtful": _SIGN + rf"(?:[1-9]\d{{0,2}}(?:[{_SPACES}]\d{{3}})+|\d[eE]\d{{1,3}})",
-    "boolean": "true|false|True|False|TRUE|FALSE",
-    "date": r"(?:\d\d?[-/. ](?:\d\d?|[A-Za-z]{3,9})[-/. ](?:\d\d){1,2}|\d{4}[/.]\d\d?[/.]\d\d?"
-    r"|[A-Za-z]{3,9}\.? \d\d?, \d{4})(?:,? \d\d?:.*)?",
-    "amount": r"[-(]?[$€£] ?-?\d[\d.,]*\)?|-?\d[\d.,]*[ \u00a0]?[$€£%-]|\(\d[\d.,]*\)",
-}
-"""The first that matches applies. All other cells are ``text``."""
-_SHAPE_NAMES: Final = ("text", *_SHAPES)
-_SHAPE: Final = re.compile("|".join(f"({each})" for each in _SHAPES.values()), re.ASCII)
-_WITHOUT_MARK: Final = frozenset({"integer", "long", "power", "doubtful"})
-_NUMBERS: Final = {
-    ".": _WITHOUT_MARK | {"either.", "either,", "fraction.", "grouped,"},
-    ",": _WITHOUT_MARK | {"either.", "either,", "fraction,", "grouped."},
-}
-"""The shapes that are numbers, by decimal mark."""
-_TO_JSON: Final = {
-    ".": str.maketrans("\u2212", "-", ",+" + _SPACES),
-    ",": str.maketrans("\u2212,", "-.", ".+" + _SPACES),
-}
+"""What a cell takes in a cache, apart from its text."""
 
 
 def read_csv(source: Source, options: ReadOptions, notify: Notify) -> Iterator[Block]:
-    cells = Cells(source, options)
-    columns = {name: _Column(name, options) for name in cells.names}
-    for _ in _apply(cells, [(each, each.observe) for each in columns.values()]):
-        yield Block((), ())
-    _decide(list(columns.values()), cells.separator, options, notify)
-    steps: list[_Step] = [(each, each.json) for each in columns.values()]
-    if key := columns.get(options.key_field or ""):
-        steps.append((key, key.key))
-    if time := columns.get(options.time_field or ""):
-        steps.append((time, time.time_ms))
-    for numbers, results in _apply(Cells(source, options), steps):
-        absent = [None] * len(numbers)
-        times_ms = results.pop() if time else absent
-        keys = results.pop() if key else absent
-        yield Block(numbers, records_of(cells.names, results, keys, times_ms))
+    """Yield the records of a stored ``source``."""
+    layout = layout_of(source, options, notify)
+    if layout is None:
+        return
+    file = CsvFile(source, layout, options)
+    survey = FileSurvey(file)
+    for _ in survey.read(notify):
+        yield Block((), ())  # lets the caller show the progress, or stop
+    types = survey.types(options, notify)
+    converter = Converter(file, types, notify)
+    excerpt = _excerpt_of(layout, survey.columns, types)
+    for cells in file.cells().blocks():
+        yield converter.convert(cells)._replace(excerpt=excerpt)
 
 
-def _apply(cells: Cells, steps: list[_Step]) -> Iterator[tuple[list[int], list[list[Any]]]]:
-    """Yield the line numbers of some rows, and the results of each step for them."""
-    caches = [_Cache(*step, _CACHE_BYTES // len(steps)) for step in steps]
-    for numbers, block in cells.blocks():
-        texts = dict(zip(cells.names, block, strict=True))
-        yield numbers, [each.apply(numbers, texts[each.column.name]) for each in caches]
+def say_nothing(note: str) -> None:
+    """The ``Notify`` of a pass whose notes the user has already."""
+
+
+@dataclass(frozen=True, slots=True)
+class CsvFile:
+    """A file whose layout is known."""
+
+    source: Source
+    layout: Layout
+    options: ReadOptions
+
+    def cells(self, notify: Notify = say_nothing) -> Cells:
+        """Begin a pass through the rows."""
+        # An empty row has no time. Spreadsheets write many, so they must not count as bad rows.
+        keeps_empty_rows = self.options.time_field is None
+        return Cells(self.source, self.layout, keeps_empty_rows, notify)
+
+    def position_of(self, name: str | None) -> int | None:
+        """Return the position of the column that an option names, or None without the option."""
+        return None if name is None else self.layout.names.index(name)
+
+
+class FileSurvey:
+    """The first pass.
+
+    Attributes:
+        columns: what the cells of each column look like, once ``read`` has ended.
+    """
+
+    def __init__(self, file: CsvFile) -> None:
+        self._file = file
+        self.columns = [Survey.of(name, file.options) for name in file.layout.names]
+
+    def read(self, notify: Notify) -> Iterator[None]:
+        """Survey all rows. Yields after each block."""
+        recent: list[set[str]] = [set() for _ in self.columns]
+        recent_bytes = 0
+        for block in self._file.cells(notify).blocks():
+            if recent_bytes > _CACHE_BYTES:
+                recent, recent_bytes = [set() for _ in self.columns], 0
+            for position, cells in enumerate(block.columns()):
+                known = recent[position]
+                if known.issuperset(cells):
+                    continue
+                # In the order of the file, so that a message names the first cell of a kind.
+                new = [cell for cell in dict.fromkeys(cells) if cell not in known]
+                self.columns[position].observe(new, cells, block.numbers)
+                known.update(new)
+                recent_bytes += _ENTRY_BYTES * len(new) + sum(map(len, new))
+            yield
+
+    def types(
+        self, options: ReadOptions, notify: Notify, end_line: int | None = None
+    ) -> list[ColumnType]:
+        """Return the types of the columns that become fields.
+
+        With ``end_line``, return those of a file that ends before this line.
+        """
+        layout = self._file.layout
+        columns = self.columns
+        if end_line is not None:
+            columns = [column.before(end_line) for column in columns]
+
+        # Columns after the last name are fields only as far as they have content.
+        wanted = {options.key_field, options.time_field, *options.types}
+        width = layout.named_width
+        for position, column in enumerate(columns[width:], width):
+            has_content = bool(column.shapes or column.nulls)
+            if has_content and options.header_line is None:
+                raise doubtful_header(layout, position)
+            if has_content or column.name in wanted:
+                width = position + 1
+        if width < len(columns):
+            notify(
+                f"the columns after number {width} have no name and no content: they are left out"
+            )
+        return choose_types(columns[:width], layout.dialect.separator, options, notify)
 
 
 class _Cache(dict[str, Any]):
-    """Most cells repeat, and then take no step in Python."""
+    """The results of ``convert`` for recent cells. It forgets all of them when it is full."""
 
-    def __init__(self, column: "_Column", function: Callable[[str], Any], limit_bytes: int) -> None:
-        self.column = column
-        self._function = function
+    def __init__(self, convert: Callable[[str], Any], limit_bytes: int) -> None:
+        self._convert = convert
         self._limit_bytes = limit_bytes
         self._size_bytes = 0
 
-    def apply(self, numbers: list[int], texts: Sequence[str]) -> list[Any]:
+    def convert_all(self, cells: Sequence[str]) -> list[Any]:
         if self._size_bytes > self._limit_bytes:
             self.clear()
             self._size_bytes = 0
-        self.column.block = numbers, texts
-        return list(map(self.__getitem__, texts))
+        return list(map(self.__getitem__, cells))
 
-    def __missing__(self, text: str) -> Any:
-        try:
-            result = self[text] = self._function(text)
-        except InvalidArgument as error:
-            place = self.column.place(self.column.line_of(text))
-            raise InvalidArgument(f"{place}: {error}") from None
-        self._size_bytes += _ENTRY_BYTES + 2 * len(text)
+    def __missing__(self, cell: str) -> Any:
+        result = self[cell] = self._convert(cell)
+        self._size_bytes += _ENTRY_BYTES + 2 * len(cell)
         return result
 
 
-def _decide(columns: "list[_Column]", separator: str, options: ReadOptions, notify: Notify) -> None:
-    marks = {mark for each in columns for mark in each.marks() if f"fraction{mark}" in each.shapes}
-    for column in columns:
-        column.decide(separator, marks, notify)
-    if options.nulls:
-        return
-    # NA is also Namibia. Only a column that has no text shows that it means "missing" in this file.
-    proven = {null for each in columns if each.type != "text" for null in each.seen_nulls}
-    for column in columns:
-        if column.type == "text":
-            column.nulls = {""} if column.name in options.types else {"", *proven}
-            for null, line in sorted(column.seen_nulls.items()):
-                place = f"{column.place(line)}: {null!r}"
-                if null in column.nulls:
-                    notify(f"{place} becomes null, as elsewhere ({column.option('text')} keeps it)")
-                elif column.name not in options.types:
-                    notify(f"{place} stays text (--null '{null}' makes it null)")
+class _Part(NamedTuple):
+    """A part of each record: a field, the key or the event time.
+
+    Attributes:
+        position: of the column that it comes from.
+        convert: a method of the type of that column.
+    """
+
+    position: int
+    convert: Callable[..., Any]
+    cache: _Cache
 
 
-class _Column:
-    """Call ``observe`` for all cells, then ``decide``, then ``json``, ``key`` and ``time_ms``."""
+class Converter:
+    """The second pass: turns blocks of cells into blocks of records."""
 
-    def __init__(self, name: str, options: ReadOptions) -> None:
-        self.name = name
-        self.type = options.types.get(name)
-        self.nulls = {"", *(options.nulls or _NULLS)}
-        self.seen_nulls: dict[str, int] = {}
-        """The first line of each."""
-        self.shapes: dict[str, tuple[int, str]] = {}
-        """The first line and cell of each."""
-        self.block: tuple[Sequence[int], Sequence[str]] = (), ()
-        """The line numbers and cells that are being read."""
-        self._counts: Counter[str] = Counter()
-        self._options = options
-        self._has_times = self.type == "time" or name == options.time_field
-        self._time_format = options.time_format
-        self._mark = "."
-        self._has_fractions = False
+    def __init__(self, file: CsvFile, types: Sequence[ColumnType], notify: Notify) -> None:
+        self._file = file
+        self._names = [column.name for column in types]
+        cache_bytes = _CACHE_BYTES // (len(types) + 2)
 
-    def observe(self, text: str) -> None:
-        cell = text.strip()
-        if cell in self.nulls:
-            if cell and cell not in self.seen_nulls:
-                self.seen_nulls[cell] = self.line_of(text)
-            return
-        found = _SHAPE.fullmatch(cell)
-        shape = _SHAPE_NAMES[found.lastindex or 0] if found else "text"
-        if shape == "long" and int(cell.lstrip("-\u2212")) >= 1 << 63:
-            shape = "code"
-        self._counts[shape] += 1
-        if shape not in self.shapes:
-            self.shapes[shape] = self.line_of(text), cell
-        if self._has_times and self._time_format is None:
-            self._time_format = order_shown_by(cell)
+        def part(position: int, convert: Callable[..., Any]) -> _Part:
+            return _Part(position, convert, _Cache(convert, cache_bytes))
 
-    def marks(self) -> list[str]:
-        """Return the decimal marks with which all cells are numbers."""
-        if self.type is not None:
-            return []
-        return [mark for mark in ".," if self.shapes.keys() <= _NUMBERS[mark]]
+        self._fields = [part(position, column.json) for position, column in enumerate(types)]
+        key = file.position_of(file.options.key_field)
+        self._key = None if key is None else part(key, types[key].key)
+        time = file.position_of(file.options.time_field)
+        self._time = None if time is None else part(time, types[time].time_ms)
+        self._repeated_hours = [
+            RepeatedHours(file.options, column.time_format, partial(self._times, position), notify)
+            for position, column in enumerate(types)
+        ]
 
-    def decide(self, separator: str, file_marks: set[str], notify: Notify) -> None:
-        """``file_marks`` are the decimal marks that the columns of the file evidently have."""
-        shapes = self.shapes.keys()
-        if self.type is not None:
-            return
-        if shapes == {"boolean"}:
-            self.type = "boolean"
-        elif shapes and (mark := self._decimal_mark(separator, file_marks)):
-            self._mark = mark
-            self._has_fractions = bool(shapes & {f"fraction{mark}", f"either{mark}", "power"})
-            # 123 456 and 1E5 among integers may be codes.
-            risk = "long" if self._has_fractions else "doubtful"
-            self.type = "text" if risk in shapes else "number"
-            if risk in shapes:
-                notify(f"{self._example(risk)} may be an id, so the column is text")
-        elif self._has_times:
-            self.type = "time"
-        else:
-            self.type = "text"
-            self._explain_text(notify)
+    def convert(self, block: CellBlock) -> Block:
+        if not block.rows:
+            return Block((), (), bad_rows=block.bad_rows)
+        columns = block.columns()
+        reasons: dict[int, str] = {}  # why a row is bad, by its line
 
-    def _decimal_mark(self, separator: str, file_marks: set[str]) -> str | None:
-        marks, marked = self.marks(), self.shapes.keys() - _WITHOUT_MARK
-        if self._options.decimal or not marks:
-            return self._options.decimal if self._options.decimal in marks else None
-        if not marked or "fraction." in marked:
-            return "."
-        # With other separators, "1,2" is as likely to be a list.
-        if "fraction," in marked and separator == ";":
-            return ","
-        if marked == {"either."} and "," not in file_marks and (file_marks or separator == ","):
-            return "."
-        if marked == {"either,"} and file_marks == {","}:
-            return ","
-        raise InvalidArgument(
-            f"{self._example(*marked)} is ambiguous: pass the decimal mark with --decimal . or "
-            f"--decimal , or keep the text with {self.option('text')}"
-        )
+        def values_of(part: _Part | None) -> list[Any]:
+            if part is None:
+                return [None] * len(block.rows)
+            try:
+                return part.cache.convert_all(columns[part.position])
+            except InvalidArgument:
+                return self._convert_singly(part, columns[part.position], block.numbers, reasons)
 
-    def _explain_text(self, notify: Notify) -> None:
-        if self.shapes.keys() == {"date"}:
-            notify(f"{self._example('date')} stays text ({self.option('time')} makes it ISO 8601)")
-            return
-        numbers = _NUMBERS["."] | _NUMBERS[","]
-        if 2 * sum(self._counts[shape] for shape in {*numbers, "amount"}) < self._counts.total():
-            return
-        shapes = self.shapes.keys() - {"code"}
-        if others := shapes - numbers or shapes - _NUMBERS[self._options.decimal or "."]:
-            notify(f"{self._example(*others)} is not a number, so the column is text")
+        fields = [values_of(part) for part in self._fields]
+        records = records_of(self._names, fields, values_of(self._key), values_of(self._time))
+        if not reasons:
+            texts = block.texts
+            return Block(block.numbers, records, bad_rows=block.bad_rows, text_of=texts.__getitem__)
 
-    def _example(self, *shapes: str) -> str:
-        line, cell = min(self.shapes[shape] for shape in shapes)
-        return f"{self.place(line)}: {shown(cell)}"
+        numbers, good_records, texts, bad_rows = [], [], [], list(block.bad_rows)
+        for number, record, text in zip(block.numbers, records, block.texts, strict=True):
+            if number in reasons:
+                bad_rows.append(BadRow(number, reasons[number], text, is_cut_off(text)))
+            else:
+                numbers.append(number)
+                good_records.append(record)
+                texts.append(text)
+        return Block(numbers, good_records, bad_rows=sorted(bad_rows), text_of=texts.__getitem__)
 
-    def option(self, type: str) -> str:
-        setting = f"{self.name}={type}"
-        return f"--type {setting if self.name.isidentifier() else repr(setting)}"
+    def _convert_singly(
+        self, part: _Part, cells: Sequence[str], numbers: Sequence[int], reasons: dict[int, str]
+    ) -> list[Any]:
+        """Convert cells among which is a bad or a repeated time. A bad one gives None, and an
+        entry in ``reasons``."""
+        values = []
+        for number, cell in zip(numbers, cells, strict=True):
+            try:
+                values.append(self._convert_cell(part, number, cell))
+            except InvalidArgument as error:
+                place = place_of_cell(number, self._names[part.position])
+                reasons.setdefault(number, f"{place}: {error}")
+                values.append(None)
+        return values
 
-    def line_of(self, text: str) -> int:
-        numbers, texts = self.block
-        return numbers[texts.index(text)]
+    def _convert_cell(self, part: _Part, number: int, cell: str) -> Any:
+        try:
+            return part.convert(cell)
+        except RepeatedTime as error:
+            return part.convert(cell, self._repeated_hours[part.position].fold_of(number, error))
 
-    def place(self, line: int) -> str:
-        return f"line {line}, column {shown(self.name)}"
+    def _times(self, position: int) -> Iterator[TimeCell]:
+        """Yield all cells of a column, in the middle of the second pass."""
+        with self._file.source.extra_pass():
+            for block in self._file.cells().blocks():
+                for number, row in zip(block.numbers, block.rows, strict=True):
+                    key = None if self._key is None else row[self._key.position]
+                    yield TimeCell(number, row[position], key)
 
-    def json(self, text: str) -> str:
-        if self.type == "text":
-            return "null" if (text.strip() or text) in self.nulls else json_string(text)
-        cell = text.strip()
-        if cell in self.nulls:
-            return "null"
-        if self.type == "number":
-            return self._number(cell)
-        return cell.lower() if self.type == "boolean" else f'"{self._time(cell).iso()}"'
 
-    def key(self, text: str) -> bytes | None:
-        if (value := self.json(text)) == "null":
-            return None
-        if self.type == "number":
-            return key_of_number(value)
-        return (text if self.type == "text" else value.strip('"')).encode()
-
-    def time_ms(self, text: str) -> int:
-        if text.strip() in self.nulls:
-            raise InvalidArgument("the time is missing: give each row a time")
-        return self._time(self.json(text) if self.type == "number" else text).since_1970_ms()
-
-    def _time(self, cell: str) -> Time:
-        return parse_time(cell, self._time_format, self._options.time_zone)
-
-    def _number(self, cell: str) -> str:
-        number = cell if cell.isdigit() else cell.translate(_TO_JSON[self._mark])
-        if not self._has_fractions:
-            return number
-        digits = number.lstrip("-")
-        if digits.isdigit():
-            return number + ".0"
-        return number.replace(".", "0.") if digits[0] == "." else number
+def _excerpt_of(layout: Layout, surveys: Sequence[Survey], types: Sequence[ColumnType]) -> Excerpt:
+    """Return the header and the options with which a few rows are read as in the whole file."""
+    settings = [
+        ("--separator", layout.dialect.separator.replace("\t", "tab")),
+        ("--quote", layout.dialect.quote),
+        ("--header-line", "1" if layout.header else "0"),
+    ]
+    marks = {column.decimal_mark for column in types if column.has_fractions}
+    if len(marks) == 1:
+        settings.append(("--decimal", marks.pop()))
+    time_formats = {column.time_format for column in types if column.time_format}
+    if len(time_formats) == 1:
+        settings.append(("--time-format", time_formats.pop()))
+    for survey, column in zip(surveys, types, strict=False):
+        if column.kind == "text" and survey.shapes:
+            settings.append(("--type", f"{column.name}=text"))
+        settings += [("--null", null) for null in sorted(column.nulls & survey.nulls.keys())]
+    arguments = [argument for setting in dict.fromkeys(settings) for argument in setting]
+    return Excerpt(layout.header_text, arguments)

@@ -32,8 +32,10 @@ class ReadOptions:
     time_field: str | None = None
     time_format: str | None = None
     time_zone: tzinfo | None = None
+    ambiguous_time: str | None = None
     encoding: str | None = None
     separator: str | None = None
+    quote: str | None = None
     decimal: str | None = None
     header_line: int | None = None
     nulls: tuple[str, ...] = ()

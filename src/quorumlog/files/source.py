@@ -78,6 +78,15 @@ class Source:
                 self.fraction = min(self._stream.tell() / max(size_bytes, 1), 1)
                 yield data
 
+    @contextmanager
+    def extra_pass(self) -> Iterator[None]:
+        """Allow a whole pass through a stored source in the middle of another one."""
+        position = self._stream.tell()
+        try:
+            yield
+        finally:
+            self._stream.seek(position)
+
     def seekable(self) -> IO[bytes]:
         """Return the decompressed bytes as a file."""
         self.store()

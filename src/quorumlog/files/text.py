@@ -4,7 +4,6 @@ import codecs
 import io
 import re
 from collections.abc import Iterable, Iterator
-from itertools import chain
 from typing import Final
 
 from quorumlog.errors import InvalidArgument
@@ -17,7 +16,9 @@ MAX_LINE_CHARACTERS: Final = 8 * MAX_CONFIGURED_RECORD_BYTES
 
 _SAMPLE_BYTES: Final = 8192
 _CONTROL: Final = re.compile(rb"[\x01-\x08\x0e-\x1a]")
-_NOT_TEXT: Final = re.compile("[\0\ud800-\udfff]")
+_NUL: Final = re.compile("\0")
+_NUL_OR_BAD_BYTE: Final = re.compile("[\0\ud800-\udfff]")
+"""The decoder turns a byte that is not text into a lone surrogate."""
 _MARKS: Final = {
     codecs.BOM_UTF32_LE: "utf-32-le",
     codecs.BOM_UTF32_BE: "utf-32-be",
@@ -37,6 +38,10 @@ def is_binary(head: bytes) -> bool:
 
 
 def encoding_of(head: bytes, given: str | None) -> str:
+    """Return the encoding of a file that begins with ``head``. ``given`` is ``--encoding``.
+
+    A byte order mark decides. Without one, UTF-16 shows in the zero byte of each ASCII character.
+    """
     for mark, encoding in _MARKS.items():
         if head.startswith(mark):
             return encoding
@@ -49,7 +54,7 @@ def encoding_of(head: bytes, given: str | None) -> str:
 
 def read_lines(chunks: Iterable[bytes], key_sep: str | None) -> Iterator[Block]:
     """Yield each line as a record, without its newline. The last line does not need one."""
-    rest: list[bytes] = []
+    rest: list[bytes] = []  # the parts of the line whose end has not arrived
     rest_bytes, number = 0, 1
     for data in chunks:
         first, newline, others = data.partition(b"\n")
@@ -82,50 +87,79 @@ def _block(lines: list[bytes], first: int, key_sep: str | None) -> Block:
     return Block(numbers, records)
 
 
-def text_lines(source: Source, encoding: str | None) -> Iterator[list[str]]:
+def text_lines(
+    source: Source, encoding: str | None, keeps_bad_bytes: bool = False
+) -> Iterator[list[str]]:
     """Yield the lines that have arrived, with their ends (LF, CRLF or CR), and without a byte order
-    mark."""
+    mark.
+
+    Bytes that are not text raise InvalidArgument, unless ``keeps_bad_bytes``. Half a character at
+    the end of the file never does, because the rest may follow. ``has_bad_bytes`` finds both.
+    """
     encoding = encoding_of(source.head, encoding)
     decoder = codecs.getincrementaldecoder(encoding)("surrogateescape")
-    rest: list[str] = []
+    refused = _NUL if keeps_bad_bytes else _NUL_OR_BAD_BYTE
+    rest: list[str] = []  # the parts of the line whose end has not arrived
     rest_characters, number = 0, 1
-    for data in chain(filter(None, source.chunks()), [b""]):
+    for data in source.chunks():
         source.check_unchanged()
         try:
-            text = decoder.decode(data, final=not data)
+            text = decoder.decode(data)
         except UnicodeError:
-            raise _not_text(f"line {number} or a later one", encoding) from None
+            raise not_text(f"line {number} or a later one", encoding) from None
         if number == 1 and not rest_characters:
             text = text.lstrip("\ufeff")
-        if ("\0" in text or not text.isascii()) and (found := _NOT_TEXT.search(text)):
-            place = f"line {number + len(_split(''.join(rest) + text[: found.end()])) - 1}"
+        # The search is slow, and most text cannot have what it looks for.
+        found = refused.search(text) if "\0" in text or not text.isascii() else None
+        if found:
+            lines_until_found = _split("".join(rest) + text[: found.end()])
+            place = f"line {number + len(lines_until_found) - 1}"
             if found[0] == "\0":
                 raise InvalidArgument(f"{place} has a NUL byte: the file is binary or damaged")
-            raise _not_text(place, encoding)
+            raise not_text(place, encoding)
         follows_cr = bool(rest) and rest[-1].endswith("\r")
         rest.append(text)
         rest_characters += len(text)
         # The parts of a long line are joined only once.
-        if not data or follows_cr or "\n" in text or "\r" in text:
-            text = "".join(rest)
-            # Programs for DOS end a file with Ctrl-Z.
-            lines = _split(text if data else text.removesuffix("\x1a"))
-            last = lines.pop() if data and lines and not lines[-1].endswith("\n") else ""
+        if follows_cr or "\n" in text or "\r" in text:
+            lines = _split("".join(rest))
+            # A line that ends with CR waits too, because an LF may follow.
+            last = "" if lines[-1].endswith("\n") else lines.pop()
             rest, rest_characters = [last], len(last)
             yield lines
             number += len(lines)
         if rest_characters > MAX_LINE_CHARACTERS:
             place = f"line {number}"
             raise too_large(place, rest_characters, MAX_CONFIGURED_RECORD_BYTES, "more than ")
+    source.check_unchanged()
+    # Programs for DOS end a file with Ctrl-Z.
+    yield _split(("".join(rest) + _end_of(decoder)).removesuffix("\x1a"))
+
+
+def has_bad_bytes(text: str) -> bool:
+    """Whether ``text``, from ``text_lines``, had bytes that are not valid in its encoding."""
+    return not text.isascii() and _NUL_OR_BAD_BYTE.search(text) is not None
+
+
+def not_text(place: str, encoding: str) -> InvalidArgument:
+    """Return the error for bytes that are not valid in ``encoding``."""
+    if encoding != "utf-8":
+        # A byte order mark overrides --encoding, and cp1252 may be what has just failed.
+        return InvalidArgument(f"{place} is not valid {encoding}: correct it, or save it as UTF-8")
+    return InvalidArgument(
+        f"{place} is not valid {encoding}: correct it, or pass the encoding of the file, such as "
+        "--encoding cp1252 for Excel in western Europe and America"
+    )
+
+
+def _end_of(decoder: codecs.IncrementalDecoder) -> str:
+    """Return what ``decoder`` holds back at the end of the file: half a character, as bad bytes."""
+    try:
+        return decoder.decode(b"", final=True)
+    except UnicodeError:
+        return "\udcff"  # surrogateescape cannot keep all bytes of UTF-16
 
 
 def _split(text: str) -> list[str]:
     # str.splitlines would also split at characters such as U+2028.
     return io.StringIO(text, newline="").readlines()
-
-
-def _not_text(place: str, encoding: str) -> InvalidArgument:
-    return InvalidArgument(
-        f"{place} is not valid {encoding}: pass the encoding of the file, such as --encoding "
-        "cp1252 for Excel in western Europe and America"
-    )

@@ -2,7 +2,7 @@
 
 import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
-from decimal import Decimal
+from fractions import Fraction
 from typing import Final, NamedTuple
 
 from quorumlog.errors import InvalidArgument
@@ -19,21 +19,26 @@ _MONTHS: Final = (
     *("august", "september", "october", "november", "december"),
 )
 _NUMBER: Final = re.compile(r"-?\d{1,20}(\.\d{1,20})?([eE]\+?\d\d?)?", re.ASCII)
+_MOST_DIGITS: Final = 29
+"""After the seconds: a ``_NUMBER`` has up to 20 after its point, and may count nanoseconds."""
+_FRACTION: Final = re.compile(r"[.,](\d+)")
 _WEEKDAY: Final = r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?"
 _CLOCK: Final = (
     r"(?:(?:[T:]|,? )(?P<hour>\d\d?):(?P<minute>\d\d)"
-    r"(?::(?P<second>\d\d)(?:[.,](?P<fraction>\d{1,9}))?)?(?: ?(?P<half>[ap])m)?"
+    r"(?::(?P<second>\d\d)(?:[.,](?P<fraction>\d+))?)?(?: ?(?P<half>[ap])m)?"
     r" ?(?P<utc>Z|UTC|GMT)?(?:(?P<sign>[+-])(?P<hours>\d\d)(?::?(?P<minutes>[0-5]\d))?)?)?"
 )
 _SPELLINGS: Final = [
     re.compile(_WEEKDAY + date + _CLOCK, re.ASCII | re.IGNORECASE)
     for date in (
+        # 2013-07-01, 01/07/2013, 1st July 2013, Jul 1, 2013
         r"(?P<year>\d{4})[-/.](?P<month>\d\d?)[-/.](?P<day>\d\d?)",
         r"(?P<one>\d\d?)[-/.](?P<other>\d\d?)[-/.](?P<year>\d{4})",
         r"(?P<day>\d\d?)(?:st|nd|rd|th|\.)?[-/ ](?P<month>[a-z]{3,9})[.,]?[-/ ](?P<year>\d{4})",
         r"(?P<month>[a-z]{3,9})\.? (?P<day>\d\d?)(?:st|nd|rd|th)?,? (?P<year>\d{4})",
     )
 ]
+_DAY_OR_MONTH_FIRST: Final = _SPELLINGS[1]
 
 
 class Time(NamedTuple):
@@ -44,6 +49,7 @@ class Time(NamedTuple):
     is_date: bool = False
 
     def iso(self) -> str:
+        """Return ISO 8601, with the digits of the fraction in groups of three."""
         text = self.moment.isoformat(timespec="seconds")
         if self.is_date:
             return text[:10]
@@ -60,6 +66,18 @@ class Time(NamedTuple):
         return (self.moment - _EPOCH) // _MILLISECOND
 
 
+class RepeatedTime(InvalidArgument):
+    """A local time occurs twice, because the clocks go back. ``RepeatedHours`` may know which."""
+
+    def __init__(self, time: Time, zone: tzinfo) -> None:
+        super().__init__(
+            f"{time.iso()!r} occurs twice in {zone}, because the clocks go back, and the order of "
+            "the rows does not show which is meant: pass --ambiguous-time earliest or "
+            "--ambiguous-time latest for such rows"
+        )
+        self.zone = zone
+
+
 def time_of_count(count_ns: int, zone: tzinfo | None = UTC) -> Time:
     """Return the time ``count_ns`` after the start of 1970. Raises OverflowError."""
     moment = _EPOCH + timedelta(microseconds=count_ns // 1000)
@@ -68,24 +86,28 @@ def time_of_count(count_ns: int, zone: tzinfo | None = UTC) -> Time:
 
 def order_shown_by(text: str) -> str | None:
     """Return ``dmy`` or ``mdy`` if ``text`` is a date in only this order."""
-    found = _SPELLINGS[1].fullmatch(" ".join(text.split()))
+    found = _DAY_OR_MONTH_FIRST.fullmatch(" ".join(text.split()))
     if found is None:
         return None
-    return "dmy" if int(found["one"]) > 12 else "mdy" if int(found["other"]) > 12 else None
+    if int(found["one"]) > 12:
+        return "dmy"
+    return "mdy" if int(found["other"]) > 12 else None
 
 
-def parse_time(text: str, form: str | None, zone: tzinfo | None) -> Time:
-    """Raises InvalidArgument with the option that is missing.
+def parse_time(text: str, form: str | None, zone: tzinfo | None, fold: int | None = None) -> Time:
+    """Return the time that ``text`` spells. Raises InvalidArgument with the option that is missing.
 
     Args:
         form: the value of ``--time-format``: a unit, an order, or a pattern of ``strptime``.
         zone: the time zone for times that have none.
+        fold: 0 for the first occurrence of a time that ``zone`` repeats, and 1 for the second.
+            With None, such a time raises ``RepeatedTime``.
     """
     text = " ".join(text.split())
     try:
         time = _parse(text, form)
         if time.moment.tzinfo is None and zone is not None:
-            time = time._replace(moment=_in_zone(time, zone))
+            time = time._replace(moment=_in_zone(time, zone, fold))
         if time.moment.tzinfo is not None:
             time.moment.astimezone(UTC)  # raises beyond the years 1 to 9999
     except InvalidArgument:
@@ -106,7 +128,8 @@ def _parse(text: str, form: str | None) -> Time:
             raise InvalidArgument(
                 f"{shown(text)} has a clock of 12 hours: write %I for the hour in --time-format"
             )
-        return Time(moment, f"{moment.microsecond:06}", not re.search("%[HIRTXcklr]", form))
+        has_clock = re.search("%[HIMSfRTXcklr]", form) is not None
+        return Time(moment, f"{moment.microsecond:06}", is_date=not has_clock)
     if _NUMBER.fullmatch(text):
         if form is None or form not in NANOSECONDS:
             raise InvalidArgument(
@@ -114,15 +137,26 @@ def _parse(text: str, form: str | None) -> Time:
                 "us or ns, or a pattern such as --time-format %Y%m%d; in a spreadsheet, format the "
                 "cells as dates"
             )
-        return time_of_count(int(Decimal(text) * NANOSECONDS[form]))
+        if text.isdigit():  # the common case, for which Fraction is too slow
+            return time_of_count(int(text) * NANOSECONDS[form])
+        return _time_of_seconds(Fraction(text) * NANOSECONDS[form] / 10**9)
     for spelling in _SPELLINGS:
         if found := spelling.fullmatch(text):
             return _time_of(found, form)
-    moment = parse_iso(text)
-    return Time(moment, f"{moment.microsecond:06}")
+    # The other forms of ISO 8601, such as 20130701T100000Z. A datetime has only six digits.
+    fraction = _FRACTION.search(text)
+    return Time(parse_iso(text), fraction[1] if fraction else "")
+
+
+def _time_of_seconds(seconds: Fraction) -> Time:
+    """Return the time ``seconds`` after the start of 1970, with all its digits."""
+    moment = _EPOCH + timedelta(microseconds=seconds * 10**6 // 1)
+    digits = seconds % 1 * 10**_MOST_DIGITS // 1
+    return Time(moment, f"{digits:0{_MOST_DIGITS}}")
 
 
 def _time_of(found: re.Match[str], form: str | None) -> Time:
+    """Return the time that one of ``_SPELLINGS`` has found."""
     hour, fraction = int(found["hour"] or 0), found["fraction"] or ""
     if found["half"]:
         if not 1 <= hour <= 12:
@@ -132,17 +166,20 @@ def _time_of(found: re.Match[str], form: str | None) -> Time:
     if found["sign"]:
         offset = timedelta(hours=int(found["hours"]), minutes=int(found["minutes"] or 0))
         zone = timezone(-offset if found["sign"] == "-" else offset)
-    clock = hour, int(found["minute"] or 0), int(found["second"] or 0), int(f"{fraction:0<6.6}")
-    moment = datetime(int(found["year"]), *_month_and_day(found, form), *clock, tzinfo=zone)
+    month, day = _month_and_day(found, form)
+    minute, second = int(found["minute"] or 0), int(found["second"] or 0)
+    microsecond = int(fraction[:6].ljust(6, "0"))
+    moment = datetime(int(found["year"]), month, day, hour, minute, second, microsecond, zone)
     return Time(moment, fraction, found["hour"] is None)
 
 
 def _month_and_day(found: re.Match[str], form: str | None) -> tuple[int, int]:
-    if found.re is not _SPELLINGS[1]:
+    if found.re is not _DAY_OR_MONTH_FIRST:
         month = found["month"].lower()
         if month.isdigit():
             return int(month), int(found["day"])
-        return [name[: len(month)] for name in _MONTHS].index(month) + 1, int(found["day"])
+        abbreviations = [name[: len(month)] for name in _MONTHS]
+        return abbreviations.index(month) + 1, int(found["day"])
     one, other = int(found["one"]), int(found["other"])
     order = form if form in ORDERS else order_shown_by(found[0])
     if order is None and one != other:
@@ -153,11 +190,24 @@ def _month_and_day(found: re.Match[str], form: str | None) -> tuple[int, int]:
     return (other, one) if order == "dmy" else (one, other)
 
 
-def _in_zone(time: Time, zone: tzinfo) -> datetime:
+def clock_change_at(local: datetime, zone: tzinfo) -> timedelta:
+    """Return how far the clocks of ``zone`` jump over the time ``local``: forward if they skip it,
+    back (negative) if they repeat it, and zero for all other times."""
+    offset_before = zone.utcoffset(local) or timedelta(0)
+    offset_after = zone.utcoffset(local.replace(fold=1)) or timedelta(0)
+    return offset_after - offset_before
+
+
+def _in_zone(time: Time, zone: tzinfo, fold: int | None) -> datetime:
     moment = time.moment.replace(tzinfo=zone)
-    if not time.is_date and moment.utcoffset() != moment.replace(fold=1).utcoffset():
+    change = clock_change_at(time.moment, zone)
+    if time.is_date or not change:
+        return moment
+    if change > timedelta(0):
         raise InvalidArgument(
-            f"{time.iso()!r} occurs twice or never in {zone}, because the clocks change: add the "
-            "offset to this time, or pass a fixed one such as --time-zone +01:00"
+            f"{time.iso()!r} does not exist in {zone}, because the clocks skip it: correct it, or "
+            f"pass --time-zone {moment:%z} if the clock of this file keeps that offset all year"
         )
-    return moment
+    if fold is None:
+        raise RepeatedTime(time, zone)
+    return moment.replace(fold=fold)

@@ -1,0 +1,287 @@
+"""Finds out how a CSV file is written: its separator, its quoting and its header.
+
+The options decide what they name. The first lines decide the rest, except for the quoting of a
+file with tabs or bars, which only the whole file shows.
+"""
+
+import csv
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Final
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.errors import InvalidArgument
+from quorumlog.files.rows import Notify, ReadOptions, check_fields, shown
+from quorumlog.files.source import Source
+from quorumlog.files.text import encoding_of, has_bad_bytes, not_text, text_lines
+from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES
+
+if TYPE_CHECKING:
+    from _csv import Reader
+
+QUOTE: Final = '"'
+NO_QUOTE: Final = ""
+HEADER_ADVICE: Final = "pass the line of the header with --header-line N, or 0 if there is none"
+QUOTE_ADVICE: Final = (
+    "close each quoted field and write a quote inside it twice, or pass --quote '' if quotes are "
+    "ordinary characters in this file"
+)
+
+_SEPARATORS: Final = ",;\t|"
+_SEPARATORS_OF_DUMPS: Final = "\t|"
+"""With these, databases and shell tools do not quote fields, while pandas and Excel do."""
+_SAMPLE_LINES: Final = 50
+_DECLARATION: Final = re.compile(r'"?sep=([^"\r\n])"?\s*')
+"""The line with which a file tells Excel its separator."""
+_NUMBER_OR_TIME: Final = re.compile(r"-?\d[\d.,:/ TZ+-]*")
+
+
+@dataclass(frozen=True, slots=True)
+class Dialect:
+    """How lines are split into cells.
+
+    Attributes:
+        quote: the character around a cell that has separators or line ends, or ``NO_QUOTE``.
+        is_spaced: spaces after a separator belong to it, as in ``a, b, c``.
+    """
+
+    separator: str
+    quote: str
+    is_spaced: bool = False
+
+    def split(self, lines: Iterable[str], strict: bool = True) -> "Reader":
+        """Return the rows of ``lines``. If ``strict``, a misplaced quote raises ``csv.Error``."""
+        return csv.reader(
+            lines,
+            delimiter=self.separator,
+            quotechar=self.quote or None,
+            quoting=csv.QUOTE_MINIMAL if self.quote else csv.QUOTE_NONE,
+            skipinitialspace=self.is_spaced,
+            strict=strict,
+        )
+
+    def width_without_quoting(self, line: str) -> int:
+        """Return the number of cells that ``line`` has if quotes are ordinary characters."""
+        return line.count(self.separator) + 1
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """Where the rows of a file are, and what their columns are called.
+
+    Attributes:
+        names: of all columns. A column without a name is called ``column_N``.
+        named_width: the number of columns up to the last one with a name. Spreadsheets write
+            further, empty ones.
+        header: the cells of the header. Empty if the file has none.
+        header_text: the header as the file has it.
+        first_line: the line of the header, or else of the first row with content.
+        skipped_lines: the number of lines before the first row.
+    """
+
+    encoding: str
+    dialect: Dialect
+    names: Sequence[str]
+    named_width: int
+    header: list[str]
+    header_text: str
+    first_line: int
+    skipped_lines: int
+
+
+def lines_of(source: Source, encoding: str) -> Iterator[str]:
+    """Begin a pass through the lines. Bytes that are not text spoil only the row that has them."""
+    return chain.from_iterable(text_lines(source, encoding, keeps_bad_bytes=True))
+
+
+def layout_of(source: Source, options: ReadOptions, notify: Notify) -> Layout | None:
+    """Return None if the file has no content. Raises InvalidArgument if it is ambiguous."""
+    csv.field_size_limit(MAX_CONFIGURED_RECORD_BYTES)
+    encoding = encoding_of(source.head, options.encoding)
+    separator = options.separator
+    preamble_lines = 0
+    lines = lines_of(source, encoding)
+    for number, line in enumerate(lines, 1):
+        if declared := _DECLARATION.fullmatch(line):
+            separator = separator or declared[1]
+            preamble_lines = number
+        elif number >= (options.header_line or 0) and not _is_blank(line, separator):
+            break
+    else:
+        if (options.header_line or 0) > 1:
+            raise InvalidArgument(f"the file ends before its header: {HEADER_ADVICE}")
+        return None
+    sample = [line, *islice(lines, _SAMPLE_LINES)]
+
+    quote = QUOTE if options.quote is None else options.quote
+    separator = separator or _separator_of(sample, number, quote)
+    if separator == quote:
+        raise InvalidArgument(f"{quote!r} is the separator of the file: pass another --quote")
+    is_spaced = 0 < line.count(separator) == line.count(separator + " ")
+    if is_spaced:
+        notify(f"line {number} has a space after each separator, so no cell begins with spaces")
+    dialect = Dialect(separator, quote, is_spaced)
+    if options.quote is None and separator in _SEPARATORS_OF_DUMPS:
+        from_first_line = enumerate(chain(sample, lines), number)
+        width = dialect.width_without_quoting(line)
+        dialect = replace(dialect, quote=_quote_of(from_first_line, width, dialect, notify))
+
+    cells, row_lines = _first_row(sample, number, dialect, encoding)
+    if options.header_line == 0:
+        names = [_name_by_position(position) for position in range(len(cells))]
+        layout = Layout(encoding, dialect, names, len(names), [], "", number, preamble_lines)
+    else:
+        layout = _layout_with_header(cells, row_lines, number, dialect, encoding)
+        _check_header(layout, options, notify)
+    try:
+        check_fields(layout.names, options, f"the header in line {number}")
+    except InvalidArgument as error:
+        if len({len(row) for row in dialect.split(sample[:5], strict=False) if row}) == 1:
+            raise
+        raise InvalidArgument(f"{error}; if this line is a title, {HEADER_ADVICE}") from None
+    return layout
+
+
+def _is_blank(line: str, separator: str | None) -> bool:
+    """Whether ``line`` has no content. Spreadsheets write an empty row as ``,,,``."""
+    return not line.strip(f' \t\r\n"{separator or _SEPARATORS}').strip()
+
+
+def _separator_of(sample: list[str], number: int, quote: str) -> str:
+    """Return the separator that gives most lines as many fields as the first one."""
+    scores = {}
+    for separator in _SEPARATORS.replace(quote, ""):
+        try:
+            rows = Dialect(separator, quote).split(sample, strict=False)
+            widths = [len(row) for row in rows if row]
+        except csv.Error:
+            continue
+        later_half = widths[len(widths) // 2 :]
+        if widths[0] > 1:
+            scores[separator] = widths.count(widths[0])
+        elif min(later_half) > 1:
+            scores[separator] = 0  # the first line may be a title, which is reported later
+    best = [separator for separator, score in scores.items() if score == max(scores.values())]
+    if len(best) > 1 and scores[best[0]]:
+        raise InvalidArgument(
+            f"line {number} can be separated by {best[0]!r} or by {best[1]!r}: pass --separator"
+        )
+    return best[0] if best else ","
+
+
+def _quote_of(
+    lines: Iterable[tuple[int, str]], width: int, dialect: Dialect, notify: Notify
+) -> str:
+    """Return ``NO_QUOTE`` if the numbered ``lines`` are rows of ``width`` cells only without
+    quoting. Raises InvalidArgument if they are such rows both ways, but different ones."""
+    last_number = 0
+    fits_without_quoting = True
+    numbers: list[int] = []  # of the lines with quotes in the row that is being read
+
+    def lines_with_quotes() -> Iterator[str]:
+        # The other lines neither open nor close a quoted cell.
+        nonlocal last_number, fits_without_quoting
+        for last_number, line in lines:
+            if QUOTE not in line:
+                continue
+            # The last line may be half-written, and then shows nothing.
+            if dialect.width_without_quoting(line) != width and line.endswith(("\n", "\r")):
+                fits_without_quoting = False
+                return
+            numbers.append(last_number)
+            yield line
+
+    misfit_line = None  # the first one that is no row with quoting
+    joined_lines = None  # the first ones that are one row with quoting
+    unquoted_line = None  # the first one that loses quotes
+    candidates = lines_with_quotes()
+    try:
+        for row in dialect.split(candidates):
+            if len(numbers) > 1 and len(row) != width:
+                misfit_line = misfit_line or numbers[0]
+            elif len(numbers) > 1:
+                joined_lines = joined_lines or f"lines {numbers[0]} to {numbers[-1]}"
+            elif unquoted_line is None and not any(QUOTE in cell for cell in row):
+                unquoted_line = numbers[0]
+            numbers.clear()
+    except csv.Error as error:
+        # A quote that opens in the last line may be closed when the file has grown.
+        if not (is_unclosed_quote(error) and numbers == [last_number]):
+            misfit_line = misfit_line or numbers[0]
+    for _ in candidates:
+        numbers.clear()  # a later line may still show that the file needs its quoting
+
+    if not fits_without_quoting:
+        return QUOTE
+    if misfit_line:
+        notify(f"line {misfit_line} shows that the file has no quoting, so cells keep their quotes")
+        return NO_QUOTE
+    if joined_lines:
+        raise InvalidArgument(
+            f"{joined_lines} can be rows that contain quotes, or one row with a quoted cell: pass "
+            "--quote '' for the former, or --quote '\"' for the latter"
+        )
+    if unquoted_line:
+        notify(f"line {unquoted_line}: quotes around a cell are removed (--quote '' keeps them)")
+    return QUOTE
+
+
+def is_unclosed_quote(error: csv.Error) -> bool:
+    """Whether the file has ended in a quoted cell. The module has one type for all its errors."""
+    return str(error) == "unexpected end of data"
+
+
+def _first_row(
+    sample: list[str], number: int, dialect: Dialect, encoding: str
+) -> tuple[list[str], list[str]]:
+    """Return the cells of the first row, and the lines that it takes."""
+    reader = dialect.split(sample)
+    try:
+        cells = next(reader)
+    except csv.Error as error:
+        raise InvalidArgument(f"line {number} is not CSV ({error}): {QUOTE_ADVICE}") from None
+    if has_bad_bytes("".join(cells)):
+        raise not_text(f"line {number}", encoding)
+    return cells, sample[: reader.line_num]
+
+
+def _layout_with_header(
+    header: list[str], lines: list[str], number: int, dialect: Dialect, encoding: str
+) -> Layout:
+    given = [cell.strip() for cell in header]
+    return Layout(
+        encoding,
+        dialect,
+        names=[name or _name_by_position(position) for position, name in enumerate(given)],
+        named_width=max((count for count, name in enumerate(given, 1) if name), default=1),
+        header=header,
+        header_text="".join(lines),
+        first_line=number,
+        skipped_lines=number - 1 + len(lines),
+    )
+
+
+def _check_header(layout: Layout, options: ReadOptions, notify: Notify) -> None:
+    """Raise InvalidArgument if the header looks like data or a title, unless an option names it."""
+    for position, cell in enumerate(layout.header[: layout.named_width]):
+        name = cell.strip()
+        # pandas and R leave the first column, with their row numbers, without a name.
+        is_missing = position > 0 and not name
+        if options.header_line is None and (is_missing or _NUMBER_OR_TIME.fullmatch(name)):
+            raise doubtful_header(layout, position)
+        if name and name != cell:
+            notify(f"the column {shown(cell)} is called {shown(name)}")
+
+
+def doubtful_header(layout: Layout, position: int) -> InvalidArgument:
+    """Return the error for a header whose cell at ``position`` is no name."""
+    return InvalidArgument(
+        f"line {layout.first_line} may not be the header, because field {position + 1} is "
+        f"{shown(layout.header[position].strip())}: {HEADER_ADVICE}"
+    )
+
+
+def _name_by_position(position: int) -> str:
+    return f"column_{position + 1}"
