@@ -117,9 +117,9 @@ def test_finished_grown_and_changed_files(client, path):
 def test_an_import_continues_after_each_lost_response(client, path, monkeypatch, options):
     commit = file_import.FileImport._commit
 
-    async def failing(self, batch, progress):
-        await commit(self, batch, progress)
-        if not progress.is_finished:
+    async def failing(self, entries, records, has_times, is_last):
+        await commit(self, entries, records, has_times, is_last)
+        if not is_last:
             raise OutcomeUnknown("lost")
 
     monkeypatch.setattr(file_import.FileImport, "_commit", failing)
@@ -134,12 +134,12 @@ def test_an_import_continues_after_each_lost_response(client, path, monkeypatch,
 def test_the_late_transaction_of_another_command_is_not_repeated(client, path, monkeypatch):
     commit = file_import.FileImport._commit
 
-    async def overtaken(self, batch, progress):
-        if batch:
-            revisions = self._revisions
-            await commit(self, batch, progress)
-            self._revisions = revisions
-        await commit(self, batch, progress)
+    async def overtaken(self, entries, records, *others):
+        if records:
+            revisions = dict(self._history._revisions)
+            await commit(self, entries, records, *others)
+            self._history._revisions = revisions
+        await commit(self, entries, records, *others)
 
     monkeypatch.setattr(file_import.FileImport, "_commit", overtaken)
     assert "another command" in load(path).err

@@ -9,7 +9,7 @@ import pytest
 
 from cli.runner import Outcome, invoke
 from quorumlog.cli import consume as consume_module
-from quorumlog.cli import produce as produce_module
+from quorumlog.cli import sending
 from quorumlog.errors import InvalidBatch
 from quorumlog.log.batch import CODEC_ZSTD
 from quorumlog.protocol._pb import quorumlog_pb2 as pb
@@ -155,7 +155,7 @@ def test_acknowledged_lines_after_a_gap_are_counted_separately(cluster: HookedCl
 def test_ctrl_c_reports_the_acknowledged_lines_and_exits_130(
     cluster: HookedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(produce_module, "LAST_ANSWERS_S", 0.01)
+    monkeypatch.setattr(sending, "LAST_ANSWERS_S", 0.01)
     partition = cluster.add_topic("t")[0]
 
     def interrupt() -> None:

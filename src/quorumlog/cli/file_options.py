@@ -19,6 +19,9 @@ _FORMATS_OF: Final = {
     **dict.fromkeys(("key_field", "time_field", "time_format", "time_zone"), _ROWS),
     **dict.fromkeys(("separator", "decimal", "header_line", "nulls", "types"), ("csv",)),
 }
+"""For each option: the formats to which it applies."""
+_WRITTEN: Final = "quorumlog.written."
+"""With the name of an option: the key of its value as the user wrote it, in ``Context.meta``."""
 
 
 def check_options_apply(format: str) -> None:
@@ -40,8 +43,34 @@ def check_options_apply(format: str) -> None:
         raise click.UsageError("--ambiguous-time needs --time-zone")
 
 
-def _parsed(parse: Callable[[Any], object]) -> Callable[[object, object, Any], object]:
-    return lambda context, parameter, value: None if value is None else parse(value)
+def given_arguments(format: str) -> list[str]:
+    """Return the options for reading that the running command has, if they apply to ``format``.
+
+    ``--encoding`` is left out, because they are meant for the file of ``--store-rejects``.
+    """
+    context = click.get_current_context()
+    arguments = []
+    for option in context.command.params:
+        name = option.name or ""
+        if name == "encoding" or format not in _FORMATS_OF.get(name, ()):
+            continue
+        value = context.meta.get(_WRITTEN + name, context.params[name])
+        for each in value if isinstance(value, tuple) else [value]:
+            if each is True:
+                arguments.append(option.opts[0])
+            elif each is not None and each is not False:
+                arguments += [option.opts[0], str(each)]
+    return arguments
+
+
+def _parsed(parse: Callable[[Any], object]) -> Callable[[click.Context, Any, Any], object]:
+    """Return the callback of an option that ``parse`` checks and converts."""
+
+    def callback(context: click.Context, option: Any, value: Any) -> object:
+        context.meta[_WRITTEN + option.name] = value
+        return None if value is None else parse(value)
+
+    return callback
 
 
 def _key_separator(text: str) -> str:

@@ -110,15 +110,22 @@ class Tally:
 
 
 class ImportTally:
-    """Counts the records of an import that stores its progress. It reports as a Tally does."""
+    """Counts the records of an import that stores its progress. It reports as a Tally does.
 
-    def __init__(self) -> None:
+    Attributes:
+        acknowledged: the records that this command has appended.
+        imported: those, and the ones that other commands have appended.
+        is_in_doubt: a transaction is under way, or has ended without an answer.
+    """
+
+    def __init__(self, files: int = 1) -> None:
+        self._files = files
         self.acknowledged = 0
         self.imported = 0
-        """Includes the records that other commands have appended."""
         self.is_in_doubt = False
 
     def summary(self) -> dict[str, object]:
+        """Return the result for ``--json``."""
         return {
             "records": self.acknowledged,
             "contiguous": self.imported,
@@ -126,26 +133,39 @@ class ImportTally:
         }
 
     def details(self) -> list[str]:
+        """Return the lines that follow the number of records after a success."""
         if self.imported == self.acknowledged:
             return []
         skipped = plural(self.imported - self.acknowledged, "record")
         if self.acknowledged:
             return [f"continued an earlier import, which had appended {skipped}"]
+        if self._files > 1:
+            return [
+                f"the files are already imported ({skipped}): pass --again to append them again"
+            ]
         return [f"the file is already imported ({skipped}): pass --again to append it once more"]
 
     def sentence(self) -> str:
+        """Describe what the topic has after a failure."""
         advice = "repeating the command continues the import"
         if not self.imported:
             return advice if self.is_in_doubt else "nothing was appended"
         count = ("at least " if self.is_in_doubt else "") + plural(self.imported, "record")
-        return f"the topic has {count} of the file, and {advice}"
+        files = "files" if self._files > 1 else "file"
+        return f"the topic has {count} of the {files}, and {advice}"
 
 
 class Progress:
-    """Shows the progress of ``tally`` on stderr, if that is a terminal. Use it in an event loop."""
+    """Shows the progress of ``tally`` on stderr, if that is a terminal. Use it in an event loop.
 
-    def __init__(self, tally: Tally | ImportTally, source: "Source") -> None:
+    With a ``source``, it also shows how much of that is read. ``label`` precedes the text.
+    """
+
+    def __init__(
+        self, tally: Tally | ImportTally, source: "Source | None" = None, label: str = ""
+    ) -> None:
         self._source = source
+        self._label = label
         self._tally = tally
         self._timer: asyncio.TimerHandle | None = None
         self._start_s = 0.0
@@ -171,7 +191,8 @@ class Progress:
         elapsed_s = max(loop.time() - self._start_s, 0.001)
         count = self._tally.acknowledged
         text = f"{plural(count, 'record')} acknowledged, {count / elapsed_s:,.0f} records/s"
-        if (fraction := self._source.fraction) is not None:
+        fraction = None if self._source is None else self._source.fraction
+        if fraction is not None:
             text = f"{fraction:.0%} read, {text}" if count else f"{fraction:.0%} checked"
-        print(f"\r\033[K{text}", end="", file=sys.stderr, flush=True)
+        print(f"\r\033[K{self._label}{text}", end="", file=sys.stderr, flush=True)
         self._timer = loop.call_later(PROGRESS_INTERVAL_S, self._show)

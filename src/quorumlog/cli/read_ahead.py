@@ -5,7 +5,6 @@ import threading
 from collections.abc import Iterator
 from typing import Final
 
-from quorumlog.errors import InvalidArgument
 from quorumlog.files.rows import Block
 
 READ_AHEAD: Final = 4
@@ -46,9 +45,7 @@ class ReadAhead:
     def _read(self, blocks: Iterator[Block]) -> None:
         try:
             for block in blocks:
-                if block.bad_rows:
-                    raise InvalidArgument(block.bad_rows[0].reason)
-                if block.records:
+                if block.records or block.bad_rows:
                     self._deliver(block)
                 if self._stopped:
                     return

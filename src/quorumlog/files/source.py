@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from pathlib import PurePath
-from typing import IO, Final, cast
+from typing import IO, Final, NamedTuple, cast
 
 from quorumlog.errors import InvalidArgument, QuorumlogError
 from quorumlog.log.compression import zstd_library
@@ -20,11 +20,19 @@ from quorumlog.log.compression import zstd_library
 READ_BYTES: Final = 256 * 1024
 
 _MAGIC_BYTES: Final = 10
+"""Enough to recognize each compression by the start of the file."""
 _COMPRESSION: Final = re.compile(
     rb"(?P<gzip>\x1f\x8b\x08)|(?P<bz2>BZh[1-9](?:1AY&SY|\x17rE8P\x90))|(?P<xz>\xfd7zXZ\x00)"
     rb"|(?P<zstd>\x28\xb5\x2f\xfd|\x50\x2a\x4d\x18)|(?P<zip>PK\x03\x04|PK\x05\x06)"
 )
 _SUFFIX: Final = re.compile(r"\.(gz|gzip|bz2|xz|zst|zstd)$")
+
+
+class _Version(NamedTuple):
+    """What changes when a regular file is written."""
+
+    size_bytes: int
+    changed_ns: int
 
 
 class Source:
@@ -35,6 +43,8 @@ class Source:
         suffix: the extension of the name in lower case, without that of the compression.
         head: the first decompressed bytes.
         fraction: how much of the file the present pass has read. None for a pipe.
+        compression: ``gzip``, ``bz2``, ``xz``, ``zstd``, ``zip`` or None.
+        is_pipe: it can be read only once. That includes a file of which a script has read a part.
     """
 
     def __init__(self, stream: IO[bytes], cleanup: ExitStack) -> None:
@@ -42,6 +52,7 @@ class Source:
         self._stream = stream
         self._cleanup = cleanup
         self._version = _version_of(stream)
+        self._end: int | None = None
         self.is_pipe = self._version is None or stream.tell() > 0
         self.fraction: float | None = None
         name = getattr(stream, "name", None)
@@ -74,7 +85,7 @@ class Source:
             return
         size_bytes = os.fstat(self._stream.fileno()).st_size
         with self._opened() as file:
-            while data := file.read(READ_BYTES):
+            while data := file.read(self._next_read_bytes()):
                 self.fraction = min(self._stream.tell() / max(size_bytes, 1), 1)
                 yield data
 
@@ -86,6 +97,23 @@ class Source:
             yield
         finally:
             self._stream.seek(position)
+
+    def _next_read_bytes(self) -> int:
+        if self._end is None:
+            return READ_BYTES
+        return min(READ_BYTES, self._end - self._stream.tell())
+
+    def end_at(self, size_bytes: int) -> None:
+        """Let each pass read only this many bytes of an uncompressed file, which may then grow."""
+        self._end = size_bytes
+
+    def bytes_before(self, end: int, count: int) -> bytes:
+        """Return up to ``count`` bytes of a stored, uncompressed file, up to position ``end``."""
+        start = self._stream.seek(max(end - count, 0))
+        return self._stream.read(end - start)
+
+    def status(self) -> os.stat_result:
+        return os.fstat(self._stream.fileno())
 
     def seekable(self) -> IO[bytes]:
         """Return the decompressed bytes as a file."""
@@ -102,10 +130,19 @@ class Source:
         return digest.hexdigest()
 
     def check_unchanged(self) -> None:
-        if not self.is_pipe and _version_of(self._stream) != self._version:
-            raise InvalidArgument(
-                "the file has changed while it was read: repeat the command when it is complete"
-            )
+        """Raise InvalidArgument if the file was written, unless it has grown after ``end_at``."""
+        if self.is_pipe or _version_of(self._stream) == self._version:
+            return
+        if self._end is None or self.status().st_size < self._end:
+            raise _changed()
+
+    def check_digest(self, digest: str) -> None:
+        """Raise InvalidArgument unless the bytes that were read still have this hash.
+
+        Only this tells a file that has grown from one that was written again.
+        """
+        if _version_of(self._stream) != self._version and self.digest() != digest:
+            raise _changed()
 
     def _read(self) -> bytes:
         if self._has_ended:
@@ -157,24 +194,33 @@ class Source:
         return cast(IO[bytes], library.open(self._stream, "rb"))
 
 
+def _changed() -> InvalidArgument:
+    return InvalidArgument(
+        "the file has changed while it was read: repeat the command when it is complete"
+    )
+
+
 def is_failure_of_the_machine(error: Exception) -> bool:
-    """Libraries also raise OSError for damage: without a number, or after a seek to a wrong
-    position."""
+    """Whether a library has raised ``error`` because of the disk or the memory, not the content.
+
+    Libraries also raise OSError for damage: without a number, or after a seek to a wrong position.
+    """
     if isinstance(error, OSError):
         return error.errno not in (None, errno.EINVAL)
     return isinstance(error, MemoryError)
 
 
-def _version_of(stream: IO[bytes]) -> tuple[int, int] | None:
-    """Return the size and the time of the last change, or None if this is no regular file."""
+def _version_of(stream: IO[bytes]) -> _Version | None:
+    """Return None if this is no regular file."""
     try:
         status = os.fstat(stream.fileno())
     except io.UnsupportedOperation:
         return None
-    return (status.st_size, status.st_mtime_ns) if stat.S_ISREG(status.st_mode) else None
+    return _Version(status.st_size, status.st_mtime_ns) if stat.S_ISREG(status.st_mode) else None
 
 
 def _only_file(names: list[str]) -> str:
+    """Return the one file among the entries of a zip file, apart from those that macOS adds."""
     if "xl/workbook.xml" in names or {"mimetype", "content.xml"} <= set(names):
         raise InvalidArgument("the file is a workbook: save its sheet as CSV")
     files = [

@@ -1,0 +1,64 @@
+"""The arguments of ``quorumlog produce``, and which of them go together."""
+
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import cache, partial
+
+import click
+
+from quorumlog._dataclasses import dataclass
+from quorumlog.cli.connect import CliContext
+from quorumlog.cli.output import print_note
+from quorumlog.files.rows import Notify, ReadOptions
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """``reading`` has the options that say how to read. Each later field is one option."""
+
+    context: CliContext
+    reading: ReadOptions
+    topic: str
+    dry_run: bool
+    store_rejects: str | None
+    resume: bool | None
+    again: bool
+    skip_records: int
+    partition: int | None
+    compression: str | None
+    fencing_token: int | None
+
+    def resumes(self, format: str, is_pipe: bool) -> bool:
+        """Whether the command stores its progress."""
+        if self.resume is not None:
+            return self.resume
+        if self.again or self.skip_records or format in ("csv", "parquet"):
+            return True
+        return format != "lines" and not is_pipe
+
+    def check(self, resumes: bool, files: Sequence[str]) -> None:
+        """Raise UsageError for options that contradict each other, or the ``files``."""
+        if resumes and (self.compression or self.fencing_token):
+            raise click.UsageError(
+                "an import that stores its progress cannot use --compression or --fencing-token: "
+                "leave them out, or pass --no-resume"
+            )
+        if self.skip_records and (self.again or not resumes or len(files) > 1):
+            raise click.UsageError(
+                "--skip-records needs exactly one file, and neither --again nor --no-resume"
+            )
+        if self.store_rejects and os.path.realpath(self.store_rejects) in map(
+            os.path.realpath, files
+        ):
+            raise click.UsageError("--store-rejects must not name a file that is imported")
+
+    def reading_of(self, path_columns: Mapping[str, str | int | None]) -> ReadOptions:
+        """Return the options for the reader of a file with these columns in its path."""
+        # `--partition` replaces the partitions that the file has.
+        repartition = self.reading.repartition or self.partition is not None
+        return replace(self.reading, repartition=repartition, path_columns=path_columns)
+
+    def notifier(self) -> Notify:
+        """Return a function that prints each note only once."""
+        return cache(partial(print_note, as_json=self.context.json))
