@@ -179,6 +179,7 @@ def test_int96(unit):
         assert {each.endswith("Z") for each in values} == {zone is not None}
         assert [time_parts(each.removesuffix("Z")) for each in values] == numpy_times(counts, unit)
         assert ("INT96, which has no zone" in notes) == (not store_schema)
+        assert ("2262 to 2554" in notes) == (not store_schema and unit != "ns")
 
 
 def test_an_int96_time_before_its_first_day_becomes_null_with_a_note():

@@ -54,7 +54,7 @@ def text_at(value: Any, wanted: str | None, place: str) -> str | None:
     object around it is null. Raises InvalidArgument if the field is absent, an object or an array.
 
     Args:
-        value: its numbers must be decoded as :class:`Number`.
+        value: its integers must be decoded as strings, and its other numbers as :class:`Number`.
         place: what a message calls ``value``.
     """
     while wanted is not None and value is not None:

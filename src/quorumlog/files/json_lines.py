@@ -109,9 +109,10 @@ class _RowParser:
         self._event_times = EventTimes(options)
         # The NaN and Infinity of the present line. Python writes them, although JSON has none.
         self._constants: list[str] = []
-        # `append` returns None, so a constant is decoded as null.
+        # Numbers stay text, because Python limits their digits. `append` returns None, so a
+        # constant is decoded as null.
         self._decoder = json.JSONDecoder(
-            parse_float=Number, parse_int=Number, parse_constant=self._constants.append
+            parse_float=Number, parse_int=str, parse_constant=self._constants.append
         )
 
     def parse(self, line: str) -> _Parsed:
@@ -156,34 +157,43 @@ def _integer(members: dict[str, Any], name: str) -> int | None:
     return value
 
 
-def _given_name(members: dict[str, Any], name: str) -> str | None:
-    """Return ``name`` or its form for Base64, whichever is not null in ``members``."""
+def _optional_bytes(members: dict[str, Any], name: str) -> bytes | None:
+    """Return the member ``name`` or its form in Base64. None if both are absent or null."""
     given = [each for each in (name, name + _BASE64) if members.get(each) is not None]
     if len(given) > 1:
         raise InvalidArgument(f"a record must have {name!r} or {name + _BASE64!r}, not both")
-    return given[0] if given else None
-
-
-def _optional_bytes(members: dict[str, Any], name: str) -> bytes | None:
-    given = _given_name(members, name)
-    return None if given is None else _bytes(given, members[given])
+    return _bytes(given[0], members[given[0]]) if given else None
 
 
 def _headers(members: dict[str, Any]) -> dict[str, bytes]:
-    """Return the headers. Either all are in Base64, or those whose own names say so."""
-    given = _given_name(members, "headers")
-    if given is None:
-        return {}
-    if not isinstance(members[given], dict):
-        raise InvalidArgument(f"{given!r} must be an object")
-    form = given.removeprefix("headers")
+    """Return the headers of a printed record.
+
+    In ``headers``, the name of a binary one ends in ``_base64``. If the name of a header itself
+    ends like that, ``consume`` prints all of them once more in ``headers_base64``, with true names.
+    """
+    readable = _optional_object(members, "headers")
+    exact = _optional_object(members, "headers" + _BASE64)
+    if exact:
+        for name in readable:
+            if name not in exact and name.removesuffix(_BASE64) not in exact:
+                raise InvalidArgument(
+                    f"'headers_base64' must have all headers: add {shown(name)} to it"
+                )
+        return {name: _bytes(name + _BASE64, text) for name, text in exact.items()}
     headers = {}
-    for name, text in members[given].items():
-        plain_name = (name + form).removesuffix(_BASE64)
-        if plain_name in headers:
-            raise InvalidArgument(f"the header {shown(plain_name)} occurs twice: remove one")
-        headers[plain_name] = _bytes(name + form, text)
+    for printed_name, text in readable.items():
+        name = printed_name.removesuffix(_BASE64)
+        if name in headers:
+            raise InvalidArgument(f"the header {shown(name)} occurs twice: remove one")
+        headers[name] = _bytes(printed_name, text)
     return headers
+
+
+def _optional_object(members: dict[str, Any], name: str) -> dict[str, Any]:
+    value = members.get(name) or {}
+    if not isinstance(value, dict):
+        raise InvalidArgument(f"{name!r} must be an object")
+    return value
 
 
 def _bytes(name: str, text: object) -> bytes:

@@ -17,9 +17,9 @@ from pyarrow import types
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
 
-BATCH_BYTES: Final = 1024 * 1024
-"""A batch has at most this size by :meth:`Batch.size_bytes`, unless it has only one row."""
-
+_BATCH_BYTES: Final = 1024 * 1024
+_BATCH_BYTES_PER_LEAF: Final = 8 * 1024
+"""A batch of a wide file is larger, because each column of each batch takes time."""
 _BATCH_ROWS: Final = 4096
 _MAX_READ_ROWS: Final = 64
 """Of one read. If large rows follow small ones without warning, this many are in memory."""
@@ -92,15 +92,15 @@ class Batch:
             for name, values in self.columns.items()
         )
 
-    def bounded(self) -> Iterator["Batch"]:
-        """Yield the rows in parts of at most ``BATCH_BYTES``, or of one row."""
+    def bounded(self, limit_bytes: int) -> Iterator["Batch"]:
+        """Yield the rows in parts of at most ``limit_bytes``, or of one row."""
         count = len(self.numbers)
-        if count == 1 or self.size_bytes() <= BATCH_BYTES:
+        if count == 1 or self.size_bytes() <= limit_bytes:
             yield self
             return
         half = count // 2
-        yield from self._slice(0, half).bounded()
-        yield from self._slice(half, count - half).bounded()
+        yield from self._slice(0, half).bounded(limit_bytes)
+        yield from self._slice(half, count - half).bounded(limit_bytes)
 
     def _slice(self, start: int, count: int) -> "Batch":
         columns = {name: values.slice(start, count) for name, values in self.columns.items()}
@@ -130,6 +130,7 @@ class ParquetFile:
         self._properties = self._footer.metadata or {}
         self.schema = self._open("ns").schema_arrow
         self.leaves: Sequence[Any] = list(self._footer.schema)
+        self._batch_bytes = _BATCH_BYTES + _BATCH_BYTES_PER_LEAF * len(self.leaves)
         self.writer: str = self._footer.created_by or ""
         self.pandas_metadata: bytes | None = self._properties.get(b"pandas")
         # Some writers leave the total of the footer at zero.
@@ -150,9 +151,10 @@ class ParquetFile:
     def batches(self) -> Iterator[Batch]:
         """Yield all rows. Raises if a page differs from its checksum, or if rows are missing."""
         first = 1
-        for pieces in _grouped(self._pieces()):
+        # Half of the limit, because most rows are larger as JSON than in Arrow.
+        for pieces in _grouped(self._pieces(), self._batch_bytes // 2):
             batch = _joined(pieces, first)
-            yield from batch.bounded()
+            yield from batch.bounded(self._batch_bytes)
             first = batch.numbers.stop
         if first - 1 != self.row_count:
             raise ValueError(f"its footer counts {self.row_count} rows")
@@ -165,8 +167,9 @@ class ParquetFile:
             1, range(file.num_row_groups), coarse_leaves, use_threads=False
         )
         for rows in file.iter_batches(1, use_threads=False):
-            piece = _Piece(rows, next(coarse_reads) if coarse_leaves else None)
-            fitting = rows.num_rows * BATCH_BYTES // max(piece.size_bytes(), 1)
+            coarse = next(coarse_reads) if coarse_leaves else None
+            piece = _Piece(rows, coarse, rows.get_total_buffer_size())
+            fitting = rows.num_rows * self._batch_bytes // max(piece.size_bytes, 1)
             next_count = max(min(fitting, 2 * rows.num_rows, _MAX_READ_ROWS), 1)
             file.reader.set_batch_size(next_count)
             coarse_file.reader.set_batch_size(next_count)
@@ -201,9 +204,7 @@ class _Piece:
 
     rows: Any
     coarse: Any
-
-    def size_bytes(self) -> int:
-        return int(self.rows.get_total_buffer_size())
+    size_bytes: int
 
 
 def _read_footer(stream: IO[bytes]) -> Any:
@@ -227,15 +228,15 @@ def _read_footer(stream: IO[bytes]) -> Any:
     return reader.metadata
 
 
-def _grouped(pieces: Iterator[_Piece]) -> Iterator[list[_Piece]]:
+def _grouped(pieces: Iterator[_Piece], enough_bytes: int) -> Iterator[list[_Piece]]:
     """Collect pieces for a batch, because few rows at a time are slow to convert."""
     group: list[_Piece] = []
     count = size_bytes = 0
     for piece in pieces:
         group.append(piece)
         count += piece.rows.num_rows
-        size_bytes += piece.size_bytes()
-        if count >= _BATCH_ROWS or size_bytes >= BATCH_BYTES:
+        size_bytes += piece.size_bytes
+        if count >= _BATCH_ROWS or size_bytes >= enough_bytes:
             yield group
             group, count, size_bytes = [], 0, 0
     if count:

@@ -259,11 +259,19 @@ class _Builder:
         return Column(_each(counts, lambda count: self._time_cell(text_of(count))))
 
     def _int96(self, arrow_unit: str | None, suffix: str) -> Column:
+        # Without the unit, `int96_ns` cannot recognize each mistake of an old pyarrow.
+        is_in_doubt = self._is_by_arrow and arrow_unit is None
+
         def cell(count_ns: int, count_ms: int) -> str:
             exact_ns = int96_ns(count_ns, count_ms, arrow_unit, self._is_by_arrow)
             if exact_ns is None:
                 self._note("has a time that has overflowed the type INT96, so it becomes null")
                 return _NULL
+            if is_in_doubt and count_ns < 0 and exact_ns == count_ns + 2**64:
+                self._note(
+                    "has times in the years 2262 to 2554: check them, because pyarrow 21 writes "
+                    "some nanoseconds before 1970 in the same way"
+                )
             return self._time_cell(timestamp_text(exact_ns) + suffix)
 
         def cells(values: Values) -> list[str]:

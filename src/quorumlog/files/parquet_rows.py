@@ -38,7 +38,7 @@ and at least two in JSON."""
 _UNNAMED_INDEX: Final = "__index_level_0__"
 """What pandas calls the column for an index that has no name of its own."""
 
-_decode_cell: Final = json.JSONDecoder(parse_float=Number, parse_int=Number).decode
+_decode_cell: Final = json.JSONDecoder(parse_float=Number, parse_int=str).raw_decode
 
 _AddedColumn = Callable[[range], list[str]]
 """Takes the numbers of rows, and returns their cells."""
@@ -85,7 +85,9 @@ class _Field:
 
     def text_in(self, cells: Mapping[str, list[str]], position: int) -> str | None:
         """Return the field of one row. ``cells`` has those of a batch, by column."""
-        value = _decode_cell(cells[self.column][position])
+        value, _ = _decode_cell(cells[self.column][position])
+        if self.rest is None and isinstance(value, str):
+            return value  # the usual case, quickly
         return text_at(value, self.rest, f"the column {self.column!r}")
 
 

@@ -7,6 +7,7 @@ import re
 import struct
 from collections.abc import Callable
 from datetime import date
+from functools import lru_cache
 from typing import Final
 
 from quorumlog.files.times import NANOSECONDS
@@ -37,6 +38,7 @@ _PERIOD_NS: Final = {
 }
 
 
+@lru_cache(maxsize=4096)
 def date_text(days: int) -> str:
     """Return the date ``days`` after the start of 1970."""
     cycles, day_in_cycle = divmod(days + _EPOCH_ORDINAL - 1, _CYCLE_DAYS)
@@ -85,7 +87,7 @@ def int96_ns(count_ns: int, count_ms: int, arrow_unit: str | None, is_by_arrow: 
     exact_ns = coarse_ns + (count_ns - coarse_ns) % 2**64
     if exact_ns >= _INT96_END_NS:
         return None
-    # Before 1970, pyarrow 20 writes a negative time of day, which is read 2**64 ns too late. That
+    # Before 1970, pyarrow 21 writes a negative time of day, which is read 2**64 ns too late. That
     # is no whole number of microseconds. So it shows wherever Arrow cannot have had nanoseconds: in
     # a coarser unit, or beyond their range.
     had_whole_microseconds = is_by_arrow and (arrow_unit is not None or exact_ns != count_ns)
