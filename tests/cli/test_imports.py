@@ -244,6 +244,44 @@ def test_other_options_can_finish_an_interrupted_import(topic):
     assert topic.numbers() == list(range(20))
 
 
+def test_a_grown_file_continues_although_a_column_has_changed_its_type(topic):
+    write("a.csv", "n,price\n0,10\n1,11\n")
+    topic.load("a.csv", "--input", "csv", "--partition", "0")
+    append("a.csv", "2,9.5\n")
+    assert "'price'" in topic.load("a.csv", "--input", "csv", "--partition", "0").err
+    assert "already" in topic.load("a.csv", "--input", "csv", "--partition", "0").out
+    assert topic.numbers() == [0, 1, 2]
+
+
+def stop_as_release_0_3(topic, name, text):
+    """That release stored no details."""
+    write(name, text)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(file_import, "details_entry", lambda id, details: {})
+        interrupted(topic, 1, name, "--input", "csv")
+
+
+ROWS = "n,m\n" + "".join(f"{n},a\n" for n in range(30))
+
+
+@pytest.mark.parametrize("name", ["a.csv", "copy.csv"])
+def test_an_import_continues_whose_empty_rows_release_0_3_has_left_out(topic, name):
+    stop_as_release_0_3(topic, "a.csv", ROWS)
+    write(name, ROWS.replace("\n1,", "\n,\n1,"))
+    assert "empty cells are missing" in topic.load(name, "--input", "csv").err
+    assert topic.numbers() == list(range(30))
+
+
+def test_the_next_file_after_a_stop_of_release_0_3_may_be_a_copy(topic):
+    stop_as_release_0_3(topic, "a.csv", ROWS)
+    write("copy.csv", ROWS.replace("a", "b"))
+    command = "copy.csv", "--input", "csv"
+    assert topic.load(*command, *advised_skip(topic.load(*command))).code == 0
+    assert topic.numbers() == list(range(30))
+    write("other.csv", ROWS.replace("a", "c"))
+    assert topic.load("other.csv", "--input", "csv").code == 0
+
+
 def test_a_file_and_its_copy_in_one_command_are_refused(topic):
     write("a.jsonl", lines(range(9)))
     write("b.jsonl", lines(range(1, 10)))

@@ -58,14 +58,8 @@ class Encoded(NamedTuple):
     keys: list[bytes | None]
     records: list[bytes]
 
-    def hashed(self) -> list[bytes]:
-        """Return what each record adds to the digest of a progress. Releases must agree on it."""
-        return [
-            record if partition is None else b"%b%d" % (record, partition)
-            for record, partition in zip(self.records, self.partitions, strict=True)
-        ]
-
     def decoded(self) -> Block:
+        """Return the records as a reader has given them."""
         records = [
             RecordData(
                 message.value if message.HasField("value") else None,
@@ -80,6 +74,11 @@ class Encoded(NamedTuple):
         return Block(self.numbers, records, self.partitions)
 
 
+def hashed(record: bytes, partition: int | None) -> bytes:
+    """Return what an encoded record adds to the digest of a progress. All releases agree on it."""
+    return record if partition is None else b"%b%d" % (record, partition)
+
+
 def digests_of(blocks: Iterable[Encoded], counts: Collection[int]) -> dict[int, str]:
     """Return the digest of the first N records, for each N of ``counts`` that ``blocks`` reach."""
     digest, digests = hashlib.sha256(), {}
@@ -88,7 +87,7 @@ def digests_of(blocks: Iterable[Encoded], counts: Collection[int]) -> dict[int, 
     for block in blocks:
         if count >= last:
             break
-        for data in block.hashed():
+        for data in map(hashed, block.records, block.partitions):
             digest.update(data)
             count += 1
             if count in counts:
@@ -100,6 +99,7 @@ class CheckedFile:
     """The records and the bad rows of one file.
 
     Attributes:
+        has_times: whether a record has an event time.
         label: what precedes a message about this file: its name, if the command has several.
         content_key, path_key: its keys in the history. A pipe has no path.
         records: their number.

@@ -7,6 +7,7 @@ import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from quorumlog.cli.file_check import hashed
 from quorumlog.cli.import_history import History, Progress, details_entry, progress_entry
 from quorumlog.cli.import_plan import Step
 from quorumlog.cli.progress import ImportTally
@@ -109,9 +110,7 @@ def _batches(step: Step) -> Iterator[_Batch]:
     records: list[_Record] = []
     size_bytes = 0
     for block in step.file.blocks():
-        for partition, key, data, hashed in zip(
-            block.partitions, block.keys, block.records, block.hashed(), strict=True
-        ):
+        for partition, key, data in zip(block.partitions, block.keys, block.records, strict=True):
             if count >= step.skipped:
                 is_full = size_bytes + len(data) > TRANSACTION_BYTES or len(records) == MAX_RECORDS
                 if records and is_full:
@@ -119,6 +118,6 @@ def _batches(step: Step) -> Iterator[_Batch]:
                     records, size_bytes = [], 0
                 records.append((partition, key, data))
                 size_bytes += len(data)
-            digest.update(hashed)
+            digest.update(hashed(data, partition))
             count += 1
     yield _Batch(records, Progress(count, digest.hexdigest()))

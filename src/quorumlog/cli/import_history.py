@@ -75,7 +75,10 @@ class Import(NamedTuple):
         return [bytes.fromhex(each) for each in self.details.sample]
 
 
-def content_key(digest: str) -> str:
+def content_key(digest: str, path_columns: Mapping[str, object]) -> str:
+    """Parts with equal bytes have different rows if their paths have different columns."""
+    if path_columns:
+        digest = hashlib.sha256(json.dumps([digest, path_columns]).encode()).hexdigest()
     return f"content/{digest}"
 
 
@@ -126,6 +129,21 @@ class History:
     def find(self, key: str | None) -> Import | None:
         """Return the import to which a key of a content or of a path points."""
         return self.imports.get(self._values.get(key or "", ""))
+
+    def stopped_in_release_0_3(self) -> Import | None:
+        """Return the latest import, if release 0.3 has left it unfinished.
+
+        That release stopped at a bad row. The next file is then probably a corrected copy, and
+        there is no sample by which to recognize it.
+        """
+        latest = max(
+            self.imports.values(),
+            key=lambda each: self._revisions[f"progress/{each.id}"],
+            default=None,
+        )
+        if latest is None or latest.progress.is_finished or latest.details.sample:
+            return None
+        return latest
 
     def transaction(self, entries: Mapping[str, str]) -> AsyncTransaction[bytes]:
         """Begin a transaction that stores ``entries``, if no other command has changed them.

@@ -164,10 +164,11 @@ class Planner:
 
     def _check_is_new(self, file: CheckedFile) -> None:
         """Raise InvalidArgument if the topic has rows of ``file``, or another file brings them."""
-        for earlier in self._own_imports(file):
+        own = self._own_imports(file)
+        if own:
             raise InvalidArgument(
                 f"{file.label}the file or the options have changed since the import of "
-                f"{self._records_of(earlier)}: {self._advice(file, earlier)}"
+                f"{self._records_of(own[0])}: {self._advice(file, own[0])}"
             )
         for earlier in self._other_imports():
             if overlap(file.sample, earlier.sample):
@@ -176,6 +177,15 @@ class Planner:
                     f"which an import has appended {self._records_of(earlier)}: "
                     f"{self._advice(file, earlier)}"
                 )
+        stopped = self._history.stopped_in_release_0_3()
+        if stopped and stopped.id not in self._taken and stopped.progress.records < file.records:
+            raise InvalidArgument(
+                f"{file.label}the last import has stopped after {self._records_of(stopped)}, and "
+                f"this file may be a corrected copy: {self._advice(file, stopped)}"
+            )
+        self._check_differs_from_others(file)
+
+    def _check_differs_from_others(self, file: CheckedFile) -> None:
         directory = file.input.directory
         for other in self._files:
             is_part_of_same_table = directory is not None and directory == other.input.directory

@@ -9,8 +9,6 @@ Only step 4 changes the cluster, so an import that is refused leaves nothing the
 ``--dry-run`` ends after step 2.
 """
 
-import hashlib
-import json
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -26,12 +24,14 @@ from quorumlog.cli.import_plan import Planner, Step
 from quorumlog.cli.output import plural
 from quorumlog.cli.produce_request import Request
 from quorumlog.cli.progress import ImportTally, Progress, Tally
+from quorumlog.cli.reinterpretation import reinterpret
 from quorumlog.cli.sending import send
 from quorumlog.cli.set_aside import set_aside
 from quorumlog.errors import ComparisonFailed, InvalidArgument, UnknownTopic
 from quorumlog.files.formats import format_of, read
 from quorumlog.files.growth import LastLine
 from quorumlog.files.parts import InputFile, opened
+from quorumlog.files.rows import ReadOptions
 from quorumlog.files.source import Source
 from quorumlog.files.text import encoding_of
 
@@ -138,17 +138,31 @@ class ImportRun:
             file.path_key = path_key(source.path)
         last_line = self._last_line_of(file, source)
         digest = source.digest()
-        # Parts with equal bytes have different rows if their paths have different columns.
-        if path_columns:
-            with_columns = json.dumps([digest, path_columns]).encode()
-            file.content_key = content_key(hashlib.sha256(with_columns).hexdigest())
-        else:
-            file.content_key = content_key(digest)
+        file.content_key = content_key(digest, path_columns)
         blocks = read(source, self._format, options, partial(self._note, file))
         await check.fill(file, blocks if last_line is None else last_line.without_half_row(blocks))
         if last_line is not None:
             file.ends_with_newline = last_line.is_whole
+        if self._format == "csv":
+            self._look_for_earlier_readings(file, source, options)
         source.check_digest(digest)
+
+    def _look_for_earlier_readings(
+        self, file: CheckedFile, source: Source, options: ReadOptions
+    ) -> None:
+        """Fill ``file.reinterpreted`` while the file is still open."""
+        if self._history is None:
+            return
+        candidates = [self._history.find(file.path_key), self._history.find(file.content_key)]
+        if not any(candidates):
+            candidates = [self._history.stopped_in_release_0_3()]
+        for earlier in {each.id: each for each in candidates if each is not None}.values():
+            if self._request.again and earlier.progress.is_finished:
+                continue
+            found = reinterpret(file, source, options, self._request.partition, earlier.progress)
+            if found is not None:
+                file.reinterpreted[earlier.id] = found.covered
+                self._note(file, found.change)
 
     def _last_line_of(self, file: CheckedFile, source: Source) -> LastLine | None:
         """Return None unless a repeated command could import the rest of a growing file."""
@@ -171,7 +185,7 @@ class ImportRun:
             self._notify(file.label + note)
 
     def _plan(self, files: Sequence[CheckedFile]) -> list[Step]:
-        if self._history is None:
+        if self._history is None:  # nothing is known about earlier imports, so nothing is skipped
             return [Step(file, id="") for file in files]
         planner = Planner(files, self._history, self._request.topic)
         if self._request.again:
