@@ -14,13 +14,16 @@ from quorumlog.types import RecordData
 
 
 def records_in(
-    data: bytes, notify: Callable[[str], None] = lambda note: None, **given: Any
+    data: bytes,
+    notify: Callable[[str], None] = lambda note: None,
+    is_file: bool = False,
+    **given: Any,
 ) -> list[RecordData]:
     options = ReadOptions(**given)
     with ExitStack() as cleanup:
         source = Source(io.BytesIO(data), cleanup)
         format = format_of(source, options, notify)
-        if format == "csv":
+        if format == "csv" or is_file:
             source.store()
         records = []
         for block in read(source, format, options, notify):

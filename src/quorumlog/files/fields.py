@@ -5,13 +5,14 @@ a field may itself have dots, at any depth.
 """
 
 import re
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterable
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.rows import Number, ReadOptions, key_of_number, shown
-from quorumlog.files.times import parse_time
+from quorumlog.files.repeated_hours import RepeatedHours, TimeCell
+from quorumlog.files.rows import Notify, Number, ReadOptions, key_of_number, shown
+from quorumlog.files.times import RepeatedTime, parse_time
 
 _SHOWN_NAMES: Final = 30
 _SIGNED_YEAR: Final = re.compile(r"[+-]\d{6,}-\d\d-|0000-\d\d-")
@@ -88,20 +89,27 @@ def key_of(text: str | None) -> bytes | None:
 
 
 class EventTimes:
-    """Reads the time fields of the rows of one file."""
+    """Reads the time fields of the rows of one file. ``cells`` is as for ``RepeatedHours``."""
 
-    def __init__(self, options: ReadOptions) -> None:
+    def __init__(
+        self, options: ReadOptions, cells: Callable[[], Iterable[TimeCell]], notify: Notify
+    ) -> None:
         self._options = options
+        self._repeated_hours = RepeatedHours(options, options.time_format, cells, notify)
         # Neighbouring rows often have the same time.
         self._cached_ms = lru_cache(maxsize=1024)(self._parse_ms)
 
-    def time_ms(self, text: str | None) -> int:
-        """Return the milliseconds since 1970 for a result of :func:`text_at`."""
+    def time_ms(self, text: str | None, number: int) -> int:
+        """Return the milliseconds since 1970 for a result of :func:`text_at` in row ``number``."""
         if text is None:
             raise InvalidArgument("the time is missing or null: give each row a time")
-        return self._cached_ms(text)
+        try:
+            return self._cached_ms(text)
+        except RepeatedTime as error:
+            return self._parse_ms(text, self._repeated_hours.fold_of(number, error))
 
-    def _parse_ms(self, text: str) -> int:
+    def _parse_ms(self, text: str, fold: int | None = None) -> int:
         if _SIGNED_YEAR.match(text):
             raise InvalidArgument(f"the time {shown(text)} must be in the years 1 to 9999")
-        return parse_time(text, self._options.time_format, self._options.time_zone).since_1970_ms()
+        time = parse_time(text, self._options.time_format, self._options.time_zone, fold)
+        return time.since_1970_ms()

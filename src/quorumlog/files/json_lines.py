@@ -4,13 +4,16 @@ import base64
 import json
 import re
 from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.files.fields import EventTimes, key_of, text_at
+from quorumlog.files.repeated_hours import TimeCell
 from quorumlog.files.rows import BadRow, Block, Notify, Number, ReadOptions, shown
 from quorumlog.files.source import Source
 from quorumlog.files.text import encoding_of, text_lines
+from quorumlog.files.times import RepeatedTime
 from quorumlog.types import RecordData
 
 _BASE64: Final = "_base64"
@@ -34,16 +37,16 @@ class _Parsed(NamedTuple):
 
 def read_json_rows(source: Source, options: ReadOptions, notify: Notify) -> Iterator[Block]:
     """Yield a record for each line. Its value is the text of the line, so no number changes."""
-    return _blocks(source, options, _RowParser(options, notify).parse)
+    return _blocks(source, options, _RowParser(source, options, notify).parse)
 
 
 def read_json_records(source: Source, options: ReadOptions) -> Iterator[Block]:
     """Yield the records that ``consume`` has printed. Only the value is required."""
-    return _blocks(source, options, lambda line: _printed_record(line, options.repartition))
+    return _blocks(source, options, lambda line, _: _printed_record(line, options.repartition))
 
 
 def _blocks(
-    source: Source, options: ReadOptions, parse: Callable[[str], _Parsed]
+    source: Source, options: ReadOptions, parse: Callable[[str, int], _Parsed]
 ) -> Iterator[Block]:
     """Yield a record for each line that is not empty, or a bad row if ``parse`` raises."""
     head = source.head.decode(encoding_of(source.head, options.encoding), "replace")
@@ -56,7 +59,7 @@ def _blocks(
         first += len(lines)
 
 
-def _block(lines: list[str], first: int, parse: Callable[[str], _Parsed]) -> Block:
+def _block(lines: list[str], first: int, parse: Callable[[str, int], _Parsed]) -> Block:
     """``lines`` have their line ends, and the first one has the number ``first``."""
     numbers: list[int] = []
     parsed: list[_Parsed] = []
@@ -66,7 +69,7 @@ def _block(lines: list[str], first: int, parse: Callable[[str], _Parsed]) -> Blo
         if not text:
             continue
         try:
-            parsed.append(parse(text))
+            parsed.append(parse(text, number))
             numbers.append(number)
         except (InvalidArgument, ValueError, RecursionError) as error:
             is_cut_off = not line.endswith(("\n", "\r"))
@@ -103,10 +106,11 @@ def _object(value: object) -> dict[str, Any]:
 class _RowParser:
     """Makes records of the lines of one file, which may be any objects."""
 
-    def __init__(self, options: ReadOptions, notify: Notify) -> None:
+    def __init__(self, source: Source, options: ReadOptions, notify: Notify) -> None:
+        self._source = source
         self._options = options
         self._notify = notify
-        self._event_times = EventTimes(options)
+        self._event_times = EventTimes(options, self._time_cells, notify)
         # The NaN and Infinity of the present line. Python writes them, although JSON has none.
         self._constants: list[str] = []
         # Numbers stay text, because Python limits their digits. `append` returns None, so a
@@ -115,7 +119,7 @@ class _RowParser:
             parse_float=Number, parse_int=str, parse_constant=self._constants.append
         )
 
-    def parse(self, line: str) -> _Parsed:
+    def parse(self, line: str, number: int) -> _Parsed:
         self._constants.clear()
         row = _object(self._decoder.decode(line))
         key = time_ms = None
@@ -123,13 +127,37 @@ class _RowParser:
             key = key_of(text_at(row, self._options.key_field, "the object"))
         if self._options.time_field is not None:
             time_text = text_at(row, self._options.time_field, "the object")
-            time_ms = self._event_times.time_ms(time_text)
+            try:
+                time_ms = self._event_times.time_ms(time_text, number)
+            except RepeatedTime as error:
+                if not self._source.is_pipe:
+                    raise
+                advice = "or pass a file, because the order of a pipe is not examined"
+                raise InvalidArgument(f"{error}, {advice}") from None
         if self._constants:
             for constant in dict.fromkeys(self._constants):
                 self._notify(f"JSON has no {constant}, so it becomes null")
             # Strings are matched too, so that these words stay as they are inside them.
             line = _STRING_OR_CONSTANT.sub(lambda found: found["string"] or "null", line)
         return _Parsed(RecordData(line.encode(), key, timestamp=time_ms))
+
+    def _time_cells(self) -> Iterator[TimeCell]:
+        """Yield the times of all lines, in the middle of the pass that parses them."""
+        if self._source.is_pipe:
+            return
+        options = self._options
+        decode = json.JSONDecoder(parse_float=Number, parse_int=Number).decode
+        with self._source.extra_pass():
+            lines = text_lines(self._source, options.encoding, keeps_bad_bytes=True)
+            for number, line in enumerate(chain.from_iterable(lines), 1):
+                try:
+                    row = decode(line.strip(_SPACE))
+                    time = text_at(row, options.time_field, "the object")
+                    key = options.key_field and text_at(row, options.key_field, "the object")
+                except (InvalidArgument, ValueError, RecursionError):
+                    continue  # the other pass reports it
+                if isinstance(time, str):
+                    yield TimeCell(number, time, key)
 
 
 def _printed_record(line: str, repartition: bool) -> _Parsed:

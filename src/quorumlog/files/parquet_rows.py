@@ -18,6 +18,7 @@ from quorumlog.errors import InvalidArgument
 from quorumlog.files.fields import EventTimes, first_step, key_of, not_scalar, text_at
 from quorumlog.files.parquet_batches import Batch, ParquetFile
 from quorumlog.files.parquet_cells import Column, columns_of
+from quorumlog.files.repeated_hours import TimeCell
 from quorumlog.files.rows import (
     BadRow,
     Block,
@@ -106,7 +107,7 @@ class _Converter:
                 self._added[name] = _constant(value)
         self._key = self._field(options.key_field)
         self._time = self._field(options.time_field)
-        self._event_times = EventTimes(options)
+        self._event_times = EventTimes(options, lambda: self._time_cells(file), notify)
 
     def block(self, batch: Batch) -> Block:
         # A large batch has only one row.
@@ -116,19 +117,46 @@ class _Converter:
                 f"row {number}", batch.size_bytes(), MAX_CONFIGURED_RECORD_BYTES, "about "
             )
             return Block([], [], unit="row", bad_rows=[BadRow(number, str(error), text="")])
-        cells = {name: column.cells(batch.columns[name]) for name, column in self._columns.items()}
-        cells |= {name: cells_of(batch.numbers) for name, cells_of in self._added.items()}
+        cells = self._cells(batch, [*self._columns, *self._added])
         numbers, records, bad_rows = [], [], []
         for position, row in enumerate(json_objects(list(cells), list(cells.values()))):
             number = batch.numbers[position]
             try:
-                records.append(self._record(row, cells, position))
+                records.append(self._record(row, cells, position, number))
                 numbers.append(number)
             except _BadCell as error:
                 bad_rows.append(BadRow(number, f"row {number}, {error}", row))
         return Block(numbers, records, unit="row", bad_rows=bad_rows)
 
-    def _record(self, row: str, cells: Mapping[str, list[str]], position: int) -> RecordData:
+    def _cells(self, batch: Batch, names: list[str]) -> dict[str, list[str]]:
+        """Return the cells of the columns ``names`` as JSON."""
+        cells = {}
+        for name in names:
+            if name in self._added:
+                cells[name] = self._added[name](batch.numbers)
+            else:
+                cells[name] = self._columns[name].cells(batch.columns[name])
+        return cells
+
+    def _time_cells(self, file: ParquetFile) -> Iterator[TimeCell]:
+        """Yield the times of all rows, in the middle of the pass that converts them."""
+        if self._time is None:
+            return
+        names = [field.column for field in (self._time, self._key) if field is not None]
+        for batch in file.batches():
+            cells = self._cells(batch, names)
+            for position, number in enumerate(batch.numbers):
+                try:
+                    time = self._time.text_in(cells, position)
+                    key = None if self._key is None else self._key.text_in(cells, position)
+                except InvalidArgument:
+                    continue  # the other pass reports it
+                if time is not None:
+                    yield TimeCell(number, time, key)
+
+    def _record(
+        self, row: str, cells: Mapping[str, list[str]], position: int, number: int
+    ) -> RecordData:
         """``row`` is the JSON object of the cells at ``position``."""
         try:
             value = row.encode()
@@ -146,7 +174,7 @@ class _Converter:
                 key = base64.b64decode(key)
         if self._time is not None:
             try:
-                time_ms = self._event_times.time_ms(self._time.text_in(cells, position))
+                time_ms = self._event_times.time_ms(self._time.text_in(cells, position), number)
             except InvalidArgument as error:
                 raise _BadCell(self._time.column, str(error)) from None
         return RecordData(value, key, timestamp=time_ms)

@@ -50,14 +50,14 @@ class RepeatedHours:
     Args:
         time_format: as ``parse_time`` takes it.
         cells: begins a pass through the field. It is called once, and only if the field has a
-            repeated time. None if the input cannot be read twice.
+            repeated time. It yields nothing if the input cannot be read twice.
     """
 
     def __init__(
         self,
         options: ReadOptions,
         time_format: str | None,
-        cells: Callable[[], Iterable[TimeCell]] | None,
+        cells: Callable[[], Iterable[TimeCell]],
         notify: Notify,
     ) -> None:
         self._options = options
@@ -95,7 +95,7 @@ class RepeatedHours:
         return folds
 
     def _rows(self) -> Iterator[_Row]:
-        for cell in self._cells() if self._cells else ():
+        for cell in self._cells():
             try:
                 time = parse_time(cell.text, self._time_format, None)
             except InvalidArgument:
