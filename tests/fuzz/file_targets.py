@@ -44,6 +44,14 @@ def _check_time(data: bytes) -> None:
     expect(again.since_1970_ms() == time.since_1970_ms(), "the ISO form is the same time")
 
 
+def _check_type(data: bytes) -> None:
+    from quorumlog.files.type_names import parse_setting  # only this target needs pyarrow
+
+    text = os.fsdecode(data)
+    field, _ = parse_setting(text)
+    expect(text.startswith(f"{field}="), "the field is the text before an equals sign")
+
+
 def _check_position(data: bytes) -> None:
     arguments = click.Context(click.Command("consume")), click.Option(["--from"]), os.fsdecode(data)
     with suppress(click.BadParameter):
@@ -68,6 +76,11 @@ FILE_TARGETS: Final = tuple(
             "time-in-file",
             _check_time,
             [b"2013-07-01 10:00:00.123456789-04", b"Jul 1, 2013 1:05 PM", b"13/1/2013", b"-1.5"],
+        ),
+        (
+            "type-on-command-line",
+            _check_type,
+            [b'a=STRUCT("b""" DECIMAL(9,2)[], c MAP(text, timestamp with time zone))'],
         ),
         ("position-on-command-line", _check_position, [b"-10", b"-1h30.5m", b"2026-01-31T12:00"]),
     )

@@ -7,14 +7,16 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from datetime import datetime
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from quorumlog._dataclasses import dataclass
 from quorumlog.cli.connect import (
     CliContext,
     Interrupted,
@@ -36,7 +38,9 @@ from quorumlog.cli.positions import (
 )
 from quorumlog.cli.stopping import LEAVE_S, stopped_by_signals
 from quorumlog.errors import InvalidArgument, OffsetOutOfRange
-from quorumlog.files.writing import CsvFieldsOutput, Output, TextOutput
+from quorumlog.files.csv_output import INCOMPLETE, CsvFieldsOutput, CsvOutput
+from quorumlog.files.rows import Notify
+from quorumlog.files.writing import LineOutput, Output
 
 if TYPE_CHECKING:
     from quorumlog.client.blocking.client import Client
@@ -50,6 +54,28 @@ if TYPE_CHECKING:
 _COMMIT_INTERVAL_S: Final = 1.0
 _GROUP_POLL_S: Final = 0.25
 _GROUP_RECORDS: Final = 5000
+
+
+@dataclass(frozen=True, slots=True)
+class _Format:
+    """The options that say how to write the records.
+
+    Attributes:
+        name: the value of --output.
+        types: the type of Arrow for each field that --type names.
+        notify: prints a note, unless it has printed the same one before.
+    """
+
+    name: str
+    has_fields: bool
+    types: Mapping[str, Any]
+    escapes: bool
+    notify: Notify
+
+    @property
+    def is_deferred(self) -> bool:
+        """Whether the output is of use only after the end of the read."""
+        return self.has_fields or self.name == "parquet"
 
 
 @click.command()
@@ -113,6 +139,19 @@ _GROUP_RECORDS: Final = 5000
     "--fields", is_flag=True, help="Write a column of CSV or Parquet for each field of JSON values."
 )
 @click.option(
+    "--type",
+    "types",
+    metavar="COLUMN=TYPE",
+    multiple=True,
+    help="Give a field this type in Parquet, by DuckDB's name: DECIMAL(18,2), TIMESTAMPTZ, "
+    "VARCHAR, INTEGER[] and so on. Repeatable.",
+)
+@click.option(
+    "--no-escape",
+    is_flag=True,
+    help="Write the text in CSV as it is, for programs. A spreadsheet may run it as a formula.",
+)
+@click.option(
     "--checkpoint",
     metavar="NAME",
     help="Continue at the checkpoint NAME, and commit it every second and at the end.",
@@ -140,6 +179,8 @@ def consume(
     follow: bool,
     output: str,
     fields: bool,
+    types: tuple[str, ...],
+    no_escape: bool,
     checkpoint: str | None,
     group: str | None,
     fencing_token: int | None,
@@ -155,11 +196,13 @@ def consume(
     """
     if context.json and output not in ("csv", "parquet"):
         output = "json"
-    is_deferred = fields or output == "parquet"
-    _check_options(output, is_deferred)
+    _check_reading_options()
+    _check_output_options(output)
+    notify = cache(partial(print_note, as_json=context.json))
+    format = _Format(output, fields, _parse_types(types), not no_escape, notify)
     if group is not None:
         try:
-            _consume_in_group(context, topic, group, absolute(start), output, count, follow)
+            _consume_in_group(context, topic, group, absolute(start), format, count, follow)
         except KeyboardInterrupt:
             raise Interrupted from None
         return
@@ -185,18 +228,19 @@ def consume(
             ):
                 print_note(hint, context.json)
             with ExitStack() as cleanup:
-                target = _open_output(output, fields, cleanup)
-                positions = await _print(
-                    consumer, target, count, checkpoint is not None and not is_deferred
-                )
+                commits = checkpoint is not None and not format.is_deferred
+                # The rows of a stream, and those that were committed, stay valid after a failure.
+                if output == "csv" and not (follow or commits):
+                    cleanup.enter_context(_csv_marked_on_failure())
+                positions = await _print(consumer, _open_output(format, cleanup), count, commits)
             if checkpoint is not None:
                 await consumer._commit_positions(positions)
 
     with_client(context, work)
 
 
-def _check_options(output: str, is_deferred: bool) -> None:
-    """``is_deferred``: the output is complete only at the end of the read."""
+def _check_reading_options() -> None:
+    """Raise UsageError if the options that select the records contradict each other."""
     options = click.get_current_context().params
     given = {name for name, value in options.items() if value not in (None, ())}
     if "group" in given:
@@ -213,9 +257,19 @@ def _check_options(output: str, is_deferred: bool) -> None:
             )
     if "fencing_token" in given and "checkpoint" not in given:
         raise click.UsageError("--fencing-token applies to commits: pass --checkpoint too")
+
+
+def _check_output_options(output: str) -> None:
+    """Raise UsageError if the format ``output`` would ignore an option, or cannot work with it."""
+    options = click.get_current_context().params
+    if options["types"] and not (output == "parquet" and options["fields"]):
+        raise click.UsageError("--type needs --output parquet and --fields")
+    if options["no_escape"] and output != "csv":
+        raise click.UsageError("--no-escape needs --output csv")
     if options["fields"] and output not in ("csv", "parquet"):
         raise click.UsageError("--fields needs --output csv or --output parquet")
-    if is_deferred and (options["follow"] or "group" in given):
+    is_stream = options["follow"] or options["group"] is not None
+    if is_stream and (options["fields"] or output == "parquet"):
         raise click.UsageError(
             "--output parquet and --fields exclude --follow and --group, because the file is "
             "complete only at the end"
@@ -236,17 +290,56 @@ def _filters(options: dict[str, Any], as_json: bool) -> dict[str, Any]:
     return filters
 
 
-def _open_output(output: str, fields: bool, cleanup: ExitStack) -> Output:
-    if output == "parquet":
-        from quorumlog.files.formats import require_parquet
+def _parse_types(settings: tuple[str, ...]) -> dict[str, Any]:
+    """Return the type of Arrow for each --type. The last one for a field applies."""
+    if not settings:
+        return {}
+    _require_parquet()
+    from quorumlog.files.type_names import parse_setting
 
-        require_parquet()
-        from quorumlog.files.parquet_output import ParquetOutput
+    try:
+        return dict(map(parse_setting, settings))
+    except InvalidArgument as error:
+        raise click.BadParameter(str(error), param_hint="--type") from None
 
-        return ParquetOutput(print_bytes, fields)
-    if fields:
-        return CsvFieldsOutput(print_bytes, cleanup.enter_context(tempfile.TemporaryFile()))
-    return TextOutput(print_bytes, output)
+
+def _require_parquet() -> None:
+    from quorumlog.files.formats import require_parquet  # which imports all readers of files
+
+    require_parquet()
+
+
+def _open_output(format: _Format, cleanup: ExitStack) -> Output:
+    if not format.is_deferred:
+        return _open_stream(format)
+    if format.name == "csv":
+        spool = cleanup.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+        return CsvFieldsOutput(spool, format.escapes, format.notify)
+    _require_parquet()
+    from quorumlog.files.parquet_output import ParquetFieldsOutput, ParquetOutput
+
+    if not format.has_fields:
+        return ParquetOutput(print_bytes)
+    spool = cleanup.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+    return ParquetFieldsOutput(spool, format.types, format.notify)
+
+
+def _open_stream(format: _Format) -> CsvOutput | LineOutput:
+    """Return an output that writes each record at once."""
+    if format.name == "csv":
+        return CsvOutput(print_bytes, format.escapes, format.notify)
+    return LineOutput(print_bytes, format.name, format.notify)
+
+
+@contextmanager
+def _csv_marked_on_failure() -> Iterator[None]:
+    """After an error or Ctrl-C, end the CSV so that it cannot be taken for a whole file."""
+    try:
+        yield
+    except BaseException:
+        with suppress(OSError):  # the output itself may be what has failed
+            print_bytes(INCOMPLETE)
+        raise
 
 
 async def _print(
@@ -275,7 +368,9 @@ async def _print(
                 batch = replace(batch, end=unprinted[batch.partition])
             count -= min(available, count)
         output.add_batch(batch)
-    output.finish()
+    for piece in output.rest():
+        print_bytes(piece)
+        await asyncio.sleep(0)  # Ctrl-C takes effect only where the task waits
     return {each: consumer.position(each) for each in consumer.partitions} | unprinted
 
 
@@ -284,7 +379,7 @@ def _consume_in_group(
     topic: str,
     group: str,
     start: "Start",
-    output: str,
+    format: _Format,
     count: int | None,
     follow: bool,
 ) -> None:
@@ -312,7 +407,7 @@ def _consume_in_group(
             retry_timeout_s=context.timeout_s,
         ) as consumer,
     ):
-        target = TextOutput(print_bytes, output)
+        target = _open_stream(format)
         is_done = None if follow or count else _end_check(client, consumer, topic)
         while count != 0 and not (stop.is_set() or (is_done and is_done())):
             records = _next_records(consumer, min(count or _GROUP_RECORDS, _GROUP_RECORDS))
