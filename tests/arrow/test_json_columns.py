@@ -201,6 +201,7 @@ def event(number):
     return {f"kind{number % 30}": dict.fromkeys("abcdefghi", number)}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "document_of",
     [

@@ -1,7 +1,12 @@
 """A second scan of a stream gives the right answer or an error, in each library.
 
-CI also runs this file with DuckDB 1.4, which reads a stream in another way than later releases.
+The last test repeats the others with DuckDB 1.4, which reads a stream in its own way.
 """
+
+import os
+import subprocess
+import sys
+from pathlib import Path
 
 import duckdb
 import pandas as pd
@@ -42,6 +47,7 @@ def consumer(consumer_of, small_chunks):
     return consumer_of(*BATCHES)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("first", READERS)
 def test_a_used_stream_is_refused(consumer, first):
     for second in READERS.values():
@@ -104,3 +110,24 @@ def test_a_stream_is_a_reader_of_pyarrow(consumer_of, small_chunks, tmp_path):
     stream = consumer_of(*BATCHES, [b"?"]).to_arrow(json=True)
     with pytest.raises(UndecodableValue, match="offset 20"):
         pyarrow.dataset.Scanner.from_batches(stream).to_table()
+
+
+@pytest.mark.slow
+def test_the_same_holds_with_the_oldest_duckdb():
+    folder = Path(__file__).parents[2] / ".cache" / "duckdb-1.4"
+    if not folder.exists():
+        pytest.skip("DuckDB 1.4 is not installed: run .ci/install")
+    program = (
+        "import duckdb, pytest, sys; assert duckdb.__version__.startswith('1.4.'); "
+        "sys.exit(pytest.main(sys.argv[1:]))"
+    )
+    streams = Path(__file__).with_name("test_streams.py")
+    arguments = ["-q", "-p", "no:cacheprovider", "-k", "not oldest", __file__, streams]
+    done = subprocess.run(
+        [sys.executable, "-c", program, *arguments],
+        env={**os.environ, "PYTHONPATH": str(folder)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr

@@ -1,6 +1,7 @@
 """Each type of Arrow holds a JSON value exactly, or refuses it."""
 
 import base64
+import io
 import json
 import random
 import uuid
@@ -9,13 +10,15 @@ from decimal import Decimal
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 from quorumlog import InvalidArgument, UndecodableValue
+from quorumlog.arrow import quick_json
 from quorumlog.arrow.json_columns import JsonColumns, MisfitRow
+from support.file_reading import records_in
 
 DIGITS = {"s": 0, "ms": 3, "us": 6, "ns": 9}
-FIRST_DAY, LAST_DAY = -719_162, 2_932_896  # of the years 1 to 9999
 INTEGERS = [f"{sign}int{bits}" for sign in ("", "u") for bits in (8, 16, 32, 64)]
 
 SCALARS = [
@@ -37,9 +40,12 @@ def between(rng, lowest, highest):
 
 
 def time_text(count, unit):
-    seconds, fraction = divmod(count, 10 ** DIGITS[unit])
-    moment = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=seconds)
-    return moment.isoformat()[:19] + (f".{fraction:0{DIGITS[unit]}}" if fraction else "")
+    days, seconds = divmod(count // 10 ** DIGITS[unit], 86_400)
+    year, month, day = str(np.datetime64(days, "D")).rsplit("-", 2)
+    year = f"{int(year):04}" if 0 <= int(year) <= 9999 else f"{int(year):+07}"
+    fraction = count % 10 ** DIGITS[unit]
+    clock = f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}"
+    return f"{year}-{month}-{day}T{clock}" + (f".{fraction:0{DIGITS[unit]}}" if fraction else "")
 
 
 def counts_of(kind, rng):
@@ -49,9 +55,10 @@ def counts_of(kind, rng):
         counts = between(rng, limits.min, limits.max)
         return counts, list(map(str, counts))
     if pa.types.is_date(kind):
-        days = between(rng, FIRST_DAY, LAST_DAY)
+        last_day = 2**31 - 1 if kind == pa.date32() else 2**63 // 86_400_000
+        days = between(rng, -last_day, last_day)
         counts = days if kind == pa.date32() else [each * 86_400_000 for each in days]
-        return counts, [f'"{time_text(each * 86_400, "s")[:10]}"' for each in days]
+        return counts, [f'"{time_text(each * 86_400, "s")[:-9]}"' for each in days]
     per_day = 86_400 * 10 ** DIGITS[kind.unit]
     if pa.types.is_duration(kind):
         counts = between(rng, -(2**63), 2**63 - 1)
@@ -59,8 +66,7 @@ def counts_of(kind, rng):
     if pa.types.is_time(kind):
         counts = between(rng, 0, per_day - 1)
         return counts, [f'"{time_text(each, kind.unit)[11:]}"' for each in counts]
-    first, last = FIRST_DAY * per_day, (LAST_DAY + 1) * per_day - 1
-    counts = between(rng, max(first, -(2**63)), min(last, 2**63 - 1))
+    counts = between(rng, -(2**63), 2**63 - 1)
     return counts, [f'"{time_text(each, kind.unit)}{"Z" if kind.tz else ""}"' for each in counts]
 
 
@@ -115,6 +121,24 @@ def test_every_scalar_type_is_exact_over_its_range(kind):
         assert column.chunk(0).field("b").flatten() == expected
 
 
+def test_an_imported_parquet_file_is_read_back_with_its_schema(consumer_of):
+    columns = {}
+    # Parquet has no negative scale, and stores date64 and seconds in types with a smaller range.
+    for kind in set(SCALARS) - {pa.decimal128(5, -2), pa.date64()}:
+        if pa.types.is_timestamp(kind) and kind.unit == "s":
+            continue
+        values, _ = generated(kind, random.Random(str(kind)))
+        columns[str(kind)] = pa.concat_arrays([values, pa.nulls(40 - len(values), kind)])
+    for name in ("int64", "binary", "duration[ms]", "date32[day]", "decimal128(38, 18)"):
+        keys = columns[name].drop_null().unique()
+        columns[f"map of {name}"] = pa.MapArray.from_arrays([0] + [len(keys)] * 40, keys, keys)
+    table, file = pa.table(columns), io.BytesIO()
+    pq.write_table(table, file)
+    consumer = consumer_of([each.value for each in records_in(file.getvalue())])
+    found = consumer.to_arrow(schema=table.schema).read_all()
+    assert [name for name in columns if found[name] != table[name]] == []
+
+
 POINT = pa.struct([pa.field("x", pa.int8(), nullable=False)])
 LISTS = (pa.list_, pa.large_list, pa.list_view, pa.large_list_view)
 
@@ -131,6 +155,7 @@ LISTS = (pa.list_, pa.large_list, pa.list_view, pa.large_list_view)
         (pa.dictionary(pa.int8(), pa.string(), True), '"a"', "a"),
         (pa.dictionary(pa.uint16(), pa.int64()), "7", 7),
         (pa.fixed_shape_tensor(pa.int8(), [2]), "[1,2]", [1, 2]),
+        (pa.month_day_nano_interval(), '"P14M3DT0.500S"', (14, 3, 500_000_000)),
         (pa.int8(), "1.20e2", 120),
         (pa.float64(), "0.10000000000000001", 0.1),
         (pa.float64(), "1.000000000000000056e-01", 0.1),
@@ -168,10 +193,11 @@ REFUSED = {
     ],
     pa.timestamp("s"): ['"2013-07-01T10:00:00Z"', '"2013-07-01T10:00:00+02:00"'],
     pa.timestamp("ns"): ['"2262-04-11T23:47:16.854775808"', '"1677-09-21T00:12:43.145224191"'],
-    pa.date32(): ['"2013-07-01T10:00:00"', "20130701", '"2013-02-29"'],
+    pa.date32(): ['"2013-07-01T10:00:00"', "20130701", '"+9999999-01-01"', '"2013-02-29"'],
     pa.time32("s"): ['"24:00:00"', '"10:00:00.5"', '"10:00:00Z"', "86400", "-1"],
     pa.duration("ns"): ["1e-10", "9223372036.854775808", '"1"'],
     pa.binary(): ['"hello"', '"YR=="', '"ä"', "1"],
+    pa.month_day_nano_interval(): ['"P2147483648M0DT0S"', '"P0M0DT0.0000000001S"', "1"],
     pa.binary(2): ['"YQ=="'],
     pa.uuid(): ['"1234"'],
     pa.list_(pa.int8(), 2): ["[1]", "{}"],
@@ -200,7 +226,6 @@ def test_a_dictionary_with_small_indices_gets_smaller_record_batches():
 @pytest.mark.parametrize(
     "kind",
     [
-        pa.month_day_nano_interval(),
         pa.list_(pa.dense_union([pa.field("x", pa.int8())])),
         pa.run_end_encoded(pa.int32(), pa.string()),
     ],
@@ -236,3 +261,13 @@ def test_pyarrow_parses_the_floats_that_programs_print(spelling):
     columns = JsonColumns(None, infers=True)
     columns.learn(values)
     assert columns.quick_parser.parse(values)["a"].to_pylist() == list(map(float, texts))
+
+
+def test_a_long_number_is_found_at_any_place_in_the_blocks_of_the_search(monkeypatch):
+    monkeypatch.setattr(quick_json, "_BLOCK_BYTES", 7)
+    columns = JsonColumns(None, infers=True)
+    columns.learn(pa.array([b'{"a":0.5}']))
+    for spaces in range(8):
+        for number, is_held in [(b"99999999999999.98", True), (b"99999999999999.99", False)]:
+            values = pa.array([b'{"a":%s%s}' % (b" " * spaces, number)] * 2)
+            assert (columns.quick_parser.parse(values) is not None) == is_held

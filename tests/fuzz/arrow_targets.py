@@ -1,6 +1,7 @@
 """The decoders of ``to_arrow``, against protobuf and the module ``json``."""
 
 import json
+from functools import cache
 from typing import Final
 
 import numpy as np
@@ -22,6 +23,10 @@ _RECORDS: Final = (
 _VALUES: Final = (
     b'{"a":1,"b":null}|{"a":2.5,"c":[null,{"d":"x"}]}|{"b":true}',
     b'{"a":\n{"b":[[],[9007199254740993]]}} |{}|{"c":"\\n\\u00e4"}',
+)
+_SCALARS: Final = (
+    *(b"-127", b"0.10000000149011612", b"99999999999999.99", b"1.5e-30", b'"12.50"', b'"/w=="'),
+    *(b'"2013-07-01T10:00:00.123+02:00"', b'"2013-07-01"', b'"10:00:00.5"', b'{"1":["a",2]}'),
 )
 
 
@@ -63,7 +68,33 @@ def _check_json(data: bytes) -> None:
         expect(_without_nulls(table.to_pylist()) == expected, "each row has its value")
 
 
+def _check_types(data: bytes) -> None:
+    """Any text, as a value of each type: pyarrow's result is Python's, or there is none."""
+    values = pa.array([b'{"a":%s}' % data])
+    for columns in _typed_columns():
+        quick = columns.quick_parser.parse(values)
+        try:
+            (slow,) = columns.parse_slowly(values)
+        except MisfitRow:
+            # Only Python looks at the fields outside the schema.
+            expect(quick is None or b"," in data, "both refuse a value")
+        else:
+            slow.validate(full=True)
+            expect(quick is None or quick.equals(slow), "both give the same value")
+
+
+@cache
+def _typed_columns() -> list[JsonColumns]:
+    kinds = [
+        *(pa.int8(), pa.float32(), pa.float64(), pa.decimal128(38, 18), pa.date32(), pa.binary()),
+        *(pa.timestamp("ns", "UTC"), pa.timestamp("ms"), pa.time32("ms"), pa.duration("us")),
+        pa.map_(pa.int8(), pa.list_(pa.string())),
+    ]
+    return [JsonColumns({"a": kind}, infers=False) for kind in kinds]
+
+
 ARROW_TARGETS: Final = (
     Target("arrow_records", _check_records, (InvalidBatch,), lambda: [encode_body(_RECORDS)]),
     Target("arrow_json", _check_json, (InvalidArgument,), lambda: _VALUES),
+    Target("arrow_types", _check_types, (), lambda: _SCALARS),
 )

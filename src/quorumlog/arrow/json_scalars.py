@@ -24,7 +24,8 @@ from quorumlog.arrow.json_values import KIND_NAMES, Number, dump
 _SECONDS_PER_DAY: Final = 86_400
 _UNIT_DIGITS: Final = {"s": 0, "ms": 3, "us": 6, "ns": 9}
 
-_DATE: Final = r"(?P<date>\d{4}-\d\d-\d\d)"
+# A year outside 0 to 9999 has a sign, and more digits.
+_DATE: Final = r"(?P<date>(?:\d{4}|[+-]\d{4,12})-\d\d-\d\d)"
 _CLOCK: Final = r"(?P<hour>\d\d)(?::(?P<minute>\d\d)(?::(?P<second>\d\d)(?P<fraction>\.\d+)?)?)?"
 # The offsets of local mean times, before there were time zones, have seconds.
 _ZONE: Final = (
@@ -34,6 +35,9 @@ _ZONE: Final = (
 _DATE_PATTERN: Final = re.compile(_DATE, re.ASCII)
 _CLOCK_PATTERN: Final = re.compile(_CLOCK, re.ASCII)
 _TIMESTAMP_PATTERN: Final = re.compile(f"{_DATE}(?:[T ]{_CLOCK}{_ZONE}?)?", re.ASCII)
+_INTERVAL_PATTERN: Final = re.compile(
+    r"P(?P<months>-?\d+)M(?P<days>-?\d+)DT(?P<seconds>-?\d+(?:\.\d+)?)S", re.ASCII
+)
 
 _EXACT: Final = Context(prec=200, Emax=200, Emin=-200, traps=[Inexact, InvalidOperation])
 """Raises where a result would be rounded. The limits are beyond those of every type, and keep a
@@ -74,6 +78,7 @@ def converter_of(kind: pa.DataType) -> Callable[[Any], Any]:
         (types.is_date, _date),
         (types.is_time, _time_of_day),
         (types.is_duration, _duration),
+        (types.is_interval, _interval),
         (is_bytes, _bytes),
         (is_uuid, _uuid),
         (types.is_null, _nothing),
@@ -132,9 +137,18 @@ def _duration(kind: pa.DataType, value: Any) -> int:
     return _within(_count(str(value), _UNIT_DIGITS[kind.unit]), 64)
 
 
+def _interval(kind: pa.DataType, value: Any) -> pa.MonthDayNano:
+    found = _match(_INTERVAL_PATTERN, value, "P14M3DT0.500S")
+    months = _within(_count(found["months"], 0), 32)
+    days = _within(_count(found["days"], 0), 32)
+    nanoseconds = _within(_count(found["seconds"], _UNIT_DIGITS["ns"]), 64)
+    return pa.MonthDayNano([months, days, nanoseconds])
+
+
 def _date(kind: pa.DataType, value: Any) -> int:
     days = _days(_match(_DATE_PATTERN, value, "2013-07-01"))
-    return days if types.is_date32(kind) else days * _SECONDS_PER_DAY * 1000
+    count = days if types.is_date32(kind) else days * _SECONDS_PER_DAY * 1000
+    return _within(count, kind.bit_width)
 
 
 def _time_of_day(kind: pa.DataType, value: Any) -> int:
@@ -210,7 +224,7 @@ def _match(pattern: re.Pattern[str], value: Any, example: str) -> re.Match[str]:
 
 
 def _days(found: re.Match[str]) -> int:
-    """The days since the start of 1970. numpy has the year 0, which ``datetime`` lacks."""
+    """The days since 1970. ``datetime`` has only the years 1 to 9999, numpy has all."""
     try:
         return int(np.datetime64(found["date"], "D").astype(np.int64))
     except ValueError:

@@ -16,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.json
+from numpy.typing import NDArray
 from pyarrow import types
 
 from quorumlog.arrow.floats import MAX_EXACT_INTEGER, SAFE_DIGITS, float64_holds, to_float
@@ -25,8 +26,9 @@ from quorumlog.arrow.record_arrays import array_of
 _MAX_DECIMAL_DIGITS: Final = 38
 _WHOLE_YEARS_OF_NANOSECONDS: Final = range(1678, 2262)
 
-_IS_PART_OF_NUMBER: Final = bytes(byte in b"0123456789.eE+-" for byte in range(256))
-"""A table for ``bytes.translate``, which gives 1 for these bytes and 0 for the others."""
+_BLOCK_BYTES: Final = 64 * 1024
+"""Text is searched in blocks that stay in the cache of the processor."""
+_LOWER_CASE_BIT: Final = 0x20
 _LONG_NUMBER_BYTES: Final = SAFE_DIGITS + 2
 """A shorter number with a point or an exponent has at most ``SAFE_DIGITS`` digits."""
 _NUMBER: Final = r"^-?\d+(\.\d+)?([eE][+-]?\d+)?$"
@@ -188,10 +190,13 @@ class _NumberTexts:
 
     def __init__(self, lines: pa.Buffer) -> None:
         self._lines = lines
+        self._bytes = np.frombuffer(lines, np.uint8)
 
     @cached_property
     def has_tiny_exponent(self) -> bool:
-        return _TINY_EXPONENT.search(self._lines) is not None
+        # numpy rules this out much faster than the regular expression.
+        before_minus = self._bytes[np.flatnonzero(self._bytes == ord("-")) - 1]
+        return bool(_is_letter_e(before_minus).any() and _TINY_EXPONENT.search(self._lines))
 
     def doubtful_among(self, floats: pa.ChunkedArray) -> list[str]:
         """The doubtful numbers that parse to one of these floats."""
@@ -204,26 +209,46 @@ class _NumberTexts:
     def _doubtful(self) -> pa.Array:
         """The long numbers, except those that are the shortest digits of a float64, which is how
         most programs write floats."""
-        runs = self._long_runs()
-        numbers = runs.filter(pc.match_substring_regex(runs, _NUMBER))
-        printed = numbers.cast(pa.float64()).cast(pa.string())
-        return numbers.filter(pc.not_equal(numbers, printed))
+        numbers = self._long_runs()
+        try:
+            floats = numbers.cast(pa.float64())
+        except pa.ArrowInvalid:  # some runs are parts of strings, such as of a UUID
+            numbers = numbers.filter(pc.match_substring_regex(numbers, _NUMBER))
+            floats = numbers.cast(pa.float64())
+        return numbers.filter(pc.not_equal(numbers, floats.cast(pa.string())))
 
     def _long_runs(self) -> pa.Array:
         """Each run of at least ``_LONG_NUMBER_BYTES`` bytes that may be part of a number."""
-        marks = np.frombuffer(self._lines.to_pybytes().translate(_IS_PART_OF_NUMBER), bool)
-        # Keep the marks at which a long run begins or goes on for that length. Each step at most
-        # doubles the length that a mark vouches for.
-        length = 1
-        while length < _LONG_NUMBER_BYTES:
-            step = min(length, _LONG_NUMBER_BYTES - length)
-            marks = marks[:-step] & marks[step:]
-            length += step
-        # The text begins and ends with other bytes, so starts and ends of runs alternate.
-        edges = np.flatnonzero(np.diff(marks, append=False)).astype(np.int32) + 1
+        # A block reaches far enough into the next one to see a long run that begins in it.
+        span_bytes = _BLOCK_BYTES + _LONG_NUMBER_BYTES
+        edges = np.concatenate(
+            [
+                start + _edges_of_long_runs(self._bytes[start : start + span_bytes])
+                for start in range(0, len(self._bytes), _BLOCK_BYTES)
+            ]
+        ).astype(np.int32)
         if not len(edges):
             return pa.nulls(0, pa.string())
+        # The text begins and ends with braces, so the edges are in pairs: one start, one end.
         edges[1::2] += _LONG_NUMBER_BYTES - 1
         buffers = [None, pa.py_buffer(edges), self._lines]
         runs_and_gaps = pa.Array.from_buffers(pa.string(), len(edges) - 1, buffers)
         return runs_and_gaps.take(array_of(np.arange(0, len(edges), 2, np.int64), pa.int64()))
+
+
+def _is_letter_e(text: NDArray[np.uint8]) -> NDArray[np.bool_]:
+    return np.equal(text | _LOWER_CASE_BIT, ord("e"))
+
+
+def _edges_of_long_runs(text: NDArray[np.uint8]) -> NDArray[np.intp]:
+    """The positions at which it changes whether the next ``_LONG_NUMBER_BYTES`` bytes may all be
+    part of a number: the start of a long run, and a position shortly before its end."""
+    # The range has the minus, the point and the digits. Its slash is never beside a number.
+    marks = (text >= ord("-")) & (text <= ord("9")) | (text == ord("+")) | _is_letter_e(text)
+    # Keep only the marks that begin `length` marks in a row. Each step at most doubles that.
+    length = 1
+    while length < _LONG_NUMBER_BYTES:
+        step = min(length, _LONG_NUMBER_BYTES - length)
+        marks = marks[:-step] & marks[step:]
+        length += step
+    return np.flatnonzero(marks[:-1] != marks[1:]) + 1
