@@ -379,3 +379,18 @@ def test_the_ends_of_time_in_duckdb(tmp_path):
     assert rows == [{"a": "24:00:00", "b": "10:00:00", "c": "P14M3DT0.500S"}]
     assert "'b' has times of day in UTC" in notes
     assert "'a'" not in notes
+
+
+def test_types_of_polars_that_pyarrow_cannot_restore():
+    import polars as pl
+
+    def rows_of(series):
+        file = io.BytesIO()
+        series.to_frame("x").write_parquet(file)
+        return rows_and_notes(file.getvalue())
+
+    pairs = pl.Series([[1, 2], None], dtype=pl.Array(pl.Int8, 2))
+    assert rows_of(pairs) == ([{"x": [1, 2]}, {"x": None}], "")
+    (row,), notes = rows_of(pl.Series([-(2**127)], dtype=pl.Int128))
+    assert int.from_bytes(base64.b64decode(row["x"]), "little", signed=True) == -(2**127)
+    assert "integers of 128 bits" in notes

@@ -76,6 +76,10 @@ def test_a_key_may_be_bytes_in_a_map():
     (block,) = blocks_in(data, key_field="flat.user.id")
     assert [each.key for each in block.records] == [b"\xff"]
     assert "no field 'user.id'" in block.bad_rows[0].reason
+    notes = []
+    with pytest.raises(InvalidArgument):
+        records_in(data, notes.append, key_field="flat.user.id")
+    assert "its key in Base64" in notes[-1]
 
 
 def test_the_columns_of_the_path_follow_those_of_the_file():

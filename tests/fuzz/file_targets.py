@@ -23,6 +23,7 @@ _JSON: Final = b'{"k":1.0,"t":"2013-07-01T10:00Z","n":[NaN,"NaN"]}\n\n{"k":null,
 _RECORD: Final = (
     b'{"partition":1,"event_time_ms":-5,"key_base64":"/w==","value":"v","headers":{"a":"b"}}'
 )
+_PANDAS: Final = b'{"freq":"2Q-MAR","index_columns":[{"name":"id","start":7,"stop":9,"step":1}]}'
 _FIELDS: Final = {"key_field": "k", "time_field": "t", "time_zone": UTC}
 
 
@@ -52,6 +53,18 @@ def _check_type(data: bytes) -> None:
     expect(text.startswith(f"{field}="), "the field is the text before an equals sign")
 
 
+def _check_pandas_metadata(data: bytes) -> None:
+    """pyarrow parses a Parquet file, except for what pandas says of its index and periods."""
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+
+    period = {"ARROW:extension:name": "pandas.period", "ARROW:extension:metadata": data}
+    schema = pa.schema([pa.field("p", pa.int64(), metadata=period)], {"pandas": data})
+    file = pa.BufferOutputStream()
+    pq.write_table(pa.table({"p": [-(2**63), 2**63 - 1]}, schema), file)
+    _check_rows(file.getvalue().to_pybytes())
+
+
 def _check_position(data: bytes) -> None:
     arguments = click.Context(click.Command("consume")), click.Option(["--from"]), os.fsdecode(data)
     with suppress(click.BadParameter):
@@ -71,6 +84,7 @@ FILE_TARGETS: Final = tuple(
             partial(_check_rows, **_FIELDS),
             [_CSV, _JSON, _GERMAN.encode("utf-16"), gzip.compress(_CSV, mtime=0)],
         ),
+        ("pandas-metadata", _check_pandas_metadata, [_PANDAS]),
         ("printed-records", _check_records, [_RECORD]),
         (
             "time-in-file",

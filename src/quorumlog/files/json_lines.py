@@ -26,6 +26,7 @@ _STRING_OR_CONSTANT: Final = re.compile(r'(?P<string>"(?:[^"\\]|\\.)*+")|NaN|-?I
 _SPACE: Final = " \t\r\n\ufeff"
 """Files that were joined have a byte order mark in the middle."""
 _ONE_A_LINE: Final = "each line must be one JSON object"
+_AS_LINES: Final = "correct it, or pass only --input lines to store each line as it is"
 
 
 class _Parsed(NamedTuple):
@@ -91,7 +92,7 @@ def _reason(number: int, error: Exception) -> str:
             "correct it, or join objects of several lines with `jq -c .`"
         )
     if isinstance(error, RecursionError):
-        return f"line {number} is nested too deeply: pass --input lines to store lines unchecked"
+        return f"line {number} is nested too deeply: {_AS_LINES}"
     if isinstance(error, UnicodeError):
         return f"line {number} has text that is not valid Unicode: correct it"
     return f"line {number}: {error}"
@@ -99,7 +100,7 @@ def _reason(number: int, error: Exception) -> str:
 
 def _object(value: object) -> dict[str, Any]:
     if not isinstance(value, dict):
-        raise InvalidArgument(f"{_ONE_A_LINE}: pass --input lines to store other values")
+        raise InvalidArgument(f"{_ONE_A_LINE}: {_AS_LINES}")
     return value
 
 

@@ -145,7 +145,7 @@ class ParquetFile:
         try:
             message = base64.b64decode(self._properties[_HIDDEN_ARROW_SCHEMA])
             return {field.name: field for field in pa.ipc.read_schema(pa.py_buffer(message))}
-        except (pa.ArrowException, OSError, ValueError):
+        except Exception:  # the library of an extension type can raise any error
             return None
 
     def batches(self) -> Iterator[Batch]:

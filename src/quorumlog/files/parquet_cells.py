@@ -128,7 +128,7 @@ class _Builder:
     def column(self, kind: Any, original: _Original) -> Column:
         """``kind`` is the type of the arrays that the column will get."""
         if original.extension == "pandas.period" and types.is_int64(kind):
-            frequency = json.loads(original.parameters)["freq"]
+            frequency = _frequency_in(original.parameters)
             start_text = period_start(frequency)
             if start_text is not None:
                 next(self._leaves)
@@ -330,6 +330,14 @@ def _parameters_of(kind: Any) -> str:
         return str(kind.__arrow_ext_serialize__().decode(errors="replace"))
     # The types that are built into pyarrow show them only in their text.
     return str(kind).removeprefix(f"extension<{kind.extension_name}").removesuffix(">")
+
+
+def _frequency_in(parameters: str) -> str:
+    """Return the frequency in the parameters of a period of pandas, or "" if they have none."""
+    try:
+        return str(json.loads(parameters)["freq"])
+    except (ValueError, LookupError, TypeError, RecursionError):
+        return ""
 
 
 def _text_cell(data: bytes) -> str:

@@ -100,6 +100,7 @@ class _Converter:
 
     def __init__(self, file: ParquetFile, options: ReadOptions, notify: Notify) -> None:
         check_fields(file.schema.names, ReadOptions(), "the file")
+        self._notify = notify
         self._columns = columns_of(file, notify)
         self._added = _range_index(file, notify)
         for name, value in options.path_columns.items():
@@ -116,7 +117,8 @@ class _Converter:
             error = too_large(
                 f"row {number}", batch.size_bytes(), MAX_CONFIGURED_RECORD_BYTES, "about "
             )
-            return Block([], [], unit="row", bad_rows=[BadRow(number, str(error), text="")])
+            reason = f"{error} (the row is too large to be copied to a file of bad rows)"
+            return Block([], [], unit="row", bad_rows=[BadRow(number, reason, text="")])
         cells = self._cells(batch, [*self._columns, *self._added])
         numbers, records, bad_rows = [], [], []
         for position, row in enumerate(json_objects(list(cells), list(cells.values()))):
@@ -126,6 +128,11 @@ class _Converter:
                 numbers.append(number)
             except _BadCell as error:
                 bad_rows.append(BadRow(number, f"row {number}, {error}", row))
+        if bad_rows and self._key is not None and self._key.is_base64:
+            self._notify(
+                "a bad row is set aside with its key in Base64, which an import of JSON lines "
+                "takes as text: write the corrected rows as Parquet to get the same keys"
+            )
         return Block(numbers, records, unit="row", bad_rows=bad_rows)
 
     def _cells(self, batch: Batch, names: list[str]) -> dict[str, list[str]]:
@@ -232,7 +239,8 @@ def _range_index(file: ParquetFile, notify: Notify) -> dict[str, _AddedColumn]:
     try:
         (index,) = json.loads(file.pandas_metadata or "{}")["index_columns"]
         given_name, values = index["name"], range(index["start"], index["stop"], index["step"])
-    except (ValueError, LookupError, TypeError):
+        count = len(values)
+    except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
         return {}  # pandas has not written the file, or the index consists of columns
     if given_name is None and values.start == 0 and values.step == 1:
         return {}
@@ -240,7 +248,7 @@ def _range_index(file: ParquetFile, notify: Notify) -> dict[str, _AddedColumn]:
     name = _UNNAMED_INDEX if given_name is None else str(given_name)
     if name in file.schema.names:
         name = _UNNAMED_INDEX
-    if name in file.schema.names or len(values) != file.row_count:
+    if name in file.schema.names or count != file.row_count:
         # A program has changed the rows and kept the metadata, or has written several frames.
         notify(
             f"the index of pandas in the metadata ({values}) does not fit the file, so it is left "
