@@ -22,7 +22,7 @@ from quorumlog.files.csv_layout import (
 )
 from quorumlog.files.rows import BadRow, Notify
 from quorumlog.files.source import READ_BYTES, Source
-from quorumlog.files.text import has_bad_bytes, not_text
+from quorumlog.files.text import has_bad_bytes, is_cut_off, not_text
 
 _BLOCK_ROWS: Final = 500
 """Larger blocks are slower, because they do not fit into the cache of the processor."""
@@ -54,11 +54,6 @@ class CellBlock:
     def columns(self) -> list[Sequence[str]]:
         """Return the cells by column. Without rows, there are no columns."""
         return list(zip(*self.rows, strict=True))
-
-
-def is_cut_off(text: str) -> bool:
-    """Whether the file ends in the row ``text``, before its line end."""
-    return not text.endswith(("\n", "\r"))
 
 
 class Cells:

@@ -15,7 +15,7 @@ from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
 from quorumlog.files.rows import Notify, ReadOptions, check_fields, shown
 from quorumlog.files.source import Source
-from quorumlog.files.text import encoding_of, has_bad_bytes, not_text, text_lines
+from quorumlog.files.text import encoding_of, has_bad_bytes, is_cut_off, not_text, text_lines
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES
 
 if TYPE_CHECKING:
@@ -171,49 +171,73 @@ def _separator_of(sample: list[str], number: int, quote: str) -> str:
     return best[0] if best else ","
 
 
+class _LinesWithQuotes:
+    """Iterates over those of the numbered ``lines`` that can open or close a quoted cell.
+
+    It stops at one that does not have ``width`` cells without quoting. That line has a separator
+    or a line end in quotes, which settles the question.
+
+    Attributes:
+        numbers: of the lines that it has yielded. The caller clears them after each row.
+        last_line: the line that it has yielded last.
+        needs_quoting: it has stopped at such a line.
+        last_like_a_row: the last line that has ``width`` cells without quoting.
+    """
+
+    def __init__(self, lines: Iterator[tuple[int, str]], width: int, dialect: Dialect) -> None:
+        self._lines = lines
+        self._width = width
+        self._dialect = dialect
+        self.numbers: list[int] = []
+        self.needs_quoting = False
+        self.last_like_a_row = 0
+        self.last_line = ""
+
+    def __iter__(self) -> Iterator[str]:
+        for number, line in self._lines:
+            is_in_quotes = bool(self.numbers)
+            if QUOTE not in line and not is_in_quotes:
+                continue
+            if self._dialect.width_without_quoting(line) == self._width:
+                self.last_like_a_row = number
+                if QUOTE in line:
+                    self.numbers.append(number)
+                    self.last_line = line
+                    yield line
+            # A half-written last line has too few cells either way.
+            elif QUOTE in line and (is_in_quotes or not is_cut_off(line)):
+                self.needs_quoting = True
+                return
+
+
 def _quote_of(
-    lines: Iterable[tuple[int, str]], width: int, dialect: Dialect, notify: Notify
+    lines: Iterator[tuple[int, str]], width: int, dialect: Dialect, notify: Notify
 ) -> str:
     """Return ``NO_QUOTE`` if the numbered ``lines`` are rows of ``width`` cells only without
     quoting. Raises InvalidArgument if they are such rows both ways, but different ones."""
-    last_number = 0
-    fits_without_quoting = True
-    numbers: list[int] = []  # of the lines with quotes in the row that is being read
-
-    def lines_with_quotes() -> Iterator[str]:
-        # The other lines neither open nor close a quoted cell.
-        nonlocal last_number, fits_without_quoting
-        for last_number, line in lines:
-            if QUOTE not in line:
-                continue
-            # The last line may be half-written, and then shows nothing.
-            if dialect.width_without_quoting(line) != width and line.endswith(("\n", "\r")):
-                fits_without_quoting = False
-                return
-            numbers.append(last_number)
-            yield line
-
     misfit_line = None  # the first one that is no row with quoting
     joined_lines = None  # the first ones that are one row with quoting
     unquoted_line = None  # the first one that loses quotes
-    candidates = lines_with_quotes()
+    candidates = _LinesWithQuotes(lines, width, dialect)
+    numbers = candidates.numbers
     try:
         for row in dialect.split(candidates):
-            if len(numbers) > 1 and len(row) != width:
+            if len(row) != width:
                 misfit_line = misfit_line or numbers[0]
             elif len(numbers) > 1:
                 joined_lines = joined_lines or f"lines {numbers[0]} to {numbers[-1]}"
-            elif unquoted_line is None and not any(QUOTE in cell for cell in row):
-                unquoted_line = numbers[0]
+            elif row != candidates.last_line.rstrip("\r\n").split(dialect.separator):
+                unquoted_line = unquoted_line or numbers[0]
             numbers.clear()
     except csv.Error as error:
-        # A quote that opens in the last line may be closed when the file has grown.
-        if not (is_unclosed_quote(error) and numbers == [last_number]):
+        # Unless rows follow it, an open quote may begin a cell that is still being written.
+        if not is_unclosed_quote(error) or candidates.last_like_a_row > numbers[0]:
             misfit_line = misfit_line or numbers[0]
-    for _ in candidates:
-        numbers.clear()  # a later line may still show that the file needs its quoting
+        numbers.clear()
+        for _ in candidates:
+            numbers.clear()  # a later line may still show that the file needs its quoting
 
-    if not fits_without_quoting:
+    if candidates.needs_quoting:
         return QUOTE
     if misfit_line:
         notify(f"line {misfit_line} shows that the file has no quoting, so cells keep their quotes")

@@ -14,12 +14,13 @@ from typing import Any, Final, NamedTuple
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.csv_cells import CellBlock, Cells, is_cut_off
+from quorumlog.files.csv_cells import CellBlock, Cells
 from quorumlog.files.csv_layout import Layout, doubtful_header, layout_of
 from quorumlog.files.csv_types import ColumnType, Survey, choose_types, place_of_cell
 from quorumlog.files.repeated_hours import RepeatedHours, TimeCell
 from quorumlog.files.rows import BadRow, Block, Excerpt, Notify, ReadOptions, records_of
 from quorumlog.files.source import Source
+from quorumlog.files.text import is_cut_off
 from quorumlog.files.times import RepeatedTime
 
 _CACHE_BYTES: Final = 16 * 1024 * 1024

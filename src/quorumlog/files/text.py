@@ -136,6 +136,11 @@ def text_lines(
     yield _split(("".join(rest) + _end_of(decoder)).removesuffix("\x1a"))
 
 
+def is_cut_off(text: str) -> bool:
+    """Whether the file ends in the row ``text``, before its line end."""
+    return not text.endswith(("\n", "\r"))
+
+
 def has_bad_bytes(text: str) -> bool:
     """Whether ``text``, from ``text_lines``, had bytes that are not valid in its encoding."""
     return not text.isascii() and _NUL_OR_BAD_BYTE.search(text) is not None
