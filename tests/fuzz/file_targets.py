@@ -1,29 +1,42 @@
 """Fuzz targets for the files of ``quorumlog produce``, and the positions of ``consume``."""
 
 import gzip
+import io
 import json
 import os
-from contextlib import suppress
+import re
+from contextlib import ExitStack, suppress
 from datetime import UTC
 from functools import partial
 from typing import Any, Final
+from zoneinfo import ZoneInfo
 
 import click
 
 from fuzz.target import Target, expect
 from quorumlog.cli.positions import absolute, parse_event_time, parse_position
 from quorumlog.errors import InvalidArgument
+from quorumlog.files.csv_history import earlier_readings
+from quorumlog.files.csv_rows import read_csv
+from quorumlog.files.rows import ReadOptions
+from quorumlog.files.source import Source
 from quorumlog.files.times import parse_time
-from quorumlog.log.records import encode_record
+from quorumlog.log.records import encode_record, record_data
 from support.file_reading import records_in
 
 _CSV: Final = b'k,t,n,s\r\n007,2013-07-01 10:00,-1.5,"a""\nb"\r\n1,13/01/2013,NA,true\r\n'
 _GERMAN: Final = "sep=;\nk;t;n\n1;1. Jan 2013;1.234,5\n2;31.01.2013;,5e-3\n"
+_DUMP: Final = b'k\tt\tn\n1\t"Blue" day\t7\n\t\t\n2\t"Open\tNA\n3\t12"\t2.5\n'
+_AUTUMN: Final = b"k,t\n" + b"".join(
+    b"a,2024-10-27 %s\n" % clock for clock in (b"01:30", b"02:30", b"02:00", b"03:00")
+)
 _JSON: Final = b'{"k":1.0,"t":"2013-07-01T10:00Z","n":[NaN,"NaN"]}\n\n{"k":null,"t":"2013-07-01"}'
 _RECORD: Final = (
     b'{"partition":1,"event_time_ms":-5,"key_base64":"/w==","value":"v","headers":{"a":"b"}}'
 )
 _PANDAS: Final = b'{"freq":"2Q-MAR","index_columns":[{"name":"id","start":7,"stop":9,"step":1}]}'
+_CONTENT: Final = re.compile(rb"\w")
+_DECLARATION: Final = re.compile(rb"sep=.")
 _FIELDS: Final = {"key_field": "k", "time_field": "t", "time_zone": UTC}
 
 
@@ -32,6 +45,28 @@ def _check_rows(data: bytes, **options: Any) -> None:
         row = json.loads(record.value or b"", parse_constant=lambda _: expect(False, "strict JSON"))
         expect(isinstance(row, dict), "a row is a JSON object")
         encode_record(record)
+
+
+def _check_lines_of_csv(data: bytes) -> None:
+    """Reads past bad rows, and also in the ways in which a shorter file was read."""
+    options = ReadOptions(header_line=0)
+    with ExitStack() as cleanup:
+        source = Source(io.BytesIO(data), cleanup)
+        source.store()
+        texts = {}
+        for block in read_csv(source, options, lambda note: None):
+            texts |= {row.number: row.text for row in block.bad_rows}
+            for position, number in enumerate(block.numbers):
+                expect(number not in texts, "a row is good or bad")
+                texts[number] = block.text_of(position) if block.text_of else ""
+        for reading in earlier_readings(source, options, 1):
+            for block in reading.blocks:
+                for record in block.records:
+                    json.loads(record_data(record).value or b"")
+        if source.compression is None and data.isascii() and b"\0" not in data:
+            kept = "".join(texts[number] for number in sorted(texts)).encode()
+            content = _CONTENT.findall(_DECLARATION.sub(b"", data))
+            expect(_CONTENT.findall(_DECLARATION.sub(b"", kept)) == content, "no line is lost")
 
 
 def _check_records(data: bytes) -> None:
@@ -78,13 +113,19 @@ def _check_position(data: bytes) -> None:
 FILE_TARGETS: Final = tuple(
     Target(name, check, (InvalidArgument,), seeds.copy)
     for name, check, seeds in (
-        ("csv-file", partial(_check_rows, format="csv"), [_CSV, _GERMAN.encode()]),
+        ("csv-file", partial(_check_rows, format="csv"), [_CSV, _DUMP, _GERMAN.encode()]),
         (
             "detected-file",
             partial(_check_rows, **_FIELDS),
             [_CSV, _JSON, _GERMAN.encode("utf-16"), gzip.compress(_CSV, mtime=0)],
         ),
         ("pandas-metadata", _check_pandas_metadata, [_PANDAS]),
+        ("lines-of-csv", _check_lines_of_csv, [_CSV, _DUMP]),
+        (
+            "local-times",
+            partial(_check_rows, **_FIELDS | {"time_zone": ZoneInfo("Europe/Berlin")}),
+            [_AUTUMN],
+        ),
         ("printed-records", _check_records, [_RECORD]),
         (
             "time-in-file",
