@@ -21,6 +21,7 @@ from sqlalchemy.exc import DBAPIError, OperationalError, SQLAlchemyError
 from sqlalchemy.pool import ConnectionPoolEntry
 from sqlalchemy.util import greenlet_spawn
 
+from quorumlog.errors import ConfigError
 from quorumlog.runtime.logger import error_text, text_of
 from quorumlog.runtime.sql_drivers import DriverSocket
 
@@ -96,14 +97,15 @@ class Database:
                 "limit for connecting"
             )
             raise failure(TimeoutError(problem))
-        # Another connection of SQLite may be one to another database in memory.
-        pool = None if self._engine.dialect.name == "sqlite" else self._engine.pool.recreate()
+        pool = None if _needs_pool_of(self._engine) else self._engine.pool.recreate()
         return _InTasks(pool) if self._is_async else _InThread(pool)
 
     def _outcome(self, pool: sql.Pool | None, work: Callable[[sql.Connection], T]) -> T | Exception:
         engine = self._engine
         try:
-            if pool is not None and not getattr(engine.dialect, "server_version_info", None):
+            if pool is None:
+                _refuse_shared_transaction(engine.pool)
+            elif not getattr(engine.dialect, "server_version_info", None):
                 # The first connection initializes the dialect. Only the pool of the engine keeps
                 # the program from using it meanwhile.
                 with engine.connect() as first:
@@ -138,6 +140,32 @@ class Database:
         connections left. A hint, unlike a setting, cannot remain in a pool. MariaDB ignores it."""
         hint = f"/*+ SET_VAR(lock_wait_timeout = {math.ceil(self._timeout_s)}) */"
         return _VERB.sub(rf"\g<0> {hint}", statement), values
+
+
+def _needs_pool_of(engine: sql.Engine) -> bool:
+    """Whether a relay has to take its connections from the pool of the program."""
+    if engine.dialect.name != "sqlite":
+        return False
+    # Another pool of SQLite may lead to another database in memory. But a StaticPool has only the
+    # connection of the program, so a relay avoids it if the URL names a file.
+    url = engine.url
+    names_file = url.database not in (None, "", ":memory:") and "uri" not in url.query
+    return not (names_file and isinstance(engine.pool, sql.StaticPool))
+
+
+def _refuse_shared_transaction(pool: sql.Pool) -> None:
+    """Raise if the relay would get a connection of SQLite on which the program has a transaction.
+    The relay turns autocommit on, and sqlite3 then commits."""
+    if not isinstance(pool, sql.StaticPool):
+        return
+    # This does not check the connection out, because returning it would roll back.
+    driver = pool.connection.driver_connection
+    # With autocommit=False, which Python 3.12 added, there always is a transaction.
+    if getattr(driver, "in_transaction", False) and getattr(driver, "autocommit", True):
+        raise ConfigError(
+            "the relay shares the only connection of the engine, which has an open transaction: "
+            "commit or roll back first, or keep the database in a file"
+        )
 
 
 class _Link(ABC):

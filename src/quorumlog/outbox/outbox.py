@@ -106,7 +106,12 @@ class Outbox(KeepsFormerNames):
         return tables
 
     def create_tables(self, database: "Database") -> None:
-        """Create both tables, unless they exist. The caller commits."""
+        """Create both tables, unless they exist. The caller commits.
+
+        Raises:
+            InvalidArgument: a table is missing in MySQL or MariaDB, and a transaction is open,
+                which these servers would commit. The transaction stays as it is.
+        """
         self._statements(database).create_tables()
 
     @overload

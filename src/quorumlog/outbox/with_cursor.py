@@ -10,6 +10,7 @@ from typing import Any, Final, Protocol
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
+from quorumlog.runtime.sql_drivers import mysql_error_number, mysql_is_in_transaction
 
 _DIALECTS: Final = {
     **dict.fromkeys(("sqlite3", "pysqlite3"), "sqlite"),
@@ -35,6 +36,7 @@ _NAME: Final = re.compile(r"[\w .-]+")
 """Drivers disagree on how other characters are kept apart from placeholders."""
 _IDS: Final = 400
 """Of one statement."""
+_MYSQL_NO_SUCH_TABLE: Final = 1146
 
 
 class Connection(Protocol):
@@ -64,6 +66,12 @@ class CursorStatements:
                     f"create_tables does not know the SQL of {driver.dialect}: call it with a "
                     "Connection of SQLAlchemy"
                 )
+            if driver.dialect == "mysql" and mysql_is_in_transaction(driver.execute):
+                # Even with IF NOT EXISTS, and even if the table exists, CREATE TABLE would commit.
+                for table in (self._table(driver), self._table(driver, "_identity")):
+                    if not driver.has_mysql_table(table):
+                        raise creating_would_commit(table)
+                return
             id, collation, binary, time = _TYPES[driver.dialect]
             driver.execute(
                 f"CREATE TABLE IF NOT EXISTS {self._table(driver)} (id {id}, "
@@ -158,6 +166,16 @@ class _Driver:
             for row in self._cursor.fetchall()
         ]
 
+    def has_mysql_table(self, quoted_name: str) -> bool:
+        try:
+            self.execute(f"DESCRIBE {quoted_name}")
+        except Exception as error:
+            if mysql_error_number(error) == _MYSQL_NO_SUCH_TABLE:
+                return False
+            raise
+        self._cursor.fetchall()  # some drivers run no further statement while rows are unread
+        return True
+
     def quoted(self, name: str) -> str:
         if not _NAME.fullmatch(name):
             raise InvalidArgument(
@@ -167,6 +185,14 @@ class _Driver:
         if self.dialect not in _TYPES and name.isidentifier() and name.islower():
             return name  # the database may have either kind of quotes
         return f"`{name}`" if self.dialect == "mysql" else f'"{name}"'
+
+
+def creating_would_commit(table: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"the table {table} does not exist, and MySQL and MariaDB would commit the open "
+        "transaction to create it: commit or roll back first, or call `create_tables` before the "
+        "transaction begins"
+    )
 
 
 def unsupported(database: object) -> InvalidArgument:

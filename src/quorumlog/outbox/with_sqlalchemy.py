@@ -15,7 +15,9 @@ except ImportError as error:
 from sqlalchemy.orm import Session, scoped_session
 
 from quorumlog.outbox import by_id
+from quorumlog.outbox.with_cursor import creating_would_commit
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
+from quorumlog.runtime.sql_drivers import mysql_is_in_transaction
 
 DATABASES: Final = (sql.Connection, Session, scoped_session)
 
@@ -81,7 +83,15 @@ class SqlAlchemyStatements:
         database = self._database
         if not isinstance(database, sql.Connection):
             database = database.connection(bind_arguments={"clause": self._table})
-        self._table.metadata.create_all(database, [self._table, self._identity])
+        tables = [self._table, self._identity]
+        is_mysql = database.dialect.name in by_id.MYSQL
+        if is_mysql and mysql_is_in_transaction(database.exec_driver_sql):
+            for table in tables:
+                schema = database.schema_for_object(table)
+                if not sql.inspect(database).has_table(table.name, schema):
+                    raise creating_would_commit(table.name)
+            return
+        self._table.metadata.create_all(database, tables)
 
     def insert(self, row: Mapping[str, object]) -> None:
         database = self._database

@@ -15,6 +15,7 @@ from quorumlog.projections.databases import (
     SqliteDatabase,
     is_of,
     refuse_autocommit,
+    refuse_uncommitted_work,
     unsupported,
 )
 from quorumlog.runtime.callables import is_async
@@ -48,7 +49,7 @@ def database_source(database: Any) -> DatabaseSource:
     """The source for the argument ``database`` of a runner, which describes it.
 
     Raises:
-        ConfigError: it is none of the supported objects.
+        ConfigError: it is none of the supported objects, or it has uncommitted changes.
     """
     if isinstance(database, str | os.PathLike):
         refuse_connection_string(
@@ -63,6 +64,7 @@ def database_source(database: Any) -> DatabaseSource:
         connect = database if callable(database) else database.connect
         return DatabaseSource(lambda: _opened(connect), True)
     wrapped = _wrapped(database, closes=False)
+    refuse_uncommitted_work(wrapped)
     # After a rollback, the connections and sessions of SQLAlchemy connect again by themselves.
     return DatabaseSource(lambda: wrapped, is_of(database, "sqlalchemy"))
 
@@ -124,8 +126,6 @@ def _wrapped(database: Any, *, closes: bool) -> Database:
     """The database of a connection or session. ``closes``: whether its ``close`` closes that."""
     if isinstance(database, sqlite3.Connection):
         refuse_autocommit(database)
-        if database.in_transaction and getattr(database, "autocommit", True) is not False:
-            raise ConfigError("the connection has an open transaction: commit it first")
         return SqliteDatabase(database, closes)
     if is_of(database, "sqlalchemy"):
         from quorumlog.projections.sqlalchemy_database import wrapped

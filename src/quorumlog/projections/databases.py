@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from typing import Any, Literal, Protocol
 
 from quorumlog.errors import ConfigError
-from quorumlog.runtime.sql_drivers import DriverSocket
+from quorumlog.runtime.sql_drivers import DriverSocket, mysql_is_in_transaction
 
 Dialect = Literal["sqlite", "postgresql", "mysql"]
 
@@ -41,6 +41,10 @@ class Database(Protocol):
 
     def socket(self) -> DriverSocket | None:
         """That of the next transaction, which the caller releases. None: there is no server."""
+        ...
+
+    def has_uncommitted_work(self) -> bool:
+        """Whether ending the present transaction may commit or discard changes."""
         ...
 
     def begin(self) -> None: ...
@@ -79,6 +83,42 @@ def rolling_back(database: Database) -> Iterator[None]:
         raise
 
 
+def refuse_uncommitted_work(database: Database) -> None:
+    """Call this before the first statement on a connection that the program may have used.
+
+    Projections commit and roll back, which would also decide about the changes of the program. A
+    transaction without changes is ended.
+
+    Raises:
+        ConfigError: the transaction may have changes. It stays as it is.
+    """
+    if database.has_uncommitted_work():
+        raise ConfigError(
+            "the connection has an open transaction, which the projection would end: commit it "
+            "first, or roll it back"
+        )
+    database.rollback()
+
+
+def server_has_uncommitted_work(database: Database) -> bool:
+    """Ask PostgreSQL or MySQL. In MySQL, a transaction that has only read counts too."""
+    try:
+        if database.dialect == "mysql":
+            return mysql_is_in_transaction(database.execute)
+        # A transaction gets its id when it first changes or locks a row.
+        [(transaction_id,)] = database.execute("SELECT txid_current_if_assigned()")
+    except Exception:
+        # The transaction has failed, or the connection is lost, so nothing can be committed.
+        return False
+    return transaction_id is not None
+
+
+def sqlite_has_uncommitted_work(connection: sqlite3.Connection) -> bool:
+    # With autocommit=False, which Python 3.12 added, there always is a transaction, and sqlite3
+    # does not show whether it has changes.
+    return connection.in_transaction and getattr(connection, "autocommit", True) is not False
+
+
 def has_table(database: Database, name: str) -> bool:
     """Whether the table exists and can be read. This ends the transaction."""
     try:
@@ -109,6 +149,9 @@ class ConnectionDatabase:
 
     def socket(self) -> DriverSocket | None:
         return DriverSocket(self.handle)
+
+    def has_uncommitted_work(self) -> bool:
+        return server_has_uncommitted_work(self)
 
     def begin(self) -> None:
         """The driver begins a transaction with the first statement."""
@@ -153,6 +196,9 @@ class SqliteDatabase(ConnectionDatabase):
     @property
     def is_in_transaction(self) -> bool:
         return self.handle.in_transaction
+
+    def has_uncommitted_work(self) -> bool:
+        return sqlite_has_uncommitted_work(self.handle)
 
     def begin(self) -> None:
         begin_immediate(self.handle)

@@ -11,7 +11,7 @@ from typing import Final
 
 from quorumlog.projections.databases import is_of
 from quorumlog.runtime.logger import text_of
-from quorumlog.runtime.sql_drivers import sqlstate
+from quorumlog.runtime.sql_drivers import mysql_error_number, sqlstate
 
 _SQLITE: Final = frozenset(
     {
@@ -88,7 +88,7 @@ def _code(error: BaseException) -> str | None:
         is_lost = kind in ("OperationalError", "ConnectionTimeout") or text == "network error"
         return kind if is_lost and "number of parameters" not in text else None
     if is_of(error, "pymysql", "MySQLdb", "mysql", "mariadb"):
-        number = getattr(error, "errno", None) or next(iter(error.args), None)
+        number = mysql_error_number(error)
         return str(number) if isinstance(number, int) and number in _MYSQL else None
     if is_of(error, "sqlalchemy"):
         is_lost = getattr(error, "connection_invalidated", False)

@@ -1,13 +1,14 @@
 """Administration of a read model: its versions, and the events that were set aside."""
 
 import sys
+from contextlib import AbstractContextManager
 from types import TracebackType
 from typing import Any
 
 from quorumlog.errors import NotFound
 from quorumlog.eventstore.models import Event
 from quorumlog.projections.database_source import database_source
-from quorumlog.projections.databases import transaction
+from quorumlog.projections.databases import refuse_uncommitted_work, transaction
 from quorumlog.projections.failures import failure_code
 from quorumlog.projections.projection import Projection
 from quorumlog.projections.stored_state import (
@@ -22,7 +23,8 @@ from quorumlog.scalars import argument
 class ReadModel:
     """The stored state of a projection. Runners can work on it at the same time.
 
-    One thread at a time may use an object. All methods block.
+    One thread at a time may use an object. All methods block. They raise ConfigError if the
+    program has uncommitted changes on the same connection.
     """
 
     def __init__(self, projection: Projection, database: Any) -> None:
@@ -31,6 +33,7 @@ class ReadModel:
         self._projection = projection
         self._database = database_source(database).open()
         try:
+            refuse_uncommitted_work(self._database)
             create_tables(self._database)
         except BaseException:
             self._database.close()
@@ -39,7 +42,7 @@ class ReadModel:
 
     def versions(self) -> list[StoredVersion]:
         """All stored versions of the projection, oldest first."""
-        with transaction(self._database):
+        with self._transaction():
             return self._state.versions()
 
     def drop_version(self, version: int) -> None:
@@ -51,7 +54,7 @@ class ReadModel:
         Raises:
             NotFound: it is not stored.
         """
-        with transaction(self._database):
+        with self._transaction():
             found = self._state.version(argument(version), lock=True)
             if found is None:
                 raise NotFound(f"the database has no version {version} of {self._projection.name}")
@@ -59,7 +62,7 @@ class ReadModel:
 
     def failed_events(self) -> list[FailedEvent]:
         """The events that this version has set aside, oldest first."""
-        with transaction(self._database):
+        with self._transaction():
             return self._state.failed_events(self._projection.version)
 
     def retry(self, event: Event) -> None:
@@ -73,8 +76,9 @@ class ReadModel:
                 failed events. A failure of the database does not count as an attempt.
         """
         version, database, outer = self._projection.version, self._database, sys.exception()
+        attempt = self._transaction()  # a refusal is no failure of the handler
         try:
-            with transaction(self._database):
+            with attempt:
                 # Until the end of this transaction, the runner applies no events.
                 self._state.version(version, lock=True)
                 self._delete(event.position)
@@ -83,7 +87,7 @@ class ReadModel:
             raise
         except Exception as error:
             if failure_code(error, outer) is None:
-                with transaction(self._database):
+                with self._transaction():
                     self._state.failed_again(version, event.position, error)
             raise
 
@@ -93,7 +97,7 @@ class ReadModel:
         Raises:
             NotFound: it is not one of them.
         """
-        with transaction(self._database):
+        with self._transaction():
             self._delete(argument(position))
 
     def close(self) -> None:
@@ -109,6 +113,11 @@ class ReadModel:
         traceback: TracebackType | None,
     ) -> None:
         self.close()
+
+    def _transaction(self) -> AbstractContextManager[None]:
+        """The program may have used its connection since the last call."""
+        refuse_uncommitted_work(self._database)
+        return transaction(self._database)
 
     def _delete(self, position: int) -> None:
         if not self._state.delete_failed(self._projection.version, position):

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from quorumlog.errors import ConfigError, ForeignReadModel, ProjectionReplaced
 from quorumlog.eventstore.models import Event
 from quorumlog.ports import Clock
-from quorumlog.projections.databases import Database, rolling_back
+from quorumlog.projections.databases import Database, refuse_uncommitted_work, rolling_back
 from quorumlog.projections.failures import failure_code
 from quorumlog.projections.projection import Projection, check_result
 from quorumlog.projections.running_lock import RunningLock, create_lock_table
@@ -87,6 +87,9 @@ class Session:
         """
         database = self._database
         if not self._has_tables:
+            # Not `_watched`, which would roll the changes of the program back.
+            with self._watchdog.watching(database.socket()):
+                refuse_uncommitted_work(database)
             create_tables(database, self._watched)
             create_lock_table(database, self._watched)
             self._has_tables = True

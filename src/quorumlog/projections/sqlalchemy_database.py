@@ -13,6 +13,8 @@ from quorumlog.projections.databases import (
     Dialect,
     begin_immediate,
     refuse_autocommit,
+    server_has_uncommitted_work,
+    sqlite_has_uncommitted_work,
     unsupported,
 )
 from quorumlog.runtime.sql_drivers import DriverSocket
@@ -27,12 +29,14 @@ class SqlAlchemyDatabase:
         self._closes = closes
         self._used: Connection | None = None
         """The connection of the present transaction."""
+        was_in_transaction = handle.in_transaction()
         name = self._connection.dialect.name
         if name not in ("sqlite", "postgresql", "mysql", "mariadb"):
             raise ConfigError(f"a projection needs SQLite, PostgreSQL or MySQL, not {name}")
         self.dialect = cast("Dialect", "mysql" if name == "mariadb" else name)
         refuse_autocommit(self._driver)
-        self.rollback()
+        if not was_in_transaction:
+            self.rollback()  # a session has begun one to get its connection
 
     @property
     def _connection(self) -> Connection:
@@ -62,6 +66,16 @@ class SqlAlchemyDatabase:
         connection = self._connection
         # At the end of each transaction, a session closes this and returns it to the pool.
         return DriverSocket(self._driver, is_in_pool=lambda: connection.closed)
+
+    def has_uncommitted_work(self) -> bool:
+        handle = self.handle
+        if not handle.in_transaction():
+            return False
+        if isinstance(handle, Session) and (handle.new or handle.dirty or handle.deleted):
+            return True  # the database has not seen these changes yet
+        if self.dialect == "sqlite":
+            return sqlite_has_uncommitted_work(cast("sqlite3.Connection", self._driver))
+        return server_has_uncommitted_work(self)
 
     def begin(self) -> None:
         self._used = self._connection

@@ -6,7 +6,9 @@ import stat
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
+
+_MYSQL_TRANSACTION_IN_PROGRESS: Final = 1568
 
 
 class DriverSocket:
@@ -62,3 +64,25 @@ def sqlstate(error: BaseException) -> str | None:
     if error.args and isinstance(error.args[0], dict):  # pg8000
         return error.args[0].get("C")
     return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+
+
+def mysql_error_number(error: BaseException) -> object:
+    """The number in an error of MySQL or MariaDB, also if SQLAlchemy or Django has wrapped it."""
+    error = getattr(error, "orig", None) or error
+    # The connectors of MySQL and MariaDB have the attribute. Other drivers pass the number first.
+    return getattr(error, "errno", None) or next(iter(error.args), None)
+
+
+def mysql_is_in_transaction(execute: Callable[[str], object]) -> bool:
+    """Whether a connection to MySQL or MariaDB has an open transaction, which stays as it is.
+
+    Not all drivers show this, and only MariaDB has a variable for it. But both servers refuse SET
+    TRANSACTION during a transaction. Neither tells an ordinary user whether it has changed rows.
+    """
+    try:
+        execute("SET TRANSACTION READ WRITE")
+    except Exception as error:
+        if mysql_error_number(error) == _MYSQL_TRANSACTION_IN_PROGRESS:
+            return True
+        raise
+    return False
