@@ -1,6 +1,7 @@
 """The outbox and ``quorumlog work`` in a Django project."""
 
 import json
+import os
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -13,8 +14,11 @@ from quorumlog.testing.ports import HOST
 from support import command_line
 from support.database_servers import postgresql, server_directory
 from support.waiting import until
+from upgrade import release
 
 BACKEND = "SELECT pg_backend_pid()"
+PYTEST_DJANGO = Path(__file__).parents[2] / ".cache/pytest-django"
+"""Where ``.ci/install`` installs it."""
 
 
 @pytest.fixture
@@ -38,16 +42,85 @@ def server():
         yield server
 
 
-def run_cases():
-    command = [sys.executable, "-m", "django", "test", "cases", "--settings=settings", "--noinput"]
+def django(*arguments):
+    """Run a command of Django, which must succeed. Returns what it prints to stderr."""
+    command = [sys.executable, "-m", "django", *arguments, "--settings=settings"]
     result = subprocess.run(command, capture_output=True, text=True)
-    assert (result.returncode, "Ran 3 tests" in result.stderr) == (0, True), result.stderr
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stderr
+
+
+def run_cases():
+    assert "Ran 5 tests" in django("test", "cases", "--noinput")
+
+
+def run_cases_without_migrations():
+    assert "Ran 4 tests" in django("test", "cases.InOneTransaction", "cases.WithCommits")
 
 
 @pytest.mark.long
 def test_the_outbox_works_in_the_test_databases_of_django(configure, sql_server):
     configure(sql_server)
     run_cases()
+
+
+@pytest.mark.long
+def test_a_test_database_needs_no_migrations(configure, sql_server):
+    configure(sql_server, TEST={"MIGRATE": False})
+    run_cases_without_migrations()
+
+
+@pytest.mark.slow
+def test_the_migrations_of_the_app_can_be_turned_off(configure, monkeypatch):
+    configure()
+    monkeypatch.setenv("MIGRATION_MODULES", json.dumps({"quorumlog": None}))
+    run_cases_without_migrations()
+
+
+@pytest.mark.slow
+def test_a_project_can_generate_its_own_migrations(configure, monkeypatch, tmp_path):
+    configure()
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setenv("MIGRATION_MODULES", json.dumps({"quorumlog": "own_migrations"}))
+    (tmp_path / "own_migrations").mkdir()
+    (tmp_path / "own_migrations/__init__.py").touch()
+    django("makemigrations", "quorumlog")
+    assert (tmp_path / "own_migrations/0001_initial.py").exists()
+    run_cases_without_migrations()
+
+
+@pytest.mark.slow
+def test_pytest_django_needs_no_migrations(configure, sql_server, monkeypatch):
+    if not PYTEST_DJANGO.exists():
+        pytest.skip("needs pytest-django")
+    configure(sql_server)
+    monkeypatch.setenv("PYTHONPATH", f"{PYTEST_DJANGO}{os.pathsep}.", prepend=os.pathsep)
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    command = [sys.executable, "-m", "pytest", "cases.py", "-k", "not WithMigrations"]
+    command += ["-p", "pytest_django.plugin", "--ds=settings", "--no-migrations"]
+    # Without the configuration of these tests.
+    command += ["-c", os.devnull, "--rootdir=.", "--noconftest", "-p", "no:cacheprovider"]
+    result = subprocess.run(command, capture_output=True, text=True)
+    assert (result.returncode, "4 passed" in result.stdout) == (0, True), result.stdout
+
+
+@pytest.mark.slow
+def test_a_database_of_release_0_3_needs_no_migration(configure, sql_server, monkeypatch):
+    configure(sql_server)
+    with monkeypatch.context() as earlier:
+        earlier.setenv("PYTHONPATH", str(release.source_of(release.RELEASE_0_3)))
+        django("migrate")
+    django("migrate", "--check")
+    django("makemigrations", "--check", "--dry-run")
+    program = """if True:
+        from django.db import connection
+        from quorumlog.outbox import Outbox
+        from quorumlog.django.models import OutboxRow
+        Outbox().add(connection, "t", b"v")
+        assert OutboxRow.objects.get().topic == "t"
+    """
+    django("shell", "--command", program)
+    django("migrate", "quorumlog", "zero")
 
 
 @pytest.mark.slow

@@ -20,13 +20,19 @@ class InOneTransaction(TestCase):
         assert (row.topic, bytes(row.record_value), row.is_refused) == ("t", b"v", False)
         assert row.created_at.tzinfo
 
+    def test_topics_differ_in_case(self):
+        outbox.add(connection, "t", b"v")
+        assert not OutboxRow.objects.filter(topic="T").exists()
 
-class WithCommits(TransactionTestCase):
-    databases = "__all__"
-
-    def setUp(self):
+    def test_create_tables_does_not_commit(self):
+        with transaction.atomic():
+            outbox.add(connection, "t", b"v")
+            outbox.create_tables(connection)
+            transaction.set_rollback(True)
         assert not OutboxRow.objects.exists()
 
+
+class WithMigrations(TransactionTestCase):
     def test_migrations_keep_existing_tables(self):
         call_command("makemigrations", check=True, dry_run=True)
         call_command("migrate", "quorumlog", "zero")
@@ -35,6 +41,13 @@ class WithCommits(TransactionTestCase):
         outbox.add(connection, "t", b"v")
         call_command("migrate")
         assert OutboxRow.objects.count() == 1
+
+
+class WithCommits(TransactionTestCase):
+    databases = "__all__"
+
+    def setUp(self):
+        assert not OutboxRow.objects.exists()
 
     def test_only_committed_rows_are_relayed(self):
         binary = bytes(range(256))

@@ -9,3 +9,4 @@ pymysql.install_as_MySQLdb()
 
 DATABASES = json.loads(os.environ["DATABASES"])
 INSTALLED_APPS = ["quorumlog.django"]
+MIGRATION_MODULES = json.loads(os.environ.get("MIGRATION_MODULES", "{}"))

@@ -3,7 +3,9 @@
 from typing import Any
 
 from django.db import migrations, models
+from django.db.models.functions import Now
 
+from quorumlog.django.models import _TopicField
 from quorumlog.outbox import Outbox
 
 
@@ -29,13 +31,13 @@ class Migration(migrations.Migration):
                     [
                         ("id", models.BigAutoField(primary_key=True, serialize=False)),
                         ("uuid", models.CharField(max_length=32)),
-                        ("topic", models.CharField(max_length=249)),
+                        ("topic", _TopicField(max_length=249)),
                         ("record_key", models.BinaryField(null=True)),
                         ("record_value", models.BinaryField(null=True)),
                         ("record_headers", models.BinaryField(null=True)),
-                        ("created_at", models.DateTimeField(auto_now_add=True)),
+                        ("created_at", models.DateTimeField(auto_now_add=True, db_default=Now())),
                         ("error", models.TextField(null=True)),
-                        ("is_refused", models.BooleanField(default=False)),
+                        ("is_refused", models.BooleanField(default=False, db_default=False)),
                     ],
                     options={"db_table": "quorumlog_outbox"},
                 )
