@@ -116,6 +116,14 @@ def test_json_lines_are_read_on_after_bad_rows():
     assert all(word in each.reason for word, each in zip(words, bad, strict=True))
 
 
+def test_a_json_line_in_another_encoding_is_a_bad_row():
+    data = b'{"k":"\xfc"}\n{"k":"a"}\n'
+    numbers, (foreign, half) = good_and_bad(data + b'{"k":"\xc3', key_field="k")
+    assert (numbers, foreign.is_cut_off, half.is_cut_off) == ([2], False, True)
+    assert "--encoding cp1252" in foreign.reason
+    assert records_in(data, key_field="k", encoding="cp1252")[0].key == "ü".encode()
+
+
 def test_json_keeps_an_integer_of_any_length():
     line = b'{"k":%s}' % (b"9" * 5000)
     (record,) = records_in(line, key_field="k")

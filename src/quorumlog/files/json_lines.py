@@ -12,7 +12,7 @@ from quorumlog.files.fields import EventTimes, key_of, text_at
 from quorumlog.files.repeated_hours import TimeCell
 from quorumlog.files.rows import BadRow, Block, Notify, Number, ReadOptions, shown
 from quorumlog.files.source import Source
-from quorumlog.files.text import encoding_of, text_lines
+from quorumlog.files.text import encoding_of, has_bad_bytes, is_cut_off, not_text, text_lines
 from quorumlog.files.times import RepeatedTime
 from quorumlog.types import RecordData
 
@@ -50,17 +50,20 @@ def _blocks(
     source: Source, options: ReadOptions, parse: Callable[[str, int], _Parsed]
 ) -> Iterator[Block]:
     """Yield a record for each line that is not empty, or a bad row if ``parse`` raises."""
-    head = source.head.decode(encoding_of(source.head, options.encoding), "replace")
+    encoding = encoding_of(source.head, options.encoding)
+    head = source.head.decode(encoding, "replace")
     if head.lstrip(_SPACE).startswith("["):
         # Before the line is read, because an array of all rows may exceed the limit of a line.
         raise InvalidArgument(f"line 1: {_ONE_A_LINE}, as `jq -c '.[]'` prints them for an array")
     first = 1
-    for lines in text_lines(source, options.encoding):
-        yield _block(lines, first, parse)
+    for lines in text_lines(source, options.encoding, keeps_bad_bytes=True):
+        yield _block(lines, first, encoding, parse)
         first += len(lines)
 
 
-def _block(lines: list[str], first: int, parse: Callable[[str, int], _Parsed]) -> Block:
+def _block(
+    lines: list[str], first: int, encoding: str, parse: Callable[[str, int], _Parsed]
+) -> Block:
     """``lines`` have their line ends, and the first one has the number ``first``."""
     numbers: list[int] = []
     parsed: list[_Parsed] = []
@@ -69,12 +72,15 @@ def _block(lines: list[str], first: int, parse: Callable[[str, int], _Parsed]) -
         text = line.strip(_SPACE)
         if not text:
             continue
+        if has_bad_bytes(text):
+            reason = str(not_text(f"line {number}", encoding))
+            bad_rows.append(BadRow(number, reason, line, is_cut_off(line)))
+            continue
         try:
             parsed.append(parse(text, number))
             numbers.append(number)
         except (InvalidArgument, ValueError, RecursionError) as error:
-            is_cut_off = not line.endswith(("\n", "\r"))
-            bad_rows.append(BadRow(number, _reason(number, error), line, is_cut_off))
+            bad_rows.append(BadRow(number, _reason(number, error), line, is_cut_off(line)))
     partitions = [each.partition for each in parsed]
     return Block(
         numbers,
