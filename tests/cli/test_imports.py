@@ -335,7 +335,7 @@ def test_the_parts_of_a_directory_are_imported_in_natural_order_even_if_equal(to
     assert "already imported" in topic.load("moved").out
     assert topic.numbers() == [3, 4, 3, 4, 5, 3, 4]
     write("moved/readme.txt", "x")
-    assert "moved/readme.txt" in topic.load("moved").err
+    assert "moved/readme.txt: the file is not Parquet" in topic.load("moved").err
     os.mkdir("moved/_delta_log")
     assert "Delta Lake" in topic.load("moved").err
 

@@ -213,9 +213,10 @@ class Check:
     def _encode(self, record: RecordData) -> bytes:
         data = encode_record(record, self._limit_bytes)
         if self._target.in_transactions and len(data) > _TRANSACTION_RECORD_BYTES:
+            # With the whole file, --no-resume would double the rows that are imported already.
             raise InvalidArgument(
                 f"the record has {len(data)} bytes, which is too large for a transaction: split "
-                "it, or pass --no-resume"
+                "it, or import it from a file of its own with --no-resume"
             )
         return data
 

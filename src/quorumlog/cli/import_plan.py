@@ -109,7 +109,10 @@ class Planner:
         return [each for each in self._history.imports.values() if each.id not in self._taken]
 
     def _continuation(self, file: CheckedFile, candidates: list[Import]) -> Step | None:
-        """Return the step that continues the candidate with the most records of ``file``."""
+        """Return the step that continues a candidate with whose records ``file`` begins.
+
+        The file's own imports come first, and then the one with the most records.
+        """
         counts = {each.progress.records for each in candidates}
         digests = digests_of(file.blocks(), {count for count in counts if count <= file.records})
         steps = []
@@ -122,7 +125,8 @@ class Planner:
         own = self._own_imports(file)
         own_steps = [step for step in steps if step.earlier in own]
         if own and not own_steps:
-            # An older and shorter import may match, but the topic has more of this file than that.
+            # The file has changed since its last import. An older and shorter one may still match,
+            # but to continue that would double the rows in between.
             steps = [
                 step
                 for step in steps
@@ -135,6 +139,7 @@ class Planner:
         return step
 
     def _continuing(self, file: CheckedFile, earlier: Import, skipped: int) -> Step:
+        """Return the step that continues ``earlier`` after ``skipped`` records of ``file``."""
         details = earlier.details
         has_same_bad_rows = file.bad_rows_digest(details.bad_rows) == details.bad_rows_digest
         old_bad_rows = details.bad_rows if has_same_bad_rows else 0
@@ -186,6 +191,7 @@ class Planner:
         self._check_differs_from_others(file)
 
     def _check_differs_from_others(self, file: CheckedFile) -> None:
+        """The parts of one directory may share rows, because they are one table."""
         directory = file.input.directory
         for other in self._files:
             is_part_of_same_table = directory is not None and directory == other.input.directory

@@ -28,7 +28,7 @@ from quorumlog.cli.reinterpretation import reinterpret
 from quorumlog.cli.sending import send
 from quorumlog.cli.set_aside import set_aside
 from quorumlog.errors import ComparisonFailed, InvalidArgument, UnknownTopic
-from quorumlog.files.formats import format_of, read
+from quorumlog.files.formats import format_of, is_parquet, read
 from quorumlog.files.growth import LastLine
 from quorumlog.files.parts import InputFile, opened
 from quorumlog.files.rows import ReadOptions
@@ -63,11 +63,15 @@ class ImportRun:
         self._resumes = isinstance(tally, ImportTally)
         self._notify = request.notifier()
         self._notes: set[str] = set()
+        """The notes of readers that are printed, without the name of their file."""
         self._history: History | None = None
+        """None without progress, and in a dry run for a topic that does not exist."""
         self._finished_at_start: set[str] = set()
+        """The ids of the imports that ``--again`` repeats rather than continues."""
         self.rejected = 0
 
     async def run(self, client: "AsyncClient") -> None:
+        """Carry out the four steps."""
         request = self._request
         partitions = await self._look_at_topic(client)
         target = Target(request.topic, partitions, request.partition, self._resumes)
@@ -97,7 +101,7 @@ class ImportRun:
             if not request.dry_run:
                 raise
             self._notify(f"topic {topic!r} does not exist: create it before the import")
-            return sys.maxsize
+            return sys.maxsize  # any partition may exist later
         if (await client.describe_topic(topic)).config.table:
             raise InvalidArgument(f"topic {topic!r} is a table: put keys into it")
         if self._resumes:
@@ -115,7 +119,7 @@ class ImportRun:
             with ExitStack() as cleanup:
                 source = self._first if input is self._files[0] else opened(input, cleanup)
                 source.store()
-                self._check_format(source)
+                self._check_format(input, source)
                 with Progress(self._tally, source, file.label):
                     await self._read(file, source, check)
         except InvalidArgument as error:
@@ -123,7 +127,11 @@ class ImportRun:
             raise
         return file
 
-    def _check_format(self, source: Source) -> None:
+    def _check_format(self, input: InputFile, source: Source) -> None:
+        if input.directory is not None and not is_parquet(source):
+            raise InvalidArgument(
+                "the file is not Parquet: move it out of the directory, or pass the files by name"
+            )
         format = format_of(source, self._request.reading, None)
         if format != self._format and source.head:
             raise InvalidArgument(
@@ -132,6 +140,7 @@ class ImportRun:
             )
 
     async def _read(self, file: CheckedFile, source: Source, check: Check) -> None:
+        """Step 1 for one open file."""
         path_columns = file.input.path_columns if self._format == "parquet" else {}
         options = self._request.reading_of(path_columns)
         if source.path is not None:

@@ -38,7 +38,7 @@ class ReadAhead:
     def close(self) -> None:
         """Stop after the present block. A file is then free to be closed, or to be read again."""
         self._stopped = True
-        self._free_slots.release()
+        self._free_slots.release()  # the thread may be waiting for a slot
         if not self._is_pipe:
             self._thread.join()
 
@@ -54,6 +54,7 @@ class ReadAhead:
             self._deliver(error)
 
     def _deliver(self, block: Block | Exception | None) -> None:
+        """Wait for a free slot, and pass ``block`` to the event loop. None marks the end."""
         self._free_slots.acquire()
         if not self._stopped and not self._loop.is_closed():
             try:

@@ -40,7 +40,10 @@ def set_aside(request: Request, format: str, steps: Sequence[Step], notify: Noti
         more = plural(count - SHOWN_REASONS, "more row")
         notify(f"set aside: {more}, whose reasons --dry-run lists")
     command = _command_for(request, request.store_rejects, format, excerpt)
-    notify(f"correct the rows in {request.store_rejects}, and import them with: {command}")
+    notify(
+        f"correct the rows in {request.store_rejects}, connect to the same cluster, and import "
+        f"them with: {command}"
+    )
     return count
 
 

@@ -20,27 +20,39 @@ _SUFFIXES: Final = {
     ".ndjson": "jsonl",
 }
 _PARQUET: Final = re.compile(rb"PAR1[\x00-\x08\x15-\x1f]")
+"""The magic number, and a byte of Thrift with which no line of text would continue."""
 _RECORD: Final = re.compile(
     r'\{"topic": ?"[^"]*", ?"partition": ?\d+, ?"offset": ?\d+, ?"timestamp_ms"'
 )
+"""The start of a line of ``consume --output json``."""
+
+
+def is_parquet(source: Source) -> bool:
+    return _PARQUET.match(source.head) is not None
 
 
 def format_of(source: Source, options: ReadOptions, hint: Notify | None) -> str:
-    """Return the value of ``--input`` that applies. Raises InvalidArgument for a binary file."""
+    """Return the value of ``--input`` that applies. Raises InvalidArgument for a binary file.
+
+    Scripts rely on ``quorumlog produce`` to append the lines of plain text, whatever the file is
+    called. So text is read as rows only if an option asks for rows, or if its bytes are of no use
+    as lines. Otherwise ``hint`` tells the user how to import it.
+    """
     if options.format is not None:
         return options.format
-    if _PARQUET.match(source.head):
+    if is_parquet(source):
         return "parquet"
     encoding = encoding_of(source.head, options.encoding)
     text = source.head.decode(encoding, "replace").lstrip("\ufeff \t\r\n")
-    evident = "json" if _RECORD.match(text) else _SUFFIXES.get(source.suffix)
     if options.key_sep is None and not is_binary(text.encode(errors="replace")):
-        if options != ReadOptions():
-            return evident or ("jsonl" if text[:1] in "{[" else "csv")
-        if evident and (source.compression or encoding != "utf-8"):
+        evident = "json" if _RECORD.match(text) else _SUFFIXES.get(source.suffix)
+        has_options = options != ReadOptions()
+        is_plain = source.compression is None and encoding == "utf-8"
+        if evident and (has_options or not is_plain):
             return evident
+        if has_options:
+            return "jsonl" if text[:1] in "{[" else "csv"
         if evident and hint:
-            # Scripts rely on this command to append lines, whatever the file is called.
             hint(f"each line is appended as it is: to import the file, pass --input {evident}")
     if is_binary(source.head):
         what = "binary" if encoding == "utf-8" else f"binary or {encoding}"
@@ -62,11 +74,13 @@ def read(source: Source, format: str, options: ReadOptions, notify: Notify) -> I
     if format == "csv":
         return read_csv(source, options, notify)
     require_parquet()
+    # Imported here, because pyarrow is optional.
     from quorumlog.files.parquet_rows import read_parquet
 
     return read_parquet(source, options, notify)
 
 
 def require_parquet() -> None:
+    """Raise ConfigError unless pyarrow is installed."""
     if find_spec("pyarrow") is None:
         raise ConfigError("Parquet needs pyarrow: run `pip install 'quorumlog[arrow]'`")
