@@ -113,6 +113,31 @@ def test_what_only_the_topic_would_refuse_is_found_first(topic, member):
     assert topic.is_untouched()
 
 
+def test_plain_lines_are_checked_and_set_aside_with_their_keys(topic):
+    bad = "none\nk=" + "x" * MAX_RECORD_BYTES + "\n"
+    write("a.txt", "k=1\n" + bad + "k=2\n")
+    assert topic.load("a.txt", "--key-sep", "=", "--resume").code == 1
+    assert topic.is_untouched()
+    outcome = topic.load("a.txt", "--key-sep", "=", "--store-rejects", "bad")
+    assert Path("bad").read_text() == bad
+    write("bad", "k=3\n")
+    cli(*advised_command(outcome))
+    assert topic.values() == [1, 2, 3]
+
+
+def test_corrected_rejects_of_parquet_are_json_lines(topic):
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+
+    os.makedirs("d/shop=a")
+    pq.write_table(pa.table({"n": [1, 2], "at": ["2024-01-01T00:00Z", None]}), "d/shop=a/0.parquet")
+    outcome = topic.load("d", *TIMED, "--key-field", "shop", "--store-rejects", "bad")
+    write("bad", Path("bad").read_text().replace("null", '"2024-01-01T00:00Z"'))
+    cli(*advised_command(outcome))
+    found = {(each.key, each.event_time_ms) for each in stored(topic.client, topic.name)}
+    assert (topic.numbers(), len(found)) == ([1, 2], 1)
+
+
 def test_an_import_into_a_table_creates_no_other_table(topic):
     topic.client.table("settings").put("k", b"v")
     write("a.jsonl", lines([1]))

@@ -228,6 +228,11 @@ class Planner:
                     "if the last imported line was half-written, pass --skip-records "
                     f"{count - 1} to append it again with the rest"
                 )
+        if not ways and count == file.records:
+            return (
+                "the topic already has as many records as the file, so pass --again only to append "
+                "all rows a second time"
+            )
         ways.append("pass --again to append the whole file")
         alone = "import this file alone, and " if len(self._files) > 1 else ""
         return alone + "; or ".join(ways)

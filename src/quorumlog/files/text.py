@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.rows import Block, too_large
+from quorumlog.files.rows import BadRow, Block, too_large
 from quorumlog.files.source import READ_BYTES, Source
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, RecordData
 
@@ -74,17 +74,25 @@ def read_lines(chunks: Iterable[bytes], key_sep: str | None) -> Iterator[Block]:
 
 
 def _block(lines: list[bytes], first: int, key_sep: str | None) -> Block:
-    numbers = range(first, first + len(lines))
     if key_sep is None:
-        return Block(numbers, lines)
+        return Block(range(first, first + len(lines)), lines)
     separator = key_sep.encode()
+    numbers: list[int] = []
     records: list[RecordData] = []
+    bad_rows: list[BadRow] = []
+
+    def text_of_line(number: int) -> str:
+        return lines[number - first].decode(errors="surrogateescape")
+
     for number, line in enumerate(lines, first):
         key, found, value = line.partition(separator)
-        if not found:
-            raise InvalidArgument(f"line {number} has no key separator {key_sep!r}")
-        records.append(RecordData(value, key))
-    return Block(numbers, records)
+        if found:
+            numbers.append(number)
+            records.append(RecordData(value, key))
+        else:
+            reason = f"line {number} has no key separator {key_sep!r}"
+            bad_rows.append(BadRow(number, reason, text_of_line(number)))
+    return Block(numbers, records, bad_rows=bad_rows, text_of=lambda at: text_of_line(numbers[at]))
 
 
 def text_lines(
