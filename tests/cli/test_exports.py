@@ -95,11 +95,17 @@ def test_a_value_without_a_row_is_refused(cluster, format, value):
     assert refused.code == 1
     assert "offset 1 of partition 0" in refused.err
     assert refused.err.endswith("Leave out --fields\n")
-    assert refused.data in (b"", csv_output.INCOMPLETE)
+    assert refused.data == b""
     assert export(cluster, "--output", format).code == 0
 
 
-def test_a_failed_csv_export_cannot_be_read_as_a_whole_file(cluster, monkeypatch):
+@pytest.mark.long
+def test_a_failed_csv_export_cannot_be_read_as_a_whole_file(cluster, monkeypatch, tmp_path):
+    import duckdb
+    import pandas as pd
+    import polars as pl
+    import pyarrow.csv
+
     def fail_at_the_second(self, batch):
         if batch.start:
             raise OSError("the read has failed")
@@ -109,8 +115,16 @@ def test_a_failed_csv_export_cannot_be_read_as_a_whole_file(cluster, monkeypatch
     monkeypatch.setattr(csv_output.CsvOutput, "add_batch", fail_at_the_second)
     failed = export(cluster, "--output", "csv")
     assert failed.code == 1
-    with pytest.raises(csv.Error, match="unexpected end"):
-        csv_rows(failed.data)
+    path = tmp_path / "failed.csv"
+    path.write_bytes(failed.data)
+    for read, error in {
+        duckdb.read_csv: duckdb.Error,
+        pd.read_csv: ValueError,
+        pl.read_csv: pl.exceptions.ComputeError,
+        pyarrow.csv.read_csv: pa.ArrowInvalid,
+    }.items():
+        with pytest.raises(error):
+            len(read(str(path)))
     # The next run continues after these rows, so they must stay readable.
     assert len(csv_rows(export(cluster, "--output", "csv", "--checkpoint", "c").data)) == 1
 
@@ -211,6 +225,7 @@ def test_an_empty_export_has_the_given_columns(cluster):
         ("TIMESTAMP", '"2013-07-01T10:00:00.000000001"'),
         ("TIMESTAMP_NS", '"2013-07-01T10:00:00.0000000001"'),
         ("TIMESTAMP_NS", '"2263-01-01T00:00"'),
+        ("TIMESTAMP_S", '"+999999999-01-01T00:00"'),
         ("INTERVAL", "1e-7"),
         ("INTEGER[]", '"null"'),
         ("INTEGER[]", '[1,"x"]'),

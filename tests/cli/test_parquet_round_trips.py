@@ -3,7 +3,6 @@
 import io
 import random
 import sys
-from datetime import date
 from decimal import Decimal
 
 import numpy as np
@@ -17,7 +16,6 @@ from support.hooked_cluster import fill
 
 ROWS = 60
 INT64_MAX = 2**63 - 1
-FIRST_DAY, LAST_DAY = ((each - date(1970, 1, 1)).days for each in (date.min, date.max))
 PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 SUFFIXES = {"s": "_S", "ms": "_MS", "us": "", "ns": "_NS"}
 
@@ -71,15 +69,15 @@ def scalar_columns(rng):
         yield "BLOB", pa.array([None, *(rng.randbytes(n) for n in range(ROWS - 1))], kind)
     for name, kind in {"BLOB": pa.binary(16), "UUID": pa.uuid()}.items():
         yield name, pa.array([None, *(rng.randbytes(16) for _ in range(ROWS - 1))], kind)
-    days = pa.array(integers(rng, FIRST_DAY, LAST_DAY), pa.date32())
+    days = pa.array(integers(rng, -(2**31) + 1, 2**31 - 2), pa.date32())
     yield "DATE", days
     yield "DATE", days.cast(pa.date64())
     for unit, suffix in SUFFIXES.items():
         per_day = 86_400 * PER_SECOND[unit]
-        first = max(FIRST_DAY * per_day, -INT64_MAX)
-        last = min((LAST_DAY + 1) * per_day - 1, INT64_MAX)
+        # Parquet stores seconds as milliseconds. To DuckDB, the largest count is infinity.
+        last = INT64_MAX // 1000 if unit == "s" else INT64_MAX - 1
         for name, zone in {"TIMESTAMP": None, "TIMESTAMPTZ": "Asia/Kolkata"}.items():
-            yield name + suffix, pa.array(integers(rng, first, last), pa.timestamp(unit, zone))
+            yield name + suffix, pa.array(integers(rng, -last, last), pa.timestamp(unit, zone))
         clock = pa.time32(unit) if unit in ("s", "ms") else pa.time64(unit)
         yield f"TIME{suffix}", pa.array(integers(rng, 0, per_day - 1), clock)
         durations = integers(rng, -INT64_MAX, INT64_MAX)
@@ -146,6 +144,8 @@ def test_other_libraries_read_the_export_as_they_read_the_original(cluster, tmp_
 
     def is_portable(type, array):
         """Whether the export has the same type of Parquet, and all three libraries have it."""
+        if pa.types.is_timestamp(array.type) and array.type.unit in ("s", "ms"):
+            return False  # DuckDB reads them as microseconds, which have a smaller range
         return array.type not in (pa.float16(), pa.null(), pa.date64(), pa.decimal256(76, 40))
 
     table, types = as_table(each for each in scalar_columns(random.Random(3)) if is_portable(*each))

@@ -38,7 +38,7 @@ from quorumlog.cli.positions import (
 )
 from quorumlog.cli.stopping import LEAVE_S, stopped_by_signals
 from quorumlog.errors import InvalidArgument, OffsetOutOfRange
-from quorumlog.files.csv_output import INCOMPLETE, CsvFieldsOutput, CsvOutput
+from quorumlog.files.csv_output import CsvFieldsOutput, CsvOutput
 from quorumlog.files.rows import Notify
 from quorumlog.files.writing import LineOutput, Output
 
@@ -228,11 +228,12 @@ def consume(
             ):
                 print_note(hint, context.json)
             with ExitStack() as cleanup:
+                target = _open_output(format, cleanup)
                 commits = checkpoint is not None and not format.is_deferred
                 # The rows of a stream, and those that were committed, stay valid after a failure.
-                if output == "csv" and not (follow or commits):
-                    cleanup.enter_context(_csv_marked_on_failure())
-                positions = await _print(consumer, _open_output(format, cleanup), count, commits)
+                if not (follow or commits):
+                    cleanup.enter_context(_marked_on_failure(target))
+                positions = await _print(consumer, target, count, commits)
             if checkpoint is not None:
                 await consumer._commit_positions(positions)
 
@@ -332,13 +333,13 @@ def _open_stream(format: _Format) -> CsvOutput | LineOutput:
 
 
 @contextmanager
-def _csv_marked_on_failure() -> Iterator[None]:
-    """After an error or Ctrl-C, end the CSV so that it cannot be taken for a whole file."""
+def _marked_on_failure(output: Output) -> Iterator[None]:
+    """After an error or Ctrl-C, end the output so that it cannot be taken for a whole file."""
     try:
         yield
     except BaseException:
         with suppress(OSError):  # the output itself may be what has failed
-            print_bytes(INCOMPLETE)
+            print_bytes(output.failure_mark())
         raise
 
 

@@ -13,7 +13,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 
 from quorumlog.files.output_fields import column_names, json_text, parse_json, unfit_value
 from quorumlog.files.rows import Notify, Number
-from quorumlog.files.writing import Write
+from quorumlog.files.writing import Output, Write
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS, datetime_of
 
 if TYPE_CHECKING:
@@ -23,9 +23,10 @@ if TYPE_CHECKING:
 MAX_COLUMNS: Final = 16_384
 """The limit of spreadsheets."""
 
-INCOMPLETE: Final = b'"quorumlog: the export has failed, so this file is incomplete\r\n'
+_INCOMPLETE: Final = b'"quorumlog: the export has failed, so this file is incomplete \xff\r\n'
 """The last line of a failed export. CSV has no footer, so any whole rows look like a whole file.
-The quote of this line is never closed: a program refuses the file, and a spreadsheet shows it."""
+Programs refuse this line, because its quote is never closed. DuckDB would conclude that the file
+has no quotes at all, so the line also has a byte that is not UTF-8."""
 
 _RECORD_COLUMNS: Final = ("partition", "offset", "append_time", "event_time", "key", "headers")
 _FIXED_COLUMNS: Final = (*_RECORD_COLUMNS, "tombstone")
@@ -118,7 +119,7 @@ class Cells:
         return text
 
 
-class CsvOutput:
+class CsvOutput(Output):
     """Writes each record at once, with its whole value in the last column."""
 
     def __init__(self, write: Write, escapes: bool, notify: Notify) -> None:
@@ -134,12 +135,11 @@ class CsvOutput:
         rows = [f"{cells.of_record(each)},{cells.of_bytes(each.value)}\r\n" for each in records]
         self._write("".join(rows).encode())
 
-    def rest(self) -> Iterator[bytes]:
-        """No record is held back."""
-        return iter(())
+    def failure_mark(self) -> bytes:
+        return _INCOMPLETE
 
 
-class CsvFieldsOutput:
+class CsvFieldsOutput(Output):
     """Writes a column for each field of the values, in the order of their first appearance.
 
     The last record can add a name to the header, so all rows wait in the file ``spool``. There a
@@ -152,6 +152,7 @@ class CsvFieldsOutput:
         self._notify = notify
         self._positions: dict[str, int] = {}
         """The position of each field among the fields."""
+        self._has_begun = False
 
     def add_batch(self, batch: "ConsumedBatch") -> None:
         for record in batch:
@@ -164,6 +165,7 @@ class CsvFieldsOutput:
     def rest(self) -> Iterator[bytes]:
         names = column_names(_FIXED_COLUMNS, self._positions, self._notify)
         piece = bytearray(self._cells.header(names))
+        self._has_begun = True
         self._spool.seek(0)
         for line in self._spool:
             row, field_count = json.loads(line)
@@ -173,6 +175,9 @@ class CsvFieldsOutput:
                 yield bytes(piece)
                 piece.clear()
         yield bytes(piece)
+
+    def failure_mark(self) -> bytes:
+        return _INCOMPLETE if self._has_begun else b""
 
     def _field_cells(self, record: "ConsumedRecord") -> list[str]:
         """Add the new fields of ``record``, and return a cell for each field that is known."""

@@ -17,13 +17,13 @@ from quorumlog.arrow.json_columns import JsonColumns, MisfitRow
 from quorumlog.errors import InvalidArgument
 from quorumlog.files.output_fields import renamed_note, unfit_value
 from quorumlog.files.rows import Notify, shown
-from quorumlog.files.writing import Write
+from quorumlog.files.writing import Output, Write
 
 ROW_GROUP_BYTES: Final = 32 * 1024 * 1024
 """Rows are collected until they have this size in memory, and are then encoded together."""
 
 
-class ParquetOutput:
+class ParquetOutput(Output):
     """Writes the values as bytes. The columns are fixed, so it writes while the records arrive."""
 
     def __init__(self, write: Write) -> None:
@@ -40,7 +40,7 @@ class ParquetOutput:
         yield self._encoder.finish()
 
 
-class ParquetFieldsOutput:
+class ParquetFieldsOutput(Output):
     """Writes a column for each field of the values.
 
     The last record can add a field or change its type, but a file has one schema. So all records

@@ -38,8 +38,10 @@ def _plain_types() -> dict[str, pa.DataType]:
     }
     # DuckDB has these suffixes for TIMESTAMP. Arrow and pandas have the units for all four types.
     for suffix, unit in {"": "us", "_S": "s", "_MS": "ms", "_NS": "ns"}.items():
-        types[f"TIMESTAMP{suffix}"] = pa.timestamp(unit)
-        types[f"TIMESTAMPTZ{suffix}"] = pa.timestamp(unit, "UTC")
+        # Parquet has no timestamps in seconds. Naming what is stored gets its range checked.
+        stored_unit = "ms" if unit == "s" else unit
+        types[f"TIMESTAMP{suffix}"] = pa.timestamp(stored_unit)
+        types[f"TIMESTAMPTZ{suffix}"] = pa.timestamp(stored_unit, "UTC")
         types[f"TIME{suffix}"] = pa.time32(unit) if unit in ("s", "ms") else pa.time64(unit)
         types[f"INTERVAL{suffix}"] = pa.duration(unit)
     return types

@@ -2,8 +2,9 @@
 
 import base64
 import json
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from quorumlog.client.documents import record_document
 from quorumlog.files.rows import Notify
@@ -16,13 +17,14 @@ Write = Callable[[bytes], None]
 """Writes all of the bytes, and flushes them."""
 
 
-class Output(Protocol):
+class Output(ABC):
     """Writes records in one format.
 
     Where the format cannot hold a value as it is, an output raises InvalidArgument, or says what
     it writes instead. It says so for each such value: its ``Notify`` must drop the repetitions.
     """
 
+    @abstractmethod
     def add_batch(self, batch: "ConsumedBatch") -> None:
         """Write the records, or hold them back for :meth:`rest`."""
 
@@ -31,9 +33,15 @@ class Output(Protocol):
 
         It can be the whole file, so it comes in pieces, and the caller can stop between them.
         """
+        return iter(())
+
+    def failure_mark(self) -> bytes:
+        """Return what the caller must write after a failure, so that the output so far does not
+        look like a whole file."""
+        return b""
 
 
-class LineOutput:
+class LineOutput(Output):
     """Writes each record at once, in the format ``value``, ``raw`` or ``json``."""
 
     def __init__(self, write: Write, format: str, notify: Notify) -> None:
@@ -52,10 +60,6 @@ class LineOutput:
             self._write(b"".join([_json_line(record) for record in records]))
         else:
             self._add_values([record.value for record in records])
-
-    def rest(self) -> Iterator[bytes]:
-        """No record is held back."""
-        return iter(())
 
     def _add_values(self, values: Sequence[bytes | None]) -> None:
         if None in values:
