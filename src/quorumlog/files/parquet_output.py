@@ -71,7 +71,7 @@ class ParquetFieldsOutput(Output):
     def _converted(self) -> Iterator[pa.RecordBatch]:
         """Yield the rows of the file, and say where they differ from the values."""
         # This batch without rows gives the file its columns even if the read has no record.
-        no_fields = pa.RecordBatch.from_pylist([], self._columns.schema)
+        no_fields = pa.RecordBatch.from_struct_array(pa.nulls(0, pa.struct(self._columns.schema)))
         no_rows = with_fields(next(self._spool.read()).slice(0, 0), no_fields)
         self._note_changes(no_rows.schema.names)
         yield no_rows
