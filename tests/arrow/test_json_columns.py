@@ -236,3 +236,11 @@ def test_an_error_in_a_later_piece_names_its_record(consumer_of, monkeypatch):
     for options in ({}, {"schema": {"a": "int8"}}):
         with pytest.raises(UndecodableValue, match="offset 130 "):
             fields(consumer, **options)
+
+
+def test_the_advice_for_too_many_fields_works(consumer_of):
+    consumer = consumer_of([b'{"kind%d":{"n":1}}' % number for number in range(501)])
+    with pytest.raises(UndecodableValue, match=r"offset 500 .*1000 fields.*leave out `json`"):
+        fields(consumer)
+    found = fields(consumer, json=False, schema={"kind500": pa.struct({"n": pa.int8()})})
+    assert found["kind500"][-1] == {"n": 1}

@@ -1,7 +1,6 @@
 """The decoders of ``to_arrow``, against protobuf and the module ``json``."""
 
 import json
-from functools import cache
 from typing import Final
 
 import numpy as np
@@ -24,9 +23,18 @@ _VALUES: Final = (
     b'{"a":1,"b":null}|{"a":2.5,"c":[null,{"d":"x"}]}|{"b":true}',
     b'{"a":\n{"b":[[],[9007199254740993]]}} |{}|{"c":"\\n\\u00e4"}',
 )
-_SCALARS: Final = (
-    *(b"-127", b"0.10000000149011612", b"99999999999999.99", b"1.5e-30", b'"12.50"', b'"/w=="'),
-    *(b'"2013-07-01T10:00:00.123+02:00"', b'"2013-07-01"', b'"10:00:00.5"', b'{"1":["a",2]}'),
+_TYPED: Final = (
+    (pa.int8(), b"-127"),
+    (pa.float32(), b"0.10000000149011612"),
+    (pa.float64(), b"99999999999999.99e-20"),
+    (pa.decimal128(38, 18), b'"12.50e1"'),
+    (pa.binary(), b'"/w=="'),
+    (pa.date32(), b'"2013-07-01"'),
+    (pa.timestamp("ns", "UTC"), b'"2013-07-01T10:00:00.123+02:00"'),
+    (pa.timestamp("ms"), b'"+012013-07-01 10:00"'),
+    (pa.time32("ms"), b'"10:00:00.5"'),
+    (pa.duration("us"), b"1.5"),
+    (pa.map_(pa.int8(), pa.list_(pa.string())), b'{"1":["a",2]}'),
 )
 
 
@@ -69,32 +77,27 @@ def _check_json(data: bytes) -> None:
 
 
 def _check_types(data: bytes) -> None:
-    """Any text, as a value of each type: pyarrow's result is Python's, or there is none."""
-    values = pa.array([b'{"a":%s}' % data])
-    for columns in _typed_columns():
-        quick = columns.quick_parser.parse(values)
-        try:
-            (slow,) = columns.parse_slowly(values)
-        except MisfitRow:
-            # Only Python looks at the fields outside the schema.
-            expect(quick is None or b"," in data, "both refuse a value")
-        else:
-            slow.validate(full=True)
-            expect(quick is None or quick.equals(slow), "both give the same value")
+    """The first byte chooses a type, and the others are a value for it."""
+    kind, _ = _TYPED[sum(data[:1]) % len(_TYPED)]
+    columns = JsonColumns({"a": kind}, infers=False)
+    values = pa.array([b'{"a":%s}' % data[1:]])
+    quick = columns.quick_parser.parse(values)
+    try:
+        (slow,) = columns.parse_slowly(values)
+    except MisfitRow:
+        # After a comma there may be fields outside the schema, which only Python looks at.
+        expect(quick is None or b"," in data[1:], "pyarrow takes no value that Python refuses")
+    else:
+        slow.validate(full=True)
+        expect(quick is None or quick.equals(slow), "pyarrow and Python give the same value")
 
 
-@cache
-def _typed_columns() -> list[JsonColumns]:
-    kinds = [
-        *(pa.int8(), pa.float32(), pa.float64(), pa.decimal128(38, 18), pa.date32(), pa.binary()),
-        *(pa.timestamp("ns", "UTC"), pa.timestamp("ms"), pa.time32("ms"), pa.duration("us")),
-        pa.map_(pa.int8(), pa.list_(pa.string())),
-    ]
-    return [JsonColumns({"a": kind}, infers=False) for kind in kinds]
+def _typed_seeds() -> list[bytes]:
+    return [bytes([number]) + text for number, (_, text) in enumerate(_TYPED)]
 
 
 ARROW_TARGETS: Final = (
     Target("arrow_records", _check_records, (InvalidBatch,), lambda: [encode_body(_RECORDS)]),
     Target("arrow_json", _check_json, (InvalidArgument,), lambda: _VALUES),
-    Target("arrow_types", _check_types, (), lambda: _SCALARS),
+    Target("arrow_types", _check_types, (), _typed_seeds),
 )

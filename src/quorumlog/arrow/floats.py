@@ -21,7 +21,7 @@ NOT_FINITE: Final = frozenset({"NaN", "Infinity", "-Infinity"})
 
 _PRINTED_DIGITS: Final = 17
 """This many significant digits identify a float64."""
-_NARROW_TYPES: Final = {16: np.float16, 32: np.float32}
+_NARROW_TYPES: Final[dict[int, type[np.float16 | np.float32]]] = {16: np.float16, 32: np.float32}
 
 
 def float64_holds(text: str) -> bool:

@@ -9,7 +9,6 @@ import base64
 import re
 import uuid
 from collections.abc import Callable
-from datetime import time
 from decimal import Context, Decimal, Inexact, InvalidOperation
 from functools import partial
 from typing import Any, Final
@@ -29,8 +28,8 @@ _DATE: Final = r"(?P<date>(?:\d{4}|[+-]\d{4,12})-\d\d-\d\d)"
 _CLOCK: Final = r"(?P<hour>\d\d)(?::(?P<minute>\d\d)(?::(?P<second>\d\d)(?P<fraction>\.\d+)?)?)?"
 # The offsets of local mean times, before there were time zones, have seconds.
 _ZONE: Final = (
-    r"(?P<zone>Z|(?P<sign>[+-])(?P<hours>[01]\d|2[0-3])"
-    r"(?::?(?P<minutes>[0-5]\d)(?::(?P<seconds>[0-5]\d))?)?)"
+    r"(?P<zone>Z|(?P<sign>[+-])(?P<hours>\d\d)"
+    r"(?::?(?P<minutes>\d\d)(?::(?P<seconds>\d\d))?)?)"
 )
 _DATE_PATTERN: Final = re.compile(_DATE, re.ASCII)
 _CLOCK_PATTERN: Final = re.compile(_CLOCK, re.ASCII)
@@ -233,13 +232,13 @@ def _days(found: re.Match[str]) -> int:
 
 def _since_midnight(found: re.Match[str], digits: int) -> int:
     """The time of day, in units of ``10**-digits`` seconds."""
-    clock = found["hour"], found["minute"], found["second"]
-    try:
-        time(*(int(each or 0) for each in clock))
-    except ValueError:
-        raise Unfit("a time of day that does not exist") from None
-    return _count(f"{_seconds(*clock)}{found['fraction'] or ''}", digits)
+    whole_s = _seconds(found["hour"], found["minute"], found["second"])
+    return _count(f"{whole_s}{found['fraction'] or ''}", digits)
 
 
-def _seconds(hours: str | None, minutes: str | None, seconds: str | None) -> int:
-    return int(hours or 0) * 3600 + int(minutes or 0) * 60 + int(seconds or 0)
+def _seconds(hour: str | None, minute: str | None, second: str | None) -> int:
+    """The seconds of a time of day, or of the offset of a zone. A missing part is zero."""
+    hours, minutes, seconds = (int(each or 0) for each in (hour, minute, second))
+    if hours > 23 or minutes > 59 or seconds > 59:
+        raise Unfit("a time that does not exist")
+    return hours * 3600 + minutes * 60 + seconds

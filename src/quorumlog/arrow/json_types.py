@@ -165,12 +165,13 @@ class JsonTypes:
             raise Misfit(f"{name!r} cannot name a column", "Pass `schema` without `json`")
         if self.is_final:
             raise misfit_of_field(path, "is not in the first records, which have set the columns")
-        if self._field_count == MAX_FIELDS and parent is self._root:
-            # A type for this one field would only move the error to the next one.
-            problem = f"the values have more than {MAX_FIELDS} fields"
-            raise Misfit(problem, "Name the fields that you need in `schema`, without `json`")
-        if self._field_count == MAX_FIELDS or len(path) > MAX_DEPTH:
-            raise misfit_of_field(path, f"exceeds {MAX_FIELDS} fields or {MAX_DEPTH} levels")
+        if self._field_count == MAX_FIELDS:
+            # A type for this one field may only move the error to the next one.
+            problem = f"field {'.'.join(path)!r} exceeds the limit of {MAX_FIELDS} fields"
+            advice = "Name the fields that you need in `schema`, and leave out `json`"
+            raise Misfit(problem, advice, None if parent is self._root else path[0])
+        if len(path) > MAX_DEPTH:
+            raise misfit_of_field(path, f"exceeds the limit of {MAX_DEPTH} levels")
         self._field_count += 1
         child = parent.children[name] = _Shape(path)
         return child

@@ -233,11 +233,12 @@ class _NumberTexts:
         edges[1::2] += _LONG_NUMBER_BYTES - 1
         buffers = [None, pa.py_buffer(edges), self._lines]
         runs_and_gaps = pa.Array.from_buffers(pa.string(), len(edges) - 1, buffers)
-        return runs_and_gaps.take(array_of(np.arange(0, len(edges), 2, np.int64), pa.int64()))
+        return runs_and_gaps.take(array_of(np.arange(0, len(edges), 2, dtype=np.int64), pa.int64()))
 
 
 def _is_letter_e(text: NDArray[np.uint8]) -> NDArray[np.bool_]:
-    return np.equal(text | _LOWER_CASE_BIT, ord("e"))
+    is_letter: NDArray[np.bool_] = (text | _LOWER_CASE_BIT) == ord("e")
+    return is_letter
 
 
 def _edges_of_long_runs(text: NDArray[np.uint8]) -> NDArray[np.intp]:
