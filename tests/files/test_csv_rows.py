@@ -19,6 +19,7 @@ from hypothesis import strategies as st
 
 from quorumlog.cli.file_options import file_options
 from quorumlog.errors import InvalidArgument
+from quorumlog.files import csv_layout
 from quorumlog.files.csv_history import earlier_readings
 from quorumlog.files.csv_rows import read_csv
 from quorumlog.files.rows import BadRow, Excerpt, ReadOptions
@@ -165,6 +166,8 @@ def test_two_stray_quotes_do_not_join_rows_silently():
         ("a,b,,\n1,2,,\n3,4\n", "", [[1, 2], [3, 4]], "after number 2 have no name"),
         ("a,,\n1,,\n2,x,\n", "--header-line 1", [[1, None], [2, "x"]], "after number 2"),
         ("a, b\n1,  x\n", "", [[1, "x"]], "space after each separator"),
+        (";\na\n1;\n", "", [[1]], "line 2 is the header"),
+        (",\n,\n", "--header-line 0", [], "gives no records"),
         ("a ,b\n1,2\n", "", [[1, 2]], "'a ' is called 'a'"),
         ("a,b\nNaN,None\n1,x\n", "", [[None, "None"], [1, "x"]], "--null 'None' --null 'NaN'"),
         ("a,b\nNaN,None\n1,x\n", "--null None --null NaN", [[None, None], [1, "x"]], ""),
@@ -217,6 +220,14 @@ def test_the_reader_goes_on_after_each_bad_row():
     assert not any(row.is_cut_off for row in reading.bad_rows)
 
 
+def test_a_cell_that_fits_no_record_spoils_one_row(monkeypatch):
+    monkeypatch.setattr(csv_layout, "MAX_CONFIGURED_RECORD_BYTES", 10)
+    CLEANUP.callback(csv.field_size_limit, csv.field_size_limit())
+    reading = read(f"a,b\n1,{'x' * 11}\n2,y\n", "--separator ,")
+    assert reading.rows == [[2, "y"]]
+    assert "line 2 has more than 10 bytes" in reading.bad_rows[0].reason
+
+
 def test_a_quote_that_is_never_closed_spoils_one_row():
     reading = read('a,b\n1,"x\n2,y\n3,y\n4,y\n')
     assert [row[0] for row in reading.rows] == [2, 3, 4]
@@ -247,6 +258,11 @@ def test_an_excerpt_is_read_as_in_the_whole_file():
     whole = read("Title\n\nzip;n;at;s;m\n" + "".join(rows), f"--header-line 3 {arguments}")
     part = read(whole.excerpt.header + rows[1], f"{arguments} {shlex.join(whole.excerpt.options)}")
     assert part.values == whole.values[1:]
+
+
+def test_an_excerpt_keeps_the_text_that_is_null_in_another_column():
+    whole = read("country,n\nDE,NA\nNA,1\n", "--type country=text")
+    assert read("country,n\nNA,1\n", shlex.join(whole.excerpt.options)).rows == [["NA", 1]]
 
 
 def change_found(values, text, arguments=""):

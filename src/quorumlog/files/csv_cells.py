@@ -20,7 +20,7 @@ from quorumlog.files.csv_layout import (
     is_unclosed_quote,
     lines_of,
 )
-from quorumlog.files.rows import BadRow, Notify
+from quorumlog.files.rows import BadRow, Notify, too_large
 from quorumlog.files.source import READ_BYTES, Source
 from quorumlog.files.text import has_bad_bytes, is_cut_off, not_text
 
@@ -115,6 +115,7 @@ class Cells:
     def _add(self, block: CellBlock, number: int, row: list[str], text: str) -> None:
         """Add the row to ``block``, as a row or as a bad row."""
         layout = self._layout
+        # Most rows are ordinary, and need no closer look.
         is_ordinary = len(row) == self._width and row != layout.header and text.isascii()
         is_half_written = 1 < len(row) < layout.named_width and is_cut_off(text)
         if not "".join(row).strip() and not is_half_written:
@@ -164,7 +165,7 @@ class Cells:
         )
 
     def _badly_quoted_row(self, number: int, error: csv.Error) -> BadRow:
-        """Return the row with a misplaced or unclosed quote.
+        """Return the row with a misplaced or unclosed quote, or with a cell that fits no record.
 
         A stray quote draws the following lines into its row. If those look like rows, they are
         read again, so that one mistake spoils one row.
@@ -181,9 +182,16 @@ class Cells:
             last_line, is_open = number, False
         place = f"line {number}" if last_line == number else f"line {number} (to {last_line})"
         reason = f"{place} is not CSV ({error}): {QUOTE_ADVICE}"
-        if sum(map(len, lines)) > csv.field_size_limit():
-            raise InvalidArgument(reason)  # the reader has stopped in the cell, not at its end
         text = "".join(lines)
+        limit = csv.field_size_limit()
+        if len(text) > limit:
+            quote = self._layout.dialect.quote
+            if quote and text.count(quote) % 2:
+                # The reader has given up inside a quoted cell, so it cannot find the next row.
+                raise InvalidArgument(
+                    f"{place} has a cell of over {limit} bytes: shorten it, or {QUOTE_ADVICE}"
+                )
+            reason = str(too_large(place, limit, limit, "more than "))
         return BadRow(number, reason, text, is_open or is_cut_off(text))
 
     def _count_rows(self, lines: list[str]) -> int:

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorumlog._dataclasses import dataclass
 from quorumlog.errors import InvalidArgument
@@ -100,23 +100,15 @@ def layout_of(source: Source, options: ReadOptions, notify: Notify) -> Layout | 
     """Return None if the file has no content. Raises InvalidArgument if it is ambiguous."""
     csv.field_size_limit(MAX_CONFIGURED_RECORD_BYTES)
     encoding = encoding_of(source.head, options.encoding)
-    separator = options.separator
-    preamble_lines = 0
     lines = lines_of(source, encoding)
-    for number, line in enumerate(lines, 1):
-        if declared := _DECLARATION.fullmatch(line):
-            separator = separator or declared[1]
-            preamble_lines = number
-        elif number >= (options.header_line or 0) and not _is_blank(line, separator):
-            break
-    else:
-        if (options.header_line or 0) > 1:
-            raise InvalidArgument(f"the file ends before its header: {HEADER_ADVICE}")
+    start = _start_of(lines, options, notify)
+    if start is None:
         return None
+    number, line = start.number, start.line
     sample = [line, *islice(lines, _SAMPLE_LINES)]
 
     quote = QUOTE if options.quote is None else options.quote
-    separator = separator or _separator_of(sample, number, quote)
+    separator = start.separator or _separator_of(start.empty_rows[:1] + sample, number, quote)
     if separator == quote:
         raise InvalidArgument(f"{quote!r} is the separator of the file: pass another --quote")
     is_spaced = 0 < line.count(separator) == line.count(separator + " ")
@@ -131,20 +123,63 @@ def layout_of(source: Source, options: ReadOptions, notify: Notify) -> Layout | 
     cells, row_lines = _first_row(sample, number, dialect, encoding)
     if options.header_line == 0:
         names = [_name_by_position(position) for position in range(len(cells))]
-        layout = Layout(encoding, dialect, names, len(names), [], "", number, preamble_lines)
+        layout = Layout(
+            encoding, dialect, names, len(names), [], "", number, start.declaration_line
+        )
     else:
         layout = _layout_with_header(cells, row_lines, number, dialect, encoding)
         _check_header(layout, options, notify)
     try:
         check_fields(layout.names, options, f"the header in line {number}")
     except InvalidArgument as error:
-        if len({len(row) for row in dialect.split(sample[:5], strict=False) if row}) == 1:
+        widths = {dialect.width_without_quoting(each) for each in sample if each.strip()}
+        if len(widths) == 1:
             raise
         raise InvalidArgument(f"{error}; if this line is a title, {HEADER_ADVICE}") from None
     return layout
 
 
-def _is_blank(line: str, separator: str | None) -> bool:
+class _Start(NamedTuple):
+    """The first ``line`` with content, its ``number``, and what precedes it.
+
+    Attributes:
+        separator: the one that the option or a declaration names.
+        declaration_line: 0 if the file has no declaration.
+        empty_rows: the lines above it that have only separators.
+    """
+
+    number: int
+    line: str
+    separator: str | None
+    declaration_line: int
+    empty_rows: list[str]
+
+
+def _start_of(lines: Iterator[str], options: ReadOptions, notify: Notify) -> _Start | None:
+    """Read ``lines`` up to the first one with content, but at least up to ``--header-line``."""
+    separator = options.separator
+    declaration_line = 0
+    empty_rows: list[str] = []
+    for number, line in enumerate(lines, 1):
+        if declared := _DECLARATION.fullmatch(line):
+            separator = separator or declared[1]
+            declaration_line = number
+        elif number < (options.header_line or 0) or not line.strip():
+            continue
+        elif _is_empty_row(line, separator):
+            empty_rows.append(line)
+        else:
+            if empty_rows and options.header_line != 0:
+                notify(f"line {number} is the header, because the rows above it are empty")
+            return _Start(number, line, separator, declaration_line, empty_rows)
+    if (options.header_line or 0) > 1:
+        raise InvalidArgument(f"the file ends before its header: {HEADER_ADVICE}")
+    if empty_rows:
+        notify("the file has only empty cells, and gives no records")
+    return None
+
+
+def _is_empty_row(line: str, separator: str | None) -> bool:
     """Whether ``line`` has no content. Spreadsheets write an empty row as ``,,,``."""
     return not line.strip(f' \t\r\n"{separator or _SEPARATORS}').strip()
 

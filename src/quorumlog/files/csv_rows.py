@@ -252,9 +252,15 @@ def _excerpt_of(layout: Layout, surveys: Sequence[Survey], types: Sequence[Colum
     time_formats = {column.time_format for column in types if column.time_format}
     if len(time_formats) == 1:
         settings.append(("--time-format", time_formats.pop()))
+    nulls: set[str] = set()
+    kept_as_text: set[str] = set()
     for survey, column in zip(surveys, types, strict=False):
-        if column.kind == "text" and survey.shapes:
-            settings.append(("--type", f"{column.name}=text"))
-        settings += [("--null", null) for null in sorted(column.nulls & survey.nulls.keys())]
-    arguments = [argument for setting in dict.fromkeys(settings) for argument in setting]
+        if column.kind in ("text", "time") and survey.shapes:
+            settings.append(("--type", f"{column.name}={column.kind}"))
+        nulls |= survey.nulls.keys() & column.nulls
+        kept_as_text |= survey.nulls.keys() - column.nulls
+    # --null applies to all columns. Without it, a column with --type text keeps all spellings.
+    if nulls.isdisjoint(kept_as_text):
+        settings += [("--null", null) for null in sorted(nulls)]
+    arguments = [argument for setting in settings for argument in setting]
     return Excerpt(layout.header_text, arguments)
