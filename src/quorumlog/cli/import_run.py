@@ -77,7 +77,7 @@ class ImportRun:
         target = Target(request.topic, partitions, request.partition, self._resumes)
         keeps_bad_rows = request.dry_run or request.store_rejects is not None
         check = Check(client._table_calls.routes, target, keeps_bad_rows)
-        with tempfile.TemporaryFile() as temporary_file:
+        with tempfile.TemporaryFile(buffering=0) as temporary_file:
             files = [await self._checked(file, check, temporary_file) for file in self._files]
             if any(file.has_times for file in files) and self._history is not None:
                 timeout_s = request.context.timeout_s

@@ -20,6 +20,7 @@ class Spool:
     """
 
     def __init__(self, file: IO[bytes]) -> None:
+        """``file`` must have no buffer, or closing it on a full disk would raise another error."""
         self._file = file
         self._extents: list[_Extent] = []
 
@@ -27,8 +28,9 @@ class Spool:
         data = zlib.compress(marshal.dumps(item), level=1)
         position = self._file.seek(0, os.SEEK_END)
         try:
-            self._file.write(data)
-            self._file.flush()
+            written = 0
+            while written < len(data):
+                written += self._file.write(data[written:])
         except OSError as error:
             raise OSError(
                 error.errno,
