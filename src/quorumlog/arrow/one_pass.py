@@ -16,11 +16,14 @@ Libraries reach the record batches in two ways:
 import io
 import threading
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 
 from quorumlog.errors import WrongContext
+
+_MESSAGE_START_BYTES: Final = 4
+"""The size of the first read of each message in the IPC format."""
 
 
 def _read_before() -> WrongContext:
@@ -80,6 +83,9 @@ class _IpcFile(io.RawIOBase):
         self._has_begun = False
         self._is_spent = False
         """Further reads would belong to a second query."""
+        self._lock = threading.Lock()
+        self._thread: int | None = None
+        """The thread that is in the middle of a record batch."""
         self._written = io.BytesIO()
         self._writer = pa.ipc.new_stream(self._written, schema)
         # The reader wants the schema at once, and the writer gives it only with a record batch.
@@ -97,10 +103,27 @@ class _IpcFile(io.RawIOBase):
 
     def read(self, size: int = -1) -> bytes:
         """``size`` never reaches beyond one message, so one call needs at most one record batch."""
-        if size and not self._unread:
-            self._write_next()
-        data, self._unread = self._unread[:size], self._unread[size:]
-        return bytes(data)
+        if size == 0:
+            return b""
+        self._claim(size)
+        try:
+            if not self._unread:
+                self._write_next()
+            data, self._unread = self._unread[:size], self._unread[size:]
+            return bytes(data)
+        finally:
+            if not self._unread:
+                self._thread = None
+
+    def _claim(self, size: int) -> None:
+        """Keep other threads out until this one has read a whole record batch. Two scans of one
+        query share the C++ reader, which would mix the bytes that they get."""
+        with self._lock:
+            if self._thread is None and size == _MESSAGE_START_BYTES:
+                self._thread = threading.get_ident()
+            if self._thread != threading.get_ident():
+                self._is_spent = True
+                raise _read_before()
 
     def _write_next(self) -> None:
         if self._is_spent:
