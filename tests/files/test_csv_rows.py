@@ -90,6 +90,7 @@ def by_duckdb(names, rows, separator, path):
         connection.from_arrow(frame.to_arrow()).write_csv(str(path), sep=separator)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("write", [by_python, by_pandas, by_polars, by_duckdb])
 @pytest.mark.parametrize("separator", [",", ";", "\t", "|"])
 def test_files_of_real_writers_are_read_back(write, separator, tmp_path):

@@ -37,7 +37,7 @@ _RECORD: Final = (
 _PANDAS: Final = b'{"freq":"2Q-MAR","index_columns":[{"name":"id","start":7,"stop":9,"step":1}]}'
 _CONTENT: Final = re.compile(rb"\w")
 _DECLARATION: Final = re.compile(rb"sep=.")
-_FIELDS: Final = {"key_field": "k", "time_field": "t", "time_zone": UTC}
+_FIELDS: Final = {"key_field": "k", "time_field": "t", "time_zone": ZoneInfo("Europe/Berlin")}
 
 
 def _check_rows(data: bytes, **options: Any) -> None:
@@ -117,15 +117,10 @@ FILE_TARGETS: Final = tuple(
         (
             "detected-file",
             partial(_check_rows, **_FIELDS),
-            [_CSV, _JSON, _GERMAN.encode("utf-16"), gzip.compress(_CSV, mtime=0)],
+            [_CSV, _JSON, _AUTUMN, _GERMAN.encode("utf-16"), gzip.compress(_CSV, mtime=0)],
         ),
         ("pandas-metadata", _check_pandas_metadata, [_PANDAS]),
         ("lines-of-csv", _check_lines_of_csv, [_CSV, _DUMP]),
-        (
-            "local-times",
-            partial(_check_rows, **_FIELDS | {"time_zone": ZoneInfo("Europe/Berlin")}),
-            [_AUTUMN],
-        ),
         ("printed-records", _check_records, [_RECORD]),
         (
             "time-in-file",
