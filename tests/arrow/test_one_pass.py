@@ -57,6 +57,7 @@ def test_a_used_stream_is_refused(consumer, first):
             second(stream)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("query", "answer"), TWO_SCANS.items())
 def test_a_query_that_scans_a_stream_twice_is_refused(consumer, query, answer):
     with duckdb.connect() as database:
@@ -67,6 +68,7 @@ def test_a_query_that_scans_a_stream_twice_is_refused(consumer, query, answer):
         assert database.execute(query).fetchall() == [(answer,)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("query", "answer"), TWO_SCANS.items())
 def test_a_query_that_scans_a_consumer_twice_is_right_or_refused(consumer, query, answer):
     query = query.replace("(n)", '("offset")').replace(" n ", ' "offset" ')
@@ -78,6 +80,7 @@ def test_a_query_that_scans_a_consumer_twice_is_right_or_refused(consumer, query
     assert outcome == [(answer,)] or "newer Arrow stream" in outcome
 
 
+@pytest.mark.long
 def test_a_second_query_does_not_get_what_a_limit_has_left(consumer_of, small_chunks):
     stream = consumer_of(*BATCHES * 30).to_arrow(json=True)
     with duckdb.connect() as database:

@@ -20,6 +20,9 @@ from quorumlog.arrow.json_arrays import is_any_list
 
 _SLOT_BYTES: Final = 8
 """The least that a field takes in a row. While it is parsed, even a boolean has an index."""
+_SPARSE_RATIO: Final = 24
+"""From about this ratio of rows to text, pyarrow takes longer to fill in the missing fields than
+Python takes to learn the types of those that are present."""
 _NARROW_ITEM_BYTES: Final = 32
 """Items up to this size are a small multiple of their text, and need not be counted."""
 _WIDE_ITEM: Final = r"\{|[\[,]\s*null"
@@ -36,6 +39,10 @@ class DecodedSize:
         self._item_pattern = _WIDE_ITEM
         if any(types.is_map(each) for each in _all_types(row)):
             self._item_pattern += r"|:\s*null"
+
+    def is_sparse(self, values: pa.Array) -> bool:
+        """Whether the rows are far larger than the text, because most fields are missing."""
+        return bool(len(values) * self._row_bytes > _SPARSE_RATIO * values.total_values_length)
 
     def row_counts(self, values: pa.Array, limit_bytes: int) -> list[int]:
         """Divide the values into runs of at most ``limit_bytes``, and return their lengths. A row

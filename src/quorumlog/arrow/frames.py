@@ -233,15 +233,17 @@ class _JsonStage:
     def _learn_sample(self) -> None:
         """Learn the schema from the whole queue.
 
-        Python reads only the pieces that pyarrow cannot parse with the schema so far. The columns
-        of the others are kept, up to a limit, so that an ordinary sample is parsed only once.
+        Python reads the pieces that are sparse, or that pyarrow cannot parse with the schema so
+        far. The columns of the others are kept, up to a limit, so that an ordinary sample is parsed
+        only once.
         """
         first = self._queue[0]
         self._learn(replace(first, stop=min(first.stop, FIRST_ROWS)))
         checked: list[_Piece] = []
         kept_bytes = 0
         while self._queue:
-            self._parse_ahead()
+            if not self._columns.is_sparse(self._queue[0].rows["value"]):
+                self._parse_ahead()
             piece = self._queue.popleft()
             checked.append(piece)
             fields, schema = piece.parsed(), self._columns.schema

@@ -109,6 +109,10 @@ class JsonColumns:
         """The dotted path of each field that :meth:`learn_all` has made JSON text, and why."""
         return self._types.text_fields()
 
+    def is_sparse(self, values: pa.Array) -> bool:
+        """Whether :meth:`learn` checks these values faster than ``quick_parser`` does."""
+        return self._size.is_sparse(values)
+
     def pieces(self, values: pa.Array) -> Iterator[slice]:
         """Divide the values by the size that they have as columns of the current schema."""
         start = 0
@@ -140,10 +144,13 @@ class JsonColumns:
         """Widen the schema for a chunk of :meth:`learn_all`. Returns whether it has changed."""
         schema = self.schema
         self.learn(values[:FIRST_ROWS])
+        # For a decimal, Python must count the digits of every value, even of those that fit.
+        if self._types.has_decimals() or self.is_sparse(values):
+            self.learn(values)
+            return self.schema is not schema
         for piece in self.pieces(values):
             parser = self.quick_parser
-            # For a decimal, Python must count the digits of every value, even of those that fit.
-            if self._types.has_decimals() or parser.parse(values[piece]) is None:
+            if parser.parse(values[piece]) is None:
                 self.learn(values[piece], piece.start)
             if self.quick_parser is not parser:
                 # The remaining pieces may be too large for the new schema. Python needs no columns.
