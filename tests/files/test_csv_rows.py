@@ -149,6 +149,20 @@ def test_a_dump_without_quoting_is_detected(titles, separator):
     assert "no quoting" in reading.notes
 
 
+@pytest.mark.parametrize("separator", ["\t", "|"])
+@pytest.mark.parametrize("name", ["Price\n(EUR)", "in\tout", "in|out"])
+def test_a_header_that_needs_its_quotes_keeps_them(name, separator):
+    reading = read(f'id{separator}"{name}"{separator}n\n' + separator.join("123") + "\n")
+    assert [json.loads(value) for value in reading.values] == [{"id": 1, name: 2, "n": 3}]
+
+
+def test_a_title_with_empty_cells_gets_the_advice_for_titles():
+    text = "Report,,\nid,a,b\n1,2,3\n"
+    with pytest.raises(InvalidArgument, match="--header-line N"):
+        read(text, "--key-field id")
+    assert read(text, "--key-field id --header-line 2").rows == [[1, 2, 3]]
+
+
 def test_two_stray_quotes_do_not_join_rows_silently():
     text = 'id\ttitle\n1\t"Open\n2\tb\n3\t12"\n'
     with pytest.raises(InvalidArgument, match=r"lines 2 to 4 .*--quote ''.*--quote '\"'"):

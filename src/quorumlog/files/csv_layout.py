@@ -115,7 +115,8 @@ def layout_of(source: Source, options: ReadOptions, notify: Notify) -> Layout | 
     if is_spaced:
         notify(f"line {number} has a space after each separator, so no cell begins with spaces")
     dialect = Dialect(separator, quote, is_spaced)
-    if options.quote is None and separator in _SEPARATORS_OF_DUMPS:
+    may_be_dump = options.quote is None and separator in _SEPARATORS_OF_DUMPS
+    if may_be_dump and (options.header_line == 0 or not _header_needs_quoting(sample, dialect)):
         from_first_line = enumerate(chain(sample, lines), number)
         width = dialect.width_without_quoting(line)
         dialect = replace(dialect, quote=_quote_of(from_first_line, width, dialect, notify))
@@ -133,7 +134,8 @@ def layout_of(source: Source, options: ReadOptions, notify: Notify) -> Layout | 
         check_fields(layout.names, options, f"the header in line {number}")
     except InvalidArgument as error:
         widths = {dialect.width_without_quoting(each) for each in sample if each.strip()}
-        if len(widths) == 1:
+        # A title has fewer cells than the rows, or a spreadsheet has added empty ones to it.
+        if len(widths) == 1 and layout.named_width == len(layout.names):
             raise
         raise InvalidArgument(f"{error}; if this line is a title, {HEADER_ADVICE}") from None
     return layout
@@ -204,6 +206,16 @@ def _separator_of(sample: list[str], number: int, quote: str) -> str:
             f"line {number} can be separated by {best[0]!r} or by {best[1]!r}: pass --separator"
         )
     return best[0] if best else ","
+
+
+def _header_needs_quoting(sample: list[str], dialect: Dialect) -> bool:
+    """Whether the header fits the row after it only with quoting, because a name has a separator
+    or a line end. Its first line then does not show how many columns the file has."""
+    try:
+        header, row = islice(filter(None, dialect.split(sample)), 2)
+    except (csv.Error, ValueError):
+        return False  # a quote is misplaced, or the sample has no second row
+    return len(header) == len(row) != dialect.width_without_quoting(sample[0])
 
 
 class _LinesWithQuotes:
