@@ -90,6 +90,7 @@ def test_the_field_gets_the_offset_of_its_occurrence():
         pytest.param("01:50 02:15 02:15 03:10", id="two events in one minute"),
         pytest.param("01:45 02:00 02:15", id="the file ends in the hour"),
         pytest.param("01:50 02:11 02:10 02:12", id="a late row"),
+        pytest.param("01:59 02:01 02:09 02:02 02:10", id="a row that is minutes late"),
         pytest.param("01:45 02:00 02:00 02:30 02:30 03:00", id="sorted by local time"),
         pytest.param("05:00 02:40 02:20 04:00", id="unordered"),
     ],
@@ -127,3 +128,16 @@ def test_a_skipped_time_names_the_offset_of_a_clock_that_does_not_change():
 )
 def test_a_time_keeps_all_its_digits(text, iso):
     assert parse_time(text, "s", None).iso() == iso
+
+
+@pytest.mark.parametrize("name", ["UTC", "GMT", "utc"])
+def test_the_zone_that_a_pattern_reads_is_kept(name):
+    time = parse_time(f"Mon Jul 1 10:00:00 {name} 2013", "%a %b %d %H:%M:%S %Z %Y", BERLIN)
+    assert time.iso() == "2013-07-01T10:00:00Z"
+
+
+@pytest.mark.parametrize(("text", "pattern"), [("Jul 1 10:00", "%b %d %H:%M"), ("10:00", "%H:%M")])
+def test_a_pattern_invents_no_year(text, pattern):
+    with pytest.raises(InvalidArgument, match="has no year"):
+        parse_time(text, pattern, UTC)
+    assert parse_time(f"2013 {text}", f"%Y {pattern}", UTC).moment.year == 2013

@@ -7,7 +7,7 @@ are a *run*. A run is decided if the rows before and after it have ordered times
 - it is part of an hourly series, and has its only time twice for each key: 01:00, 02:00, 02:00.
 
 The same holds in reverse for a file whose newest row comes first. Any other run, such as a single
-row or one that the file ends in, is left to ``--ambiguous-time``.
+row or one whose times have not gone back yet, is left to ``--ambiguous-time``.
 """
 
 from collections import Counter
@@ -24,8 +24,9 @@ _EARLIEST: Final = 0
 _LATEST: Final = 1
 """The two values of ``datetime.fold``."""
 _FOLD_OF_OPTION: Final = {"earliest": _EARLIEST, "latest": _LATEST}
-_JITTER: Final = timedelta(minutes=1)
-"""A step back of at most this length may be a row that was written late."""
+_JITTER: Final = timedelta(minutes=10)
+"""A step back of at most this length may be a row that was written late. If the clocks had
+caused it, the file would have no row for 50 minutes."""
 
 
 class TimeCell(NamedTuple):

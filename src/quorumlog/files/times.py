@@ -123,13 +123,7 @@ def parse_time(text: str, form: str | None, zone: tzinfo | None, fold: int | Non
 
 def _parse(text: str, form: str | None) -> Time:
     if form is not None and "%" in form:
-        moment = datetime.strptime(text, form)  # noqa: DTZ007
-        if "%p" in form and f"{moment:%p}".lower() not in text.lower():
-            raise InvalidArgument(
-                f"{shown(text)} has a clock of 12 hours: write %I for the hour in --time-format"
-            )
-        has_clock = re.search("%[HIMSfRTXcklr]", form) is not None
-        return Time(moment, f"{moment.microsecond:06}", is_date=not has_clock)
+        return _time_by_pattern(text, form)
     if _NUMBER.fullmatch(text):
         if form is None or form not in NANOSECONDS:
             raise InvalidArgument(
@@ -146,6 +140,27 @@ def _parse(text: str, form: str | None) -> Time:
     # The other forms of ISO 8601, such as 20130701T100000Z. A datetime has only six digits.
     fraction = _FRACTION.search(text)
     return Time(parse_iso(text), fraction[1] if fraction else "")
+
+
+def _time_by_pattern(text: str, pattern: str) -> Time:
+    """Return what ``strptime`` reads, without the changes that it makes silently."""
+    if not re.search("%[YyGcxFD]", pattern):
+        # It would be 1900.
+        raise InvalidArgument(
+            f"the format {pattern!r} has no year: add the year to the times, and %Y to "
+            "--time-format"
+        )
+    moment = datetime.strptime(text, pattern)  # noqa: DTZ007
+    # With %H, it ignores AM and PM.
+    if "%p" in pattern and f"{moment:%p}".lower() not in text.lower():
+        raise InvalidArgument(
+            f"{shown(text)} has a clock of 12 hours: write %I for the hour in --time-format"
+        )
+    # It drops the name of a zone. The only others that it accepts are those of this machine.
+    if "%Z" in pattern and moment.tzinfo is None and re.search("UTC|GMT", text.upper()):
+        moment = moment.replace(tzinfo=UTC)
+    has_clock = re.search("%[HIMSfRTXcklr]", pattern) is not None
+    return Time(moment, f"{moment.microsecond:06}", is_date=not has_clock)
 
 
 def _time_of_seconds(seconds: Fraction) -> Time:
