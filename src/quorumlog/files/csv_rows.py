@@ -18,10 +18,11 @@ from quorumlog.files.csv_cells import CellBlock, Cells
 from quorumlog.files.csv_layout import Layout, doubtful_header, layout_of
 from quorumlog.files.csv_types import ColumnType, Survey, choose_types, place_of_cell
 from quorumlog.files.repeated_hours import RepeatedHours, TimeCell
-from quorumlog.files.rows import BadRow, Block, Excerpt, Notify, ReadOptions, records_of
+from quorumlog.files.rows import BadRow, Block, Excerpt, Notify, ReadOptions, json_objects
 from quorumlog.files.source import Source
 from quorumlog.files.text import is_cut_off
 from quorumlog.files.times import RepeatedTime
+from quorumlog.types import RecordData
 
 _CACHE_BYTES: Final = 16 * 1024 * 1024
 """For the recent cells of all columns, and what they became."""
@@ -193,8 +194,12 @@ class Converter:
             except InvalidArgument:
                 return self._convert_singly(part, columns[part.position], block.numbers, reasons)
 
-        fields = [values_of(part) for part in self._fields]
-        records = records_of(self._names, fields, values_of(self._key), values_of(self._time))
+        objects = json_objects(self._names, [values_of(part) for part in self._fields])
+        keys, times_ms = values_of(self._key), values_of(self._time)
+        records = [
+            RecordData(value.encode(), key, timestamp=time_ms)
+            for value, key, time_ms in zip(objects, keys, times_ms, strict=True)
+        ]
         if not reasons:
             texts = block.texts
             return Block(block.numbers, records, bad_rows=block.bad_rows, text_of=texts.__getitem__)

@@ -11,10 +11,9 @@ from typing import Any, Final, NamedTuple
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.files.repeated_hours import RepeatedHours, TimeCell
-from quorumlog.files.rows import Notify, Number, ReadOptions, key_of_number, shown
+from quorumlog.files.rows import Notify, Number, ReadOptions, key_of_number, no_field, shown
 from quorumlog.files.times import RepeatedTime, parse_time
 
-_SHOWN_NAMES: Final = 30
 _SIGNED_YEAR: Final = re.compile(r"[+-]\d{6,}-\d\d-|0000-\d\d-")
 
 
@@ -42,10 +41,7 @@ def first_step(wanted: str, names: Collection[str], place: str) -> Step:
     while (end := wanted.rfind(".", 0, end)) >= 0:
         if wanted[:end] in names:
             return Step(wanted[:end], wanted[end + 1 :])
-    known = [shown(name) for name in list(names)[:_SHOWN_NAMES]]
-    if len(names) > _SHOWN_NAMES:
-        known.append("…")
-    raise InvalidArgument(f"{place} has no field {wanted!r}: it has {', '.join(known) or 'none'}")
+    raise no_field(place, wanted, list(names))
 
 
 def text_at(value: Any, wanted: str | None, place: str) -> str | None:

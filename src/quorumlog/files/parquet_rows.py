@@ -31,6 +31,7 @@ from quorumlog.files.rows import (
     too_large,
 )
 from quorumlog.files.source import Source, is_failure_of_the_machine
+from quorumlog.files.text import has_bad_bytes
 from quorumlog.types import MAX_CONFIGURED_RECORD_BYTES, RecordData
 
 _MAX_ROW_BYTES: Final = 16 * MAX_CONFIGURED_RECORD_BYTES
@@ -168,7 +169,7 @@ class _Converter:
         try:
             value = row.encode()
         except UnicodeEncodeError:
-            column = next(name for name in cells if not _is_unicode(cells[name][position]))
+            column = next(name for name in cells if has_bad_bytes(cells[name][position]))
             problem = "the text is not valid UTF-8: correct it, or write the column as binary"
             raise _BadCell(column, problem) from None
         key = time_ms = None
@@ -262,7 +263,3 @@ def _range_index(file: ParquetFile, notify: Notify) -> dict[str, _AddedColumn]:
 def _constant(value: str | int | None) -> _AddedColumn:
     cell = json.dumps(value, ensure_ascii=False)
     return lambda numbers: [cell] * len(numbers)
-
-
-def _is_unicode(text: str) -> bool:
-    return not any("\ud800" <= character <= "\udfff" for character in text)

@@ -15,6 +15,8 @@ Notify = Callable[[str], None]
 
 json_string: Final[Callable[[str], str]] = json.encoder.encode_basestring
 
+_SHOWN_NAMES: Final = 30
+
 
 class Number(str):
     """A number of JSON with the digits that it was written with."""
@@ -106,20 +108,9 @@ class Block(NamedTuple):
         return f"{self.unit} {self.numbers[position]}"
 
 
-def records_of(
-    names: Sequence[str],
-    columns: Sequence[Iterable[str]],
-    keys: Sequence[bytes | None],
-    times_ms: Sequence[int | None],
-) -> list[RecordData]:
-    """Return a record with a JSON object for each row. The cells of ``columns`` are JSON."""
-    return [
-        RecordData(value.encode(), key, timestamp=time_ms)
-        for value, key, time_ms in zip(json_objects(names, columns), keys, times_ms, strict=True)
-    ]
-
-
 def json_objects(names: Sequence[str], columns: Sequence[Iterable[str]]) -> Iterable[str]:
+    """Return a JSON object for each row. The cells of ``columns`` are JSON."""
+    # One template for all rows, such as {"a":%s,"b":%s}, takes no step in Python for a cell.
     members = ",".join(json_string(name).replace("%", "%%") + ":%s" for name in names)
     return map(f"{{{members}}}".__mod__, zip(*columns, strict=True))
 
@@ -138,8 +129,15 @@ def check_fields(names: Sequence[str], options: ReadOptions, place: str) -> None
         seen.add(name)
     for wanted in (options.key_field, options.time_field, *options.types):
         if wanted is not None and wanted not in seen:
-            known = ", ".join(map(shown, names[:30])) + (", …" if len(names) > 30 else "")
-            raise InvalidArgument(f"{place} has no field {wanted!r}: it has {known or 'none'}")
+            raise no_field(place, wanted, names)
+
+
+def no_field(place: str, wanted: str, names: Sequence[str]) -> InvalidArgument:
+    """Return the error for a ``place`` that has the fields ``names``, but not ``wanted``."""
+    known = [shown(name) for name in names[:_SHOWN_NAMES]]
+    if len(names) > _SHOWN_NAMES:
+        known.append("…")
+    return InvalidArgument(f"{place} has no field {wanted!r}: it has {', '.join(known) or 'none'}")
 
 
 def shown(text: str) -> str:

@@ -150,7 +150,7 @@ def is_cut_off(text: str) -> bool:
 
 
 def has_bad_bytes(text: str) -> bool:
-    """Whether ``text``, from ``text_lines``, had bytes that are not valid in its encoding."""
+    """Whether ``text``, decoded with ``surrogateescape``, had bytes that are not valid."""
     return not text.isascii() and _NUL_OR_BAD_BYTE.search(text) is not None
 
 
