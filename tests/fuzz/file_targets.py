@@ -9,6 +9,7 @@ from contextlib import ExitStack, suppress
 from datetime import UTC
 from functools import partial
 from typing import Any, Final
+from urllib.parse import unquote_to_bytes
 from zoneinfo import ZoneInfo
 
 import click
@@ -18,6 +19,7 @@ from quorumlog.cli.positions import absolute, parse_event_time, parse_position
 from quorumlog.errors import InvalidArgument
 from quorumlog.files.csv_history import earlier_readings
 from quorumlog.files.csv_rows import read_csv
+from quorumlog.files.parts import input_files
 from quorumlog.files.rows import ReadOptions
 from quorumlog.files.source import Source
 from quorumlog.files.times import parse_time
@@ -100,6 +102,15 @@ def _check_pandas_metadata(data: bytes) -> None:
     _check_rows(file.getvalue().to_pybytes())
 
 
+def _check_path(data: bytes) -> None:
+    """The columns in a path must be text that a record can hold, with no byte replaced."""
+    path = b"/absent/" + data.replace(b"\0", b"").replace(b"..", b"") + b"/part.parquet"
+    (file,) = input_files([os.fsdecode(path)])
+    columns = json.dumps(file.path_columns, ensure_ascii=False).encode()
+    replacement = "\ufffd".encode()
+    expect(replacement not in columns or replacement in unquote_to_bytes(path), "no byte is lost")
+
+
 def _check_position(data: bytes) -> None:
     arguments = click.Context(click.Command("consume")), click.Option(["--from"]), os.fsdecode(data)
     with suppress(click.BadParameter):
@@ -121,6 +132,11 @@ FILE_TARGETS: Final = tuple(
         ),
         ("pandas-metadata", _check_pandas_metadata, [_PANDAS]),
         ("lines-of-csv", _check_lines_of_csv, [_CSV, _DUMP]),
+        (
+            "columns-in-path",
+            _check_path,
+            [b"year=-2024/a%3Db=K%C3%B6ln/n=__HIVE_DEFAULT_PARTITION__", b"a=K%F6ln/\xf6=007"],
+        ),
         ("printed-records", _check_records, [_RECORD]),
         (
             "time-in-file",

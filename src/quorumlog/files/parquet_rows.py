@@ -119,7 +119,9 @@ class _Converter:
                 f"row {number}", batch.size_bytes(), MAX_CONFIGURED_RECORD_BYTES, "about "
             )
             reason = f"{error} (the row is too large to be copied to a file of bad rows)"
-            return Block([], [], unit="row", bad_rows=[BadRow(number, reason, text="")])
+            # Not JSON, so the import of the bad rows fails until the user has replaced this line.
+            text = f"row {number} of the Parquet file is too large to be copied here"
+            return Block([], [], unit="row", bad_rows=[BadRow(number, reason, text)])
         cells = self._cells(batch, [*self._columns, *self._added])
         numbers, records, bad_rows = [], [], []
         for position, row in enumerate(json_objects(list(cells), list(cells.values()))):

@@ -16,7 +16,7 @@ from contextlib import ExitStack
 from itertools import takewhile
 from pathlib import Path
 from typing import Final, NamedTuple
-from urllib.parse import unquote
+from urllib.parse import quote, unquote_to_bytes
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.files.source import Source
@@ -106,8 +106,17 @@ def _columns_in(directories: Sequence[str]) -> dict[str, str | None]:
     columns = {}
     for directory in filter(_is_partition, directories):
         name, _, value = directory.partition("=")
-        columns[unquote(name)] = None if value == _NULL else unquote(value)
+        columns[_unescaped(name)] = None if value == _NULL else _unescaped(value)
     return columns
+
+
+def _unescaped(text: str) -> str:
+    """Return ``a/b`` for ``a%2Fb``. What would not be UTF-8 stays escaped, and so loses nothing."""
+    written = os.fsencode(text)
+    try:
+        return unquote_to_bytes(written).decode()
+    except UnicodeDecodeError:
+        return quote(written, safe="%")
 
 
 def _with_integers(files: list[InputFile]) -> list[InputFile]:
