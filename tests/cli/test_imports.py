@@ -138,6 +138,18 @@ def test_corrected_rejects_of_parquet_are_json_lines(topic):
     assert (topic.numbers(), len(found)) == ([1, 2], 1)
 
 
+def test_a_row_of_parquet_that_is_too_large_to_copy_is_named_among_the_rejects(topic):
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+
+    pq.write_table(pa.table({"n": ["x" * 49 * 2**20]}), "a.parquet")
+    part("b.parquet", [1])
+    outcome = topic.load("a.parquet", "b.parquet", "--store-rejects", "bad")
+    assert Path("bad").read_text().startswith("row 1 of the Parquet file")
+    assert cli(*advised_command(outcome)).code == 1
+    assert topic.numbers() == [1]
+
+
 def test_an_import_into_a_table_creates_no_other_table(topic):
     topic.client.table("settings").put("k", b"v")
     write("a.jsonl", lines([1]))
@@ -247,16 +259,54 @@ def test_a_copy_continues_an_interrupted_import(topic):
 
 def test_a_copy_with_a_corrected_row_is_refused_with_a_way_to_add_the_rest(topic):
     write("a.csv", "n,m\n" + "".join(f"{n},{n or 'l'}\n" for n in range(60)))
-    topic.load("a.csv", "--input", "csv")
+    interrupted(topic, 1, "a.csv", "--input", "csv")
+    imported = len(topic.numbers())
     write("copy.csv", "n,m\n" + "".join(f"{n},{n}\n" for n in range(62)))
     refused = topic.load("copy.csv", "--input", "csv")
-    assert re.search("shares many rows with 'a.csv'.* end at line 61", refused.err)
+    assert re.search("shares many rows with 'a.csv'.* end at line ", refused.err)
     command = "copy.csv", "--input", "csv", *advised_skip(refused)
-    assert topic.load(*command).out.startswith("2 records")
+    assert topic.load(*command).out.startswith(f"{62 - imported} records")
     assert topic.load(*command).out.startswith("0 records")
     write("copy.csv", Path("copy.csv").read_text().replace("7,7", "7,8"))
     assert topic.load(*command).code == 1
     assert topic.numbers() == list(range(62))
+
+
+@pytest.mark.parametrize("second", [[0, 1, 2, 3], [0, 9, 2], [1]])
+def test_a_snapshot_under_a_new_name_is_appended_whole_with_a_note(topic, second):
+    write("monday.jsonl", lines(range(3)))
+    write("tuesday.jsonl", lines(second))
+    topic.load("monday.jsonl", *TIMED)
+    for options in (["--dry-run"], []):
+        outcome = topic.load("tuesday.jsonl", *TIMED, *options)
+        assert (outcome.code, "imported file 'monday.jsonl'" in outcome.err) == (0, True)
+    assert topic.numbers() == [0, 1, 2, *second]
+
+
+def test_a_corrected_copy_is_refused_after_rows_were_set_aside(topic):
+    write("a.jsonl", lines(range(5)) + "five\n" + lines([6]))
+    topic.load("a.jsonl", *TIMED, "--store-rejects", "bad")
+    write("copy.jsonl", lines(range(7)))
+    assert "from the file of --store-rejects" in topic.load("copy.jsonl", *TIMED).err
+    assert topic.numbers() == [0, 1, 2, 3, 4, 6]
+
+
+def test_a_file_that_was_cut_off_is_named_in_the_result_and_its_whole_copy_continues(topic):
+    write("a.jsonl", lines(range(3))[:-9])
+    assert "last line of a.jsonl is not imported" in topic.load("a.jsonl", *TIMED).out
+    assert json.loads(topic.load("a.jsonl", *TIMED, "--json").out)["waiting"] == ["a.jsonl"]
+    write("whole.jsonl", lines(range(3)))
+    assert "waiting" not in json.loads(topic.load("whole.jsonl", *TIMED, "--json").out)
+    assert topic.numbers() == [0, 1, 2]
+
+
+def test_a_finished_file_that_gives_other_records_can_count_as_imported(topic):
+    write("a.jsonl", lines(range(3)))
+    topic.load("a.jsonl", *TIMED)
+    command = "a.jsonl", *TIMED, "--key-field", "n"
+    assert topic.load(*command, *advised_skip(topic.load(*command))).code == 0
+    assert "already imported" in topic.load(*command).out
+    assert topic.numbers() == [0, 1, 2]
 
 
 def test_other_options_can_finish_an_interrupted_import(topic):
@@ -313,7 +363,9 @@ def test_a_file_and_its_copy_in_one_command_are_refused(topic):
     assert "twice" in topic.load("a.jsonl", "./a.jsonl", *TIMED).err
     assert "shares many rows with b.jsonl" in topic.load("a.jsonl", "b.jsonl", *TIMED).err
     assert topic.is_untouched()
-    assert topic.load("a.jsonl", "b.jsonl", *TIMED, "--again").out.startswith("18 records")
+    for name in ("a.jsonl", "b.jsonl"):
+        assert topic.load(name, *TIMED).out.startswith("9 records")
+    assert "already imported" in topic.load("a.jsonl", "b.jsonl", *TIMED).out
 
 
 def test_samples_tell_copies_from_other_files():

@@ -101,8 +101,7 @@ def test_commands_calls_and_routes_of_the_release_are_unchanged(release, part, p
         now = present[part].get(name)
         if isinstance(now, dict) and described.get("is_required"):
             now = now | {"is_required": True}  # It may have become optional.
-        if name == "produce argument 1":
-            assert now["count"] == -1
+        if name == "produce argument 1" and (described["count"], now["count"]) == (1, -1):
             now = now | {"count": 1}  # The last argument takes several files, and so still one.
         if now != described:
             changed.append(f"{name}: {described} is now {now}")

@@ -105,7 +105,7 @@ class CheckedFile:
         records: their number.
         bad_rows: their number.
         unit: ``line`` or ``row``.
-        ends_with_newline: as in ``Details``.
+        ends_with_newline, has_waiting_line: as in ``Details``.
         reinterpreted: for an import whose records came from another reading of the same rows, by
             its id: how many of the present records it has covered.
     """
@@ -122,6 +122,7 @@ class CheckedFile:
         self.unit = "line"
         self.excerpt = Excerpt()
         self.ends_with_newline: bool | None = None
+        self.has_waiting_line = False
         self.reinterpreted: dict[str, int] = {}
         self._records = Spool(temporary_file)
         self._bad_rows = Spool(temporary_file)

@@ -53,6 +53,7 @@ class Details(NamedTuple):
         bad_rows_digest: their hash.
         ends_with_newline: whether the last imported line had its end. None if that is unknown.
         skip_records: the value of ``--skip-records``, or 0.
+        has_waiting_line: a half-written last line was left for the next import.
     """
 
     name: str = ""
@@ -61,6 +62,7 @@ class Details(NamedTuple):
     bad_rows_digest: str = ""
     ends_with_newline: bool | None = None
     skip_records: int = 0
+    has_waiting_line: bool = False
 
 
 class Import(NamedTuple):
@@ -69,6 +71,12 @@ class Import(NamedTuple):
     id: str
     progress: Progress = Progress()
     details: Details = Details()
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether the topic lacks rows of the file, so that the user may bring a corrected copy."""
+        details = self.details
+        return not self.progress.is_finished or details.bad_rows > 0 or details.has_waiting_line
 
     @property
     def sample(self) -> Sample:

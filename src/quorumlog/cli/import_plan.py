@@ -1,8 +1,15 @@
 """Decides where the import of each checked file begins, or refuses to double its rows.
 
-A file continues an earlier import if it begins with exactly the records of that import, whatever
-it is called. It is refused if it does not, although it has the path or the content of an imported
-file, or shares half of its records with one. Any other file begins a new import.
+A file with the path or the content of an imported file continues that import if it begins with
+exactly the imported records. Otherwise it is refused.
+
+A file with a new path and new content may be a corrected copy, or the next of a series of
+snapshots. The rows cannot show which, so the earlier import decides:
+
+- After a partial import, a file that begins with its records continues it. A file that only shares
+  half of them is refused.
+- After a whole import, the file begins a new one, as scripts expect since release 0.3. Shared rows
+  only cause a note.
 """
 
 import os
@@ -15,6 +22,7 @@ from quorumlog.cli.file_check import CheckedFile, digests_of
 from quorumlog.cli.import_history import Details, History, Import
 from quorumlog.cli.output import plural
 from quorumlog.errors import InvalidArgument
+from quorumlog.files.rows import Notify
 from quorumlog.files.sample import overlap
 
 _NAME_CHARACTERS: Final = 80
@@ -52,16 +60,20 @@ class Step(NamedTuple):
             bad_rows_digest=file.bad_rows_digest(file.bad_rows),
             ends_with_newline=file.ends_with_newline,
             skip_records=self.skip_records,
+            has_waiting_line=file.has_waiting_line,
         )
 
 
 class Planner:
     """Compares the files of one command with the history of the topic."""
 
-    def __init__(self, files: Sequence[CheckedFile], history: History, topic: str) -> None:
+    def __init__(
+        self, files: Sequence[CheckedFile], history: History, topic: str, notify: Notify
+    ) -> None:
         self._files = files
         self._history = history
         self._topic = topic
+        self._notify = notify
         self._taken: set[str] = set()
         """The ids of the imports that belong to a file of this command. Two parts of a directory
         may have equal rows, and one of them must not pass for the other."""
@@ -76,7 +88,7 @@ class Planner:
         """
         steps = []
         for file in self._files:
-            step = self._continuation(file, self._own_imports(file) + self._other_imports())
+            step = self._continuation(file, self._own_imports(file) + self._originals_of(file))
             if skip_records:
                 step = self._skipping(file, step, skip_records)
             steps.append(step)
@@ -107,6 +119,17 @@ class Planner:
 
     def _other_imports(self) -> list[Import]:
         return [each for each in self._history.imports.values() if each.id not in self._taken]
+
+    def _originals_of(self, file: CheckedFile) -> list[Import]:
+        """Return the imports of other files that ``file`` may continue as their copy."""
+        # The key of a content points to only one of several equal parts. When their directory has
+        # moved, the other parts must find their imports by their records.
+        is_part = file.input.directory is not None
+        return [
+            each
+            for each in self._other_imports()
+            if each.is_partial or (is_part and each.progress.records == file.records)
+        ]
 
     def _continuation(self, file: CheckedFile, candidates: list[Import]) -> Step | None:
         """Return the step that continues a candidate with whose records ``file`` begins.
@@ -168,15 +191,16 @@ class Planner:
         return _new_step(file)._replace(skipped=count, skip_records=count)
 
     def _check_is_new(self, file: CheckedFile) -> None:
-        """Raise InvalidArgument if the topic has rows of ``file``, or another file brings them."""
+        """Raise InvalidArgument if ``file`` is a changed file, or probably a corrected copy."""
         own = self._own_imports(file)
         if own:
             raise InvalidArgument(
                 f"{file.label}the file or the options have changed since the import of "
                 f"{self._records_of(own[0])}: {self._advice(file, own[0])}"
             )
-        for earlier in self._other_imports():
-            if overlap(file.sample, earlier.sample):
+        similar = [each for each in self._other_imports() if overlap(file.sample, each.sample)]
+        for earlier in similar:
+            if earlier.is_partial:
                 raise InvalidArgument(
                     f"{file.label}the file shares many rows with {earlier.details.name!r}, from "
                     f"which an import has appended {self._records_of(earlier)}: "
@@ -189,6 +213,12 @@ class Planner:
                 f"this file may be a corrected copy: {self._advice(file, stopped)}"
             )
         self._check_differs_from_others(file)
+        if similar:
+            self._notify(
+                f"{file.label}the file shares many rows with the imported file "
+                f"{similar[-1].details.name!r}, but counts as a new one: the topic gets these rows "
+                "again"
+            )
 
     def _check_differs_from_others(self, file: CheckedFile) -> None:
         """The parts of one directory may share rows, because they are one table."""
@@ -200,7 +230,7 @@ class Planner:
             if overlap(file.sample, other.sample):
                 raise InvalidArgument(
                     f"{file.label}the file shares many rows with {other.input.name}: leave out "
-                    "one of them, or pass --again to append all rows of all files"
+                    "one of them, or import each with a command of its own"
                 )
 
     def _records_of(self, earlier: Import) -> str:
@@ -209,6 +239,7 @@ class Planner:
     def _advice(self, file: CheckedFile, earlier: Import) -> str:
         """Return the ways to go on with a file that differs from the ``earlier`` one."""
         count = earlier.progress.records
+        alone = "import this file alone, and " if len(self._files) > 1 else ""
         ways = []
         if file.bad_rows < earlier.details.bad_rows:
             # The corrected rows are among the imported ones, so no number separates the two kinds.
@@ -230,11 +261,11 @@ class Planner:
                 )
         if not ways and count == file.records:
             return (
-                "the topic already has as many records as the file, so pass --again only to append "
-                "all rows a second time"
+                f"the topic already has as many records as the file, so {alone}pass --skip-records "
+                f"{count} to count it as imported; or pass --again only to append all rows a "
+                "second time"
             )
         ways.append("pass --again to append the whole file")
-        alone = "import this file alone, and " if len(self._files) > 1 else ""
         return alone + "; or ".join(ways)
 
 

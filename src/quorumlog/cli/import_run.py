@@ -44,6 +44,7 @@ class ImportRun:
 
     Attributes:
         rejected: the number of rows that it has set aside.
+        waiting: the names of the files whose half-written last line it has left out.
     """
 
     def __init__(
@@ -69,6 +70,7 @@ class ImportRun:
         self._finished_at_start: set[str] = set()
         """The ids of the imports that ``--again`` repeats rather than continues."""
         self.rejected = 0
+        self.waiting: list[str] = []
 
     async def run(self, client: "AsyncClient") -> None:
         """Carry out the four steps."""
@@ -82,6 +84,7 @@ class ImportRun:
             if any(file.has_times for file in files) and self._history is not None:
                 timeout_s = request.context.timeout_s
                 await client._leader_calls.require_event_times(request.topic, timeout_s)
+            self.waiting = [file.input.name for file in files if file.has_waiting_line]
             steps = self._plan(files)
             if request.dry_run:
                 print_dry_run(request, self._format, steps)
@@ -152,6 +155,7 @@ class ImportRun:
         await check.fill(file, blocks if last_line is None else last_line.without_half_row(blocks))
         if last_line is not None:
             file.ends_with_newline = last_line.is_whole
+            file.has_waiting_line = last_line.is_waiting
         if self._format == "csv":
             self._look_for_earlier_readings(file, source, options)
         source.check_digest(digest)
@@ -196,7 +200,7 @@ class ImportRun:
     def _plan(self, files: Sequence[CheckedFile]) -> list[Step]:
         if self._history is None:  # nothing is known about earlier imports, so nothing is skipped
             return [Step(file, id="") for file in files]
-        planner = Planner(files, self._history, self._request.topic)
+        planner = Planner(files, self._history, self._request.topic, self._notify)
         if self._request.again:
             return planner.plan_again(self._finished_at_start)
         return planner.plan(self._request.skip_records)

@@ -4,6 +4,7 @@ Plain lines, and JSON from a pipe, are appended as they come (``sending.py``). E
 import, which checks all its files before it appends (``import_run.py``).
 """
 
+from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import fields, replace
 from functools import partial
@@ -161,7 +162,7 @@ class _Command:
                 await send(client, request, blocks, source.is_pipe, tally)
 
         with_client(request.context, work)
-        self._report_success(rejected=0)
+        self._report_success(rejected=0, waiting=[])
 
     def _import(self, files: "list[InputFile]", first: "Source", resumes: bool) -> None:
         from quorumlog.cli.import_run import ImportRun
@@ -172,22 +173,29 @@ class _Command:
         run = ImportRun(self._request, self._format, files, first, self._tally)
         with_client(self._request.context, run.run)
         if not self._request.dry_run:
-            self._report_success(run.rejected)
+            self._report_success(run.rejected, run.waiting)
 
     def _new_tally(self) -> Tally:
         return Tally("line" if self._format == "lines" else "record")
 
-    def _report_success(self, rejected: int) -> None:
+    def _report_success(self, rejected: int, waiting: Sequence[str]) -> None:
+        """``rejected`` and ``waiting`` are as in ``ImportRun``."""
         request, tally = self._request, self._tally
         if request.context.json:
-            rejects = {"rejected": rejected} if request.store_rejects else {}
-            print_json({"topic": request.topic, **tally.summary(), **rejects})
+            result = {"topic": request.topic, **tally.summary()}
+            if request.store_rejects:
+                result["rejected"] = rejected
+            if waiting:
+                result["waiting"] = waiting
+            print_json(result)
             return
         print(f"{tally.acknowledged:,} records acknowledged in topic {request.topic}")
         for line in tally.details():
             print(line)
         if rejected:
             print(f"{plural(rejected, 'row')} set aside in {request.store_rejects}")
+        for name in waiting:
+            print(f"the last line of {name} is not imported: the file is growing, or was cut off")
 
     def explained(self, error: QuorumlogError) -> str:
         """Return the message of ``error``, with the advice that only this command can give."""

@@ -29,6 +29,7 @@ class LastLine:
 
     Attributes:
         is_whole: whether the last line that is imported has its end.
+        is_waiting: whether a line after that one is left for the next import.
     """
 
     def __init__(self, source: Source, encoding: str, notify: Notify) -> None:
@@ -38,6 +39,7 @@ class LastLine:
         self._size_bytes = status.st_size
         self._line_ends = tuple(_encoded(end, encoding) for end in "\n\r")
         self.is_whole = source.bytes_before(self._size_bytes, 4).endswith(self._line_ends)
+        self.is_waiting = False
         self._has_writer = not self.is_whole and _has_writer(source.path)
         self._may_grow = self._has_writer or time.time() - status.st_mtime < FINISHED_AFTER_S
         if self._size_bytes:  # the files in /proc have content, but no size
@@ -48,7 +50,7 @@ class LastLine:
         if self.is_whole or not (self._has_writer or (was_whole and self._may_grow)):
             return
         self._source.end_at(self._start_of_last_line())
-        self.is_whole = True
+        self.is_whole = self.is_waiting = True
         self._notify(
             "the last line has no end yet, so it waits for the next import: if it is complete, add "
             "a newline and repeat the command"
@@ -61,7 +63,7 @@ class LastLine:
             if last is None or not self._is_half_written(last):
                 yield block
             else:
-                self.is_whole = True
+                self.is_whole = self.is_waiting = True
                 self._notify(
                     f"line {last.number} has no end yet, so it waits for the next import; if the "
                     f"file is complete: {last.reason}"
