@@ -7,6 +7,7 @@ from docs.examples import ROOT
 from docs.texts import files, texts_of
 
 NOT_OURS = {
+    "docs/guides/django.md": ["--no-migrations"],  # pytest-django
     "docs/guides/http.md": ["--data-binary"],  # curl
     "docs/guides/processes.md": ["--preload", "--enable-threads", "--lazy-apps"],  # web servers
     "docs/internals/testing.md": ["--no-skips"],  # pytest

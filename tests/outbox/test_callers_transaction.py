@@ -1,5 +1,7 @@
-"""Neither an outbox nor a projection commits or rolls back the changes of its caller."""
+"""Neither an outbox nor a projection ends a transaction with changes of its caller silently."""
 
+import sqlite3
+import sys
 from contextlib import closing
 
 import pytest
@@ -105,6 +107,12 @@ async def test_create_tables_does_not_commit_with_asyncio(engine):
 def test_a_projection_leaves_uncommitted_changes_alone(engine, caller, store):
     projection = Projection("empty")
     run(caller, "INSERT INTO notes VALUES (1)")
+    if is_mysql(engine):  # it does not tell whether there are changes
+        with pytest.warns(RuntimeWarning, match="commit it first"):
+            runner = ProjectionRunner(projection, store, caller)
+        assert committed(engine) == [1]
+        runner.catch_up()
+        return
     with pytest.raises(ConfigError, match="commit it first"):
         ProjectionRunner(projection, store, caller)
     with pytest.raises(ConfigError, match="commit it first"):
@@ -130,13 +138,47 @@ def test_a_projection_leaves_uncommitted_changes_alone(engine, caller, store):
     assert committed(engine) == [1, 2, 3]
 
 
-def test_only_mysql_cannot_tell_that_a_transaction_has_only_read(engine, caller, store):
+def test_a_transaction_that_has_only_read_is_no_obstacle(engine, caller, store):
     run(caller, "SELECT * FROM notes")
-    if is_mysql(engine):
-        with pytest.raises(ConfigError, match="roll it back"):
-            ProjectionRunner(Projection("empty"), store, caller)
-        caller.rollback()
+    Outbox().create_tables(caller)
+    caller.commit()
+    run(caller, "SELECT * FROM notes")
     ProjectionRunner(Projection("empty"), store, caller).catch_up()
+
+
+@pytest.mark.parametrize("journal", ["DELETE", "WAL"])
+@pytest.mark.parametrize(
+    "change",
+    ["INSERT INTO notes VALUES (2)", "CREATE TABLE more (id)", "CREATE TABLE other.more (id)"],
+)
+def test_sqlite_tells_whether_an_explicit_transaction_has_changes(tmp_path, journal, change):
+    engine = sql.create_engine(f"sqlite:///{tmp_path}/shop.db", poolclass=sql.NullPool)
+    with engine.connect() as caller:
+        run(caller, f"PRAGMA journal_mode = {journal}")
+        run(caller, "ATTACH ':memory:' AS other")
+        run(caller, "CREATE TABLE notes (id)")
+        run(caller, "INSERT INTO notes VALUES (1)")
+        caller.commit()
+        run(caller, "BEGIN")
+        run(caller, "SELECT * FROM notes")
+        with ReadModel(Projection("empty"), caller) as model:
+            run(caller, "BEGIN")
+            run(caller, change)
+            with pytest.raises(ConfigError, match="commit it first"):
+                model.versions()
+            assert caller.connection.driver_connection.in_transaction
+
+
+def test_a_projection_sees_the_changes_of_sqlite_without_autocommit(tmp_path):
+    options = {"autocommit": False} if sys.version_info >= (3, 12) else {}
+    with closing(sqlite3.connect(tmp_path / "shop.db", **options)) as caller:
+        run(caller, "CREATE TABLE notes (id)")
+        run(caller, "INSERT INTO notes VALUES (1)")
+        with pytest.raises(ConfigError, match="commit it first"):
+            ReadModel(Projection("empty"), caller)
+        caller.commit()
+        with ReadModel(Projection("empty"), caller) as model:
+            assert model.versions() == []
 
 
 def test_a_projection_keeps_the_objects_that_a_session_has_not_flushed(engine):

@@ -109,8 +109,8 @@ class Outbox(KeepsFormerNames):
         """Create both tables, unless they exist. The caller commits.
 
         Raises:
-            InvalidArgument: a table is missing in MySQL or MariaDB, and a transaction is open,
-                which these servers would commit. The transaction stays as it is.
+            InvalidArgument: a table is missing in MySQL or MariaDB, and the open transaction may
+                have changes, which these servers would commit. It stays as it is.
         """
         self._statements(database).create_tables()
 

@@ -10,7 +10,7 @@ from typing import Any, Final, Protocol
 
 from quorumlog.errors import InvalidArgument
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
-from quorumlog.runtime.sql_drivers import mysql_error_number, mysql_is_in_transaction
+from quorumlog.runtime.sql_drivers import mysql_error_number, mysql_may_have_changes
 
 _DIALECTS: Final = {
     **dict.fromkeys(("sqlite3", "pysqlite3"), "sqlite"),
@@ -66,7 +66,7 @@ class CursorStatements:
                     f"create_tables does not know the SQL of {driver.dialect}: call it with a "
                     "Connection of SQLAlchemy"
                 )
-            if driver.dialect == "mysql" and mysql_is_in_transaction(driver.execute):
+            if driver.dialect == "mysql" and mysql_may_have_changes(driver.query):
                 # Even with IF NOT EXISTS, and even if the table exists, CREATE TABLE would commit.
                 for table in (self._table(driver), self._table(driver, "_identity")):
                     if not driver.has_mysql_table(table):
@@ -166,14 +166,18 @@ class _Driver:
             for row in self._cursor.fetchall()
         ]
 
+    def query(self, statement: str) -> Sequence[object]:
+        """Run a statement, and read its rows: until then, some drivers run no further one."""
+        self.execute(statement)
+        return list(self._cursor.fetchall()) if self._cursor.description else []
+
     def has_mysql_table(self, quoted_name: str) -> bool:
         try:
-            self.execute(f"DESCRIBE {quoted_name}")
+            self.query(f"DESCRIBE {quoted_name}")
         except Exception as error:
             if mysql_error_number(error) == _MYSQL_NO_SUCH_TABLE:
                 return False
             raise
-        self._cursor.fetchall()  # some drivers run no further statement while rows are unread
         return True
 
     def quoted(self, name: str) -> str:

@@ -2,6 +2,7 @@
 
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from quorumlog.errors import ConfigError
@@ -17,7 +18,7 @@ from sqlalchemy.orm import Session, scoped_session
 from quorumlog.outbox import by_id
 from quorumlog.outbox.with_cursor import creating_would_commit
 from quorumlog.protocol.names import MAX_NAME_CHARACTERS
-from quorumlog.runtime.sql_drivers import mysql_is_in_transaction
+from quorumlog.runtime.sql_drivers import mysql_may_have_changes
 
 DATABASES: Final = (sql.Connection, Session, scoped_session)
 
@@ -85,7 +86,7 @@ class SqlAlchemyStatements:
             database = database.connection(bind_arguments={"clause": self._table})
         tables = [self._table, self._identity]
         is_mysql = database.dialect.name in by_id.MYSQL
-        if is_mysql and mysql_is_in_transaction(database.exec_driver_sql):
+        if is_mysql and mysql_may_have_changes(partial(_rows_of, database)):
             for table in tables:
                 schema = database.schema_for_object(table)
                 if not sql.inspect(database).has_table(table.name, schema):
@@ -130,3 +131,8 @@ class SqlAlchemyStatements:
             queries = [query.where(column.in_(part)) for part in by_id.chunks(ids)]
         for each in queries:
             yield from by_id.chunks(self._database.execute(each).scalars().all())
+
+
+def _rows_of(connection: sql.Connection, statement: str) -> Sequence[object]:
+    result = connection.exec_driver_sql(statement)
+    return result.all() if result.returns_rows else []

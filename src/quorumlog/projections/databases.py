@@ -1,12 +1,14 @@
 """The databases of read models: SQLite, and the program's own connections and sessions."""
 
+import os
 import sqlite3
+import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from typing import Any, Literal, Protocol
 
 from quorumlog.errors import ConfigError
-from quorumlog.runtime.sql_drivers import DriverSocket, mysql_is_in_transaction
+from quorumlog.runtime.sql_drivers import DriverSocket, mysql_may_have_changes
 
 Dialect = Literal["sqlite", "postgresql", "mysql"]
 
@@ -43,8 +45,8 @@ class Database(Protocol):
         """That of the next transaction, which the caller releases. None: there is no server."""
         ...
 
-    def has_uncommitted_work(self) -> bool:
-        """Whether ending the present transaction may commit or discard changes."""
+    def has_uncommitted_work(self) -> bool | None:
+        """Whether the present transaction has changes. None: the server does not tell."""
         ...
 
     def begin(self) -> None: ...
@@ -87,24 +89,35 @@ def refuse_uncommitted_work(database: Database) -> None:
     """Call this before the first statement on a connection that the program may have used.
 
     Projections commit and roll back, which would also decide about the changes of the program. A
-    transaction without changes is ended.
+    transaction without changes is ended. If the server does not tell, a refusal would stop programs
+    that have only read, and a rollback could lose changes. So it is committed, with a warning.
 
     Raises:
-        ConfigError: the transaction may have changes. It stays as it is.
+        ConfigError: the transaction has changes. It stays as it is.
     """
-    if database.has_uncommitted_work():
+    has_changes = database.has_uncommitted_work()
+    if has_changes:
         raise ConfigError(
             "the connection has an open transaction, which the projection would end: commit it "
             "first, or roll it back"
         )
-    database.rollback()
+    if has_changes is None:
+        warnings.warn(
+            "the projection commits the open transaction of the connection, because MySQL and "
+            "MariaDB do not tell whether it has changes: commit it first, or roll it back",
+            RuntimeWarning,
+            stacklevel=2,
+        )
+        database.commit()
+    else:
+        database.rollback()
 
 
-def server_has_uncommitted_work(database: Database) -> bool:
-    """Ask PostgreSQL or MySQL. In MySQL, a transaction that has only read counts too."""
+def server_has_uncommitted_work(database: Database) -> bool | None:
+    """Ask PostgreSQL or MySQL. None: the server does not tell."""
     try:
         if database.dialect == "mysql":
-            return mysql_is_in_transaction(database.execute)
+            return None if mysql_may_have_changes(database.execute) else False
         # A transaction gets its id when it first changes or locks a row.
         [(transaction_id,)] = database.execute("SELECT txid_current_if_assigned()")
     except Exception:
@@ -114,9 +127,43 @@ def server_has_uncommitted_work(database: Database) -> bool:
 
 
 def sqlite_has_uncommitted_work(connection: sqlite3.Connection) -> bool:
-    # With autocommit=False, which Python 3.12 added, there always is a transaction, and sqlite3
-    # does not show whether it has changes.
-    return connection.in_transaction and getattr(connection, "autocommit", True) is not False
+    """Whether the transaction has begun to write, to the main database or to an attached one."""
+    if not connection.in_transaction:
+        return False
+    cursor = connection.cursor()
+    cursor.row_factory = None
+    schemas = cursor.execute("PRAGMA database_list").fetchall()
+    # The `text_factory` of the program may give bytes.
+    return any(_sqlite_is_writing(connection, os.fsdecode(name)) for _, name, _ in schemas)
+
+
+class _BackupStopped(Exception):
+    """Ends a backup of SQLite after its first step, which had the result ``status``."""
+
+    def __init__(self, status: int) -> None:
+        self.status = status
+
+
+def _sqlite_is_writing(connection: sqlite3.Connection, schema: str) -> bool:
+    """``sqlite3`` does not show this. But SQLite answers "busy" to the backup of a database that
+    the same connection is writing, so this tries to copy one page into memory."""
+
+    def stop(status: int, _remaining_pages: int, _total_pages: int) -> None:
+        raise _BackupStopped(status)
+
+    quoted = schema.replace('"', '""')
+    try:
+        # After this read, no lock of another connection can be the reason for "busy".
+        connection.execute(f'PRAGMA "{quoted}".schema_version').close()
+        with closing(sqlite3.connect(":memory:")) as copy:
+            connection.backup(copy, pages=1, progress=stop, name=schema)
+    except _BackupStopped as stopped:
+        return stopped.status == sqlite3.SQLITE_BUSY
+    except sqlite3.OperationalError as error:
+        # If another connection has locked the database, this one is not writing it.
+        if not error.sqlite_errorname.startswith("SQLITE_BUSY"):
+            raise
+    return False
 
 
 def has_table(database: Database, name: str) -> bool:
@@ -150,7 +197,7 @@ class ConnectionDatabase:
     def socket(self) -> DriverSocket | None:
         return DriverSocket(self.handle)
 
-    def has_uncommitted_work(self) -> bool:
+    def has_uncommitted_work(self) -> bool | None:
         return server_has_uncommitted_work(self)
 
     def begin(self) -> None:

@@ -24,7 +24,7 @@ class ReadModel:
     """The stored state of a projection. Runners can work on it at the same time.
 
     One thread at a time may use an object. All methods block. They raise ConfigError if the
-    program has uncommitted changes on the same connection.
+    program has uncommitted changes on the same connection. With MySQL, they warn and commit them.
     """
 
     def __init__(self, projection: Projection, database: Any) -> None:

@@ -67,7 +67,7 @@ class SqlAlchemyDatabase:
         # At the end of each transaction, a session closes this and returns it to the pool.
         return DriverSocket(self._driver, is_in_pool=lambda: connection.closed)
 
-    def has_uncommitted_work(self) -> bool:
+    def has_uncommitted_work(self) -> bool | None:
         handle = self.handle
         if not handle.in_transaction():
             return False

@@ -4,11 +4,15 @@ import os
 import socket
 import stat
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
 _MYSQL_TRANSACTION_IN_PROGRESS: Final = 1568
+_MYSQL_COUNTERS_OF_CHANGES: Final = (
+    "SHOW SESSION STATUS WHERE Value <> '0' "
+    "AND Variable_name IN ('Handler_write', 'Handler_update', 'Handler_delete')"
+)
 
 
 class DriverSocket:
@@ -73,16 +77,18 @@ def mysql_error_number(error: BaseException) -> object:
     return getattr(error, "errno", None) or next(iter(error.args), None)
 
 
-def mysql_is_in_transaction(execute: Callable[[str], object]) -> bool:
-    """Whether a connection to MySQL or MariaDB has an open transaction, which stays as it is.
+def mysql_may_have_changes(query: Callable[[str], Sequence[object]]) -> bool:
+    """Whether a connection to MySQL or MariaDB may have uncommitted changes. It keeps them.
 
-    Not all drivers show this, and only MariaDB has a variable for it. But both servers refuse SET
-    TRANSACTION during a transaction. Neither tells an ordinary user whether it has changed rows.
+    False is certain. True is not: the servers tell an ordinary user that a transaction is open, and
+    that the connection has changed rows at some time, but not whether that was in this transaction.
+    ``query`` runs a statement and returns its rows.
     """
     try:
-        execute("SET TRANSACTION READ WRITE")
+        # Not all drivers show an open transaction, but both servers refuse this during one.
+        query("SET TRANSACTION READ WRITE")
     except Exception as error:
-        if mysql_error_number(error) == _MYSQL_TRANSACTION_IN_PROGRESS:
-            return True
-        raise
+        if mysql_error_number(error) != _MYSQL_TRANSACTION_IN_PROGRESS:
+            raise
+        return bool(query(_MYSQL_COUNTERS_OF_CHANGES))
     return False
