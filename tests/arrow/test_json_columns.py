@@ -56,7 +56,7 @@ def test_fields_with_our_names_get_a_prefix(consumer_of):
         ([b'{"s":"\xff"}'], "not valid JSON"),
         ([b'{"s":"a\nb"}'], "not valid JSON"),
         ([b'{"s":"\\ud800"}'], "surrogate"),
-        ([b'{"a":1,"a":2}'], "a name twice"),
+        ([b'{"a":1,"a":2}'], "the name 'a' twice"),
         ([b'{"a":"1"}'], "'a' is a string here, and an integer"),
         ([b'{"o":{"x":[]}}'], "'o.x' is an array here"),
         ([b'{"a":9223372036854775808}'], "too large for int64"),

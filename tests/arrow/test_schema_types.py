@@ -271,3 +271,27 @@ def test_a_long_number_is_found_at_any_place_in_the_blocks_of_the_search(monkeyp
         for number, is_held in [(b"99999999999999.98", True), (b"99999999999999.99", False)]:
             values = pa.array([b'{"a":%s%s}' % (b" " * spaces, number)] * 2)
             assert (columns.quick_parser.parse(values) is not None) == is_held
+
+
+@pytest.mark.parametrize("form", ["%r", "%.17g", "%.20f", "%.18e", "%f"])
+def test_floats_need_no_type_however_many_digits_are_printed(form):
+    rng = random.Random(1)
+    texts = [form % (rng.random() * 10 ** rng.randint(-8, 14)) for _ in range(200)]
+    values = pa.array([f'{{"x":{text}}}'.encode() for text in texts])
+    columns = JsonColumns(None, infers=True)
+    columns.learn(values)
+    (batch,) = columns.tables(values)
+    assert batch["x"].to_pylist() == [float(text) for text in texts]
+
+
+def test_float64_takes_what_pandas_prints_and_the_error_says_so():
+    pandas = pytest.importorskip("pandas")
+    floats = np.random.default_rng(1).random(500) * 1e6
+    lines = pandas.DataFrame({"x": floats}).to_json(
+        orient="records", lines=True, double_precision=15
+    )
+    values = pa.array(lines.encode().splitlines())
+    with pytest.raises(MisfitRow, match="pass 'float64'"):
+        JsonColumns(None, infers=True).learn(values)
+    (batch,) = JsonColumns({"x": "float64"}, infers=True).tables(values)
+    assert batch["x"].to_pylist() == floats.tolist()

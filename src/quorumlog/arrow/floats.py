@@ -8,7 +8,7 @@ the nearest one prints as 99999999999999.98.
 
 import math
 import sys
-from decimal import Context, Decimal, InvalidOperation
+from decimal import MAX_PREC, Context, Decimal, InvalidOperation
 from typing import Final
 
 import numpy as np
@@ -21,6 +21,7 @@ NOT_FINITE: Final = frozenset({"NaN", "Infinity", "-Infinity"})
 
 _PRINTED_DIGITS: Final = 17
 """This many significant digits identify a float64."""
+_EXACT: Final = Context(prec=MAX_PREC)
 _NARROW_TYPES: Final[dict[int, type[np.float16 | np.float32]]] = {16: np.float16, 32: np.float32}
 
 
@@ -62,10 +63,15 @@ def _prints_as(number: float, shortest: str, text: str) -> bool:
 
 def _may_be_a_printed_float(text: str) -> bool:
     """Some printers of floats, such as those that use Grisu2, choose a last digit that identifies
-    the float but is not the nearest one. Only the user can tell such a number from an amount."""
+    the float but is not the nearest one. pandas prints further digits, and may round the last one
+    the wrong way. Only the user can tell such a number from an amount."""
     if text.lstrip("-").isdigit():
         return False
     if not sys.float_info.min <= abs(float(text)) <= sys.float_info.max:
         return False
     significand = text.lower().partition("e")[0]
-    return len(significand.replace(".", "").strip("-0")) <= _PRINTED_DIGITS
+    if len(significand.replace(".", "").strip("-0")) <= _PRINTED_DIGITS:
+        return True
+    written = Decimal(text)
+    last_place = Decimal((0, (1,), int(written.as_tuple().exponent)))
+    return _EXACT.subtract(written, Decimal.from_float(float(text))).copy_abs() < last_place

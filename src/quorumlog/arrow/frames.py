@@ -25,6 +25,7 @@ from quorumlog.arrow.record_bounds import Messages, find_records
 from quorumlog.errors import InvalidArgument, UndecodableValue
 from quorumlog.log.batch import Batch
 from quorumlog.log.records import plain_body
+from quorumlog.runtime.json_fields import column_names
 from quorumlog.types import Buffer
 
 CHUNK_BYTES: Final = 4 * 1024 * 1024
@@ -285,18 +286,6 @@ def with_fields(rows: pa.RecordBatch, fields: pa.RecordBatch) -> pa.RecordBatch:
     names = column_names([*rows.schema.names[:-1], "tombstone"], fields.schema.names)
     columns = [*rows.columns[:-1], rows["value"].is_null(), *fields.columns]
     return pa.RecordBatch.from_arrays(columns, names)
-
-
-def column_names(ours: list[str], fields: list[str]) -> list[str]:
-    """The names of our columns, and then those of the fields. A field that has the name of one of
-    our columns gets the prefix ``value_``, as often as it takes to make the name unique."""
-    names = list(ours)
-    for name in fields:
-        if name in ours:
-            while name in names or name in fields:
-                name = f"value_{name}"
-        names.append(name)
-    return names
 
 
 class Frames:

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from quorumlog.arrow.floats import MAX_EXACT_INTEGER, NOT_FINITE, float64_holds
+from quorumlog.arrow.floats import MAX_EXACT_INTEGER, NOT_FINITE, float64_holds, to_float
 from quorumlog.arrow.json_values import ITEMS, KIND_NAMES, Misfit, Number, Path, misfit_of_field
 
 MAX_FIELDS: Final = 1000
@@ -121,6 +121,16 @@ class _Shape:
             yield from child.descendants()
 
 
+def _misfit_of_number(shape: _Shape, number: int | Number) -> Misfit:
+    """The error for a number that leaves its field without an ordinary type."""
+    misfit = misfit_of_field(shape.path, shape.numbers.problem())
+    is_nested = len(shape.path) > 1
+    if is_nested or isinstance(number, int) or to_float(number, 64) is None:
+        return misfit
+    advice = f"{misfit.advice}. If a program has printed floats here, pass 'float64'"
+    return Misfit(misfit.problem, advice, misfit.field)
+
+
 class JsonTypes:
     """The types of the fields that ``given`` does not name.
 
@@ -201,7 +211,7 @@ class JsonTypes:
         if self.sees_all:
             shape.numbers.count_digits(str(number))
         elif not shape.numbers.is_ordinary():
-            raise misfit_of_field(shape.path, shape.numbers.problem())
+            raise _misfit_of_number(shape, number)
 
     def _change_kind(self, shape: _Shape, kind: type) -> None:
         """Handle a value of another kind than the earlier ones."""

@@ -3,6 +3,8 @@
 import json
 from typing import Any, Final
 
+from quorumlog.runtime.json_fields import object_of
+
 Path = tuple[str, ...]
 """The names that lead to a nested field. ``ITEMS`` is the step into an array."""
 ITEMS: Final = "[]"
@@ -58,16 +60,8 @@ KIND_NAMES: Final[dict[type, str]] = {
 """What errors call each type that :func:`parse` returns."""
 
 
-def _object_of(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """The module ``json`` would keep only the last value of a repeated name."""
-    document = dict(pairs)
-    if len(document) < len(pairs):
-        raise ValueError("an object has a name twice")
-    return document
-
-
 _DECODER: Final = json.JSONDecoder(
-    object_pairs_hook=_object_of, parse_float=Number, parse_constant=Number
+    object_pairs_hook=object_of, parse_float=Number, parse_constant=Number
 )
 
 

@@ -11,9 +11,10 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import IO, TYPE_CHECKING, Any, Final
 
-from quorumlog.files.output_fields import column_names, json_text, parse_json, unfit_value
+from quorumlog.files.output_fields import json_text, note_renamed, parse_json, unfit_value
 from quorumlog.files.rows import Notify, Number
 from quorumlog.files.writing import Output, Write
+from quorumlog.runtime.json_fields import column_names
 from quorumlog.scalars import MAX_TIME_MS, MIN_TIME_MS, datetime_of
 
 if TYPE_CHECKING:
@@ -163,7 +164,8 @@ class CsvFieldsOutput(Output):
             self._spool.write(json.dumps([row, len(self._positions)]).encode() + b"\n")
 
     def rest(self) -> Iterator[bytes]:
-        names = column_names(_FIXED_COLUMNS, self._positions, self._notify)
+        names = column_names(_FIXED_COLUMNS, self._positions)
+        note_renamed(self._positions, names, self._notify)
         piece = bytearray(self._cells.header(names))
         self._has_begun = True
         self._spool.seek(0)

@@ -5,7 +5,8 @@ from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.rows import Notify, Number, json_string, shown
+from quorumlog.files.rows import Notify, Number, json_string
+from quorumlog.runtime.json_fields import object_of
 
 
 def parse_json(text: str) -> Any:
@@ -30,24 +31,12 @@ def json_text(value: Any) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-def column_names(fixed: Sequence[str], fields: Collection[str], notify: Notify) -> list[str]:
-    """Return the ``fixed`` names that every export has, and then a name for each field.
-
-    A field with a fixed name gets the prefix ``value_``, as often as is needed to make it unique.
-    """
-    names = list(fixed)
-    for field in fields:
-        name = field
-        if field in fixed:
-            while name in names or name in fields:
-                name = f"value_{name}"
-            notify(renamed_note(field, name))
-        names.append(name)
-    return names
-
-
-def renamed_note(field: str, column: str) -> str:
-    return f"the field {field!r} is in the column {column!r}, because its name is taken"
+def note_renamed(fields: Collection[str], columns: Sequence[str], notify: Notify) -> None:
+    """Name each field whose column has another name. The last ``columns`` are those of fields."""
+    fixed_count = len(columns) - len(fields)
+    for field, column in zip(fields, columns[fixed_count:], strict=True):
+        if field != column:
+            notify(f"the field {field!r} is in the column {column!r}, because its name is taken")
 
 
 def unfit_value(partition: int, offset: int, problem: str) -> InvalidArgument:
@@ -57,16 +46,6 @@ def unfit_value(partition: int, offset: int, problem: str) -> InvalidArgument:
     )
 
 
-def _object_of(members: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Python's own decoder would keep only the last member with a name."""
-    found: dict[str, Any] = {}
-    for name, value in members:
-        if name in found:
-            raise ValueError(f"an object has the name {shown(name)} twice")
-        found[name] = value
-    return found
-
-
 _DECODER: Final = json.JSONDecoder(
-    object_pairs_hook=_object_of, parse_float=Number, parse_int=Number
+    object_pairs_hook=object_of, parse_float=Number, parse_int=Number
 )

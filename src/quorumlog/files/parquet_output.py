@@ -15,7 +15,7 @@ import pyarrow.parquet as pq
 from quorumlog.arrow.frames import Frames, Part, with_fields
 from quorumlog.arrow.json_columns import JsonColumns, MisfitRow
 from quorumlog.errors import InvalidArgument
-from quorumlog.files.output_fields import renamed_note, unfit_value
+from quorumlog.files.output_fields import note_renamed, unfit_value
 from quorumlog.files.rows import Notify, shown
 from quorumlog.files.writing import Output, Write
 
@@ -88,11 +88,7 @@ class ParquetFieldsOutput(Output):
             self._notify(f"--type names the field {shown(name)}, but no record has a value for it")
 
     def _note_changes(self, column_names: list[str]) -> None:
-        field_names = self._columns.schema.names
-        fixed_count = len(column_names) - len(field_names)
-        for field, column in zip(field_names, column_names[fixed_count:], strict=True):
-            if field != column:
-                self._notify(renamed_note(field, column))
+        note_renamed(self._columns.schema.names, column_names, self._notify)
         for path, reason in self._columns.text_fields().items():
             self._notify(f"the field {shown(path)} is written as text, because it {reason}")
 
