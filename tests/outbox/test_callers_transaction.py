@@ -138,10 +138,13 @@ def test_a_projection_leaves_uncommitted_changes_alone(engine, caller, store):
     assert committed(engine) == [1, 2, 3]
 
 
-def test_a_transaction_that_has_only_read_is_no_obstacle(engine, caller, store):
+def test_create_tables_accepts_a_transaction_that_has_only_read(caller):
     run(caller, "SELECT * FROM notes")
     Outbox().create_tables(caller)
-    caller.commit()
+    assert Outbox().failed(caller) == []
+
+
+def test_a_projection_accepts_a_transaction_that_has_only_read(caller, store):
     run(caller, "SELECT * FROM notes")
     ProjectionRunner(Projection("empty"), store, caller).catch_up()
 
