@@ -67,6 +67,8 @@ class JsonColumns:
                 f"be converted to, such as {{'delay': 'float64'}}: {error}"
             ) from error
         self._types = JsonTypes(self._given)
+        self._read_wholly: set[int] = set()
+        """The chunks of which Python has seen every value. They fit every later schema."""
         self._set_schema(self._given)
 
     def learn(self, values: pa.Array, first_row: int = 0) -> None:
@@ -99,7 +101,7 @@ class JsonColumns:
             while not is_settled:
                 is_settled = True
                 for number, values in enumerate(chunks()):
-                    if self._learn_chunk(values):
+                    if number not in self._read_wholly and self._learn_chunk(number, values):
                         last_change, is_settled = number, False
                     elif is_settled and number == last_change:
                         break  # the pass before has checked the later chunks
@@ -140,13 +142,14 @@ class JsonColumns:
         self.quick_parser = QuickParser(schema, self._given, selects=not self._infers)
         self._size = DecodedSize(schema)
 
-    def _learn_chunk(self, values: pa.Array) -> bool:
+    def _learn_chunk(self, number: int, values: pa.Array) -> bool:
         """Widen the schema for a chunk of :meth:`learn_all`. Returns whether it has changed."""
         schema = self.schema
         self.learn(values[:FIRST_ROWS])
         # For a decimal, Python must count the digits of every value, even of those that fit.
         if self._types.has_decimals() or self.is_sparse(values):
             self.learn(values)
+            self._read_wholly.add(number)
             return self.schema is not schema
         for piece in self.pieces(values):
             parser = self.quick_parser
